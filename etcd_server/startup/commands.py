@@ -1,4 +1,4 @@
-"""The command `etcd-py`: runs a member, checks a data directory, or prints the version.
+"""The command `etcd-py`: runs a member or a proxy, checks a data directory, or prints the version.
 
 Exit status, as for all programs of this project: 0: success. 1: an error in settings, ports or data,
 described by one line on standard error. 2: an invalid command line. 130: interrupted by the keyboard
@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_server.config.flags import FLAGS, GROUPS, HONOURED, Flag, Kind
@@ -27,6 +27,7 @@ Usage:
   etcd-py [flags]              run a member
   etcd-py verify [DATA-DIR]    check the files of a member that is not running; exit status 1: not sound
   etcd-py rekey DATA-DIR ...   encrypt the files of a member that is not running, or change their key
+  etcd-py gateway start ...    pass TCP connections to the members; its flags: etcd-py gateway --help
   etcd-py version              print the version
   etcd-py --help               explain every flag
 
@@ -172,6 +173,23 @@ def _rekey(arguments: Sequence[str]) -> int:
     return rekey(arguments)
 
 
+def _proxy_values(name: str, arguments: Sequence[str]) -> Mapping[str, object]:
+    """Read the flags of a proxy, and open its log."""
+    from etcd_server.proxy.flags import parse
+
+    values, ignored = parse(name, arguments)
+    logs.configure("debug" if values.get("debug") else "info", "json", ("stderr",))
+    for flag in ignored:
+        log.warning("setting has no effect here", extra={"setting": f"--{flag.name}", "reason": flag.help})
+    return values
+
+
+def _gateway(arguments: Sequence[str]) -> int:
+    from etcd_server.proxy import gateway
+
+    return gateway.run(_proxy_values("gateway", arguments))
+
+
 _COMMANDS: dict[str, Callable[[CommandLine, Sequence[str]], int]] = {"verify": _verify, "version": _version}
-_WITH_OWN_FLAGS: dict[str, Callable[[Sequence[str]], int]] = {"rekey": _rekey}
+_WITH_OWN_FLAGS: dict[str, Callable[[Sequence[str]], int]] = {"rekey": _rekey, "gateway": _gateway}
 """Commands that read their own flags, not those of a member. They get the arguments after their name."""

@@ -20,6 +20,7 @@ from roff import bold, escaped, example, head, markdown, paragraph, section, sub
 from etcd_agent.cli.main import cli as agent
 from etcd_client.ctl import commands as ctl
 from etcd_server.config.flags import GROUPS, HONOURED, Flag, Kind
+from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.startup.commands import USAGE
 from etcd_server.utl.main import commands as utl
 from etcd_server.version import VERSION
@@ -75,6 +76,11 @@ def flag_terms(flags: tuple[Flag, ...]) -> str:
     return "".join(term(bold(f"--{flag.name}"), meaning(flag)) for flag in flags)
 
 
+def proxy_sections() -> Iterator[str]:
+    for name, proxy in PROXIES.items():
+        yield subsection(f"etcd-py {name} start", paragraph(proxy.summary), flag_terms(proxy.flags))
+
+
 def server_page() -> str:
     synopsis, _, rest = USAGE.partition("\n\nExamples:\n\n")
     examples, _, notes = rest.partition("\n\n")
@@ -84,6 +90,7 @@ def server_page() -> str:
         + section("Synopsis", example(inspect.cleandoc(synopsis.partition("\n\n")[2])))
         + section("Description", *(paragraph(" ".join(each.split())) for each in notes.split("\n\n") if each))
         + section("Flags", *(subsection(group, flag_terms(flags)) for group, flags in honoured()))
+        + section("Proxies", *proxy_sections())
         + section("Examples", example(inspect.cleandoc(examples)))
         + section("Files", *(term(bold(path), text) for path, text in FILES.items()))
         + section("Exit status", *(term(bold(n), text) for n, text in exit_statuses().items()))
@@ -222,7 +229,10 @@ def agent_settings_page() -> str:
 def server_completions() -> dict[str, str]:
     """{shell: script} of etcd-py, whose command line is not click's."""
     flags = [(flag.name, flag.help) for _, group in honoured() for flag in group]
-    words = " ".join(["verify", "rekey", "version", *(f"--{name}" for name, _ in flags)])
+    of_proxies = {flag.name: flag.help for proxy in PROXIES.values() for flag in proxy.flags}
+    flags = list((of_proxies | dict(flags)).items())
+    commands = " ".join(["verify", "rekey", "version", *PROXIES])
+    words = " ".join([commands, "start", *(f"--{name}" for name, _ in flags)])
     fish = [f"complete -c etcd-py -l {name} -d '{text.replace(chr(39), '')}'" for name, text in flags]
     zsh = [
         f"  '--{name}[{re.sub(r'[][:]', '', text).replace(chr(39), '')}]:value:_files'"
@@ -231,8 +241,7 @@ def server_completions() -> dict[str, str]:
     return {
         "bash": f"complete -o default -W '{words}' etcd-py\n",
         "zsh": "#compdef etcd-py\n_arguments \\\n" + " \\\n".join(zsh) + "\n",
-        "fish": "\n".join([*fish, "complete -c etcd-py -n __fish_use_subcommand -a 'verify rekey version'"])
-        + "\n",
+        "fish": "\n".join([*fish, f"complete -c etcd-py -n __fish_use_subcommand -a '{commands}'"]) + "\n",
     }
 
 

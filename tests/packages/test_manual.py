@@ -16,6 +16,7 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_table import Table
 from etcd_client.ctl import commands as ctl
 from etcd_server.config.flags import FLAGS, HONOURED
+from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.utl.main import commands as utl
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -41,7 +42,8 @@ def page(folder: Path, name: str) -> str:
 
 def test_every_flag(folder: Path) -> None:
     names = {name for name, flag in FLAGS.items() if flag.support is HONOURED}
-    assert set(re.findall(r"^--([\w-]+)$", page(folder, "etcd-py.8"), re.MULTILINE)) == names
+    of_proxies = {flag.name for proxy in PROXIES.values() for flag in proxy.flags}
+    assert set(re.findall(r"^--([\w-]+)$", page(folder, "etcd-py.8"), re.MULTILINE)) == names | of_proxies
     variables = {FLAGS[name].environment_name for name in names - {"help", "version", "config-file"}}
     assert set(re.findall(r"^(ETCD_\w+)$", page(folder, "etcd-py.conf.5"), re.MULTILINE)) == variables
 

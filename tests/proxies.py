@@ -1,0 +1,97 @@
+"""The proxies as processes on free loopback ports, and the real etcdctl as their client."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests import servers
+from tests.live import wait_until
+
+LIMIT_S = 60.0
+needs_etcdctl = pytest.mark.skipif(servers.etcdctl_path() is None, reason="etcdctl is not installed")
+
+
+def free_address() -> str:
+    return f"127.0.0.1:{servers.free_ports(1)[0]}"
+
+
+def command(name: str, *flags: str) -> list[str]:
+    return [*(servers.etcd_py_command() or ()), name, "start", *flags]
+
+
+class Proxy:
+    """A context manager: `etcd-py NAME start`, ready. It must stop cleanly, without a traceback."""
+
+    def __init__(
+        self,
+        name: str,
+        folder: Path,
+        *flags: str,
+        address: str = "",
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        self.address = address or free_address()
+        self.url = f"http://{self.address}"
+        self._log_path = folder / f"proxy-{self.address}.log"
+        with self._log_path.open("wb") as log:
+            self.process = subprocess.Popen(
+                command(name, "--listen-addr", self.address, *flags),
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=folder,
+                env={**os.environ, **(environment or {})},
+            )  # fmt: skip
+
+    def log(self) -> str:
+        return self._log_path.read_text()
+
+    def __enter__(self) -> Proxy:
+        try:
+            wait_until(lambda: "ready to proxy" in self.log() or self.process.poll() is not None, "the proxy")
+            assert self.process.poll() is None, self.log()
+        except BaseException:
+            self.process.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.terminate()
+        try:
+            assert self.process.wait(LIMIT_S) == 0, self.log()
+        finally:
+            self.process.kill()
+        assert "Traceback" not in self.log(), self.log()
+
+
+def _etcdctl(endpoint: str, *words: str) -> list[str]:
+    limits = ("--dial-timeout=30s", "--command-timeout=30s")
+    return [str(servers.etcdctl_path()), f"--endpoints={endpoint}", *limits, *words]
+
+
+def try_etcdctl(endpoint: str, *words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        _etcdctl(endpoint, *words), capture_output=True, text=True, timeout=2 * LIMIT_S, check=False
+    )
+
+
+def etcdctl(endpoint: str, *words: str) -> str:
+    """The output of a command that must succeed."""
+    done = try_etcdctl(endpoint, *words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextmanager
+def running_etcdctl(output: Path, endpoint: str, *words: str) -> Iterator[None]:
+    """A command that runs during the block, and writes to a file."""
+    with output.open("wb") as file:
+        process = subprocess.Popen(_etcdctl(endpoint, *words), stdin=subprocess.DEVNULL, stdout=file)
+    try:
+        yield
+    finally:
+        process.kill()
+        process.wait(LIMIT_S)
