@@ -1,9 +1,9 @@
 """The state machine: applies committed entries and returns their outcomes and changes.
 
-`Machine.apply` applies one entry of the log. Its effect and `applied_index` are written in the same open
-transaction of state.db, so that after a crash the file has the effect of exactly the entries up to that index
-(writing them separately caused the data corruption of etcd 3.5, issue 13766). `commit` ends the transaction.
-Until then, reads through the machine see the applied changes, and the log can replay them.
+`Machine.apply` applies one entry of the log. Its effect is written in the open transaction of state.db.
+`commit` adds `applied_index` to the same transaction and ends it, so that after a crash the file has the
+effect of exactly the entries up to that index (committing them separately caused the data corruption of etcd
+3.5, issue 13766). Until then, reads through the machine see the applied changes, and the log can replay them.
 
 The machine is deterministic: it uses no clock and no random numbers, so two machines with the same
 entries have the same rows. Times and identifiers are part of the commands. An expired lease is
@@ -175,7 +175,11 @@ class Machine:
     def commit(self) -> None:
         """Commit the open transaction. Raises StorageError; after StateRolledBack, `reload` has been done."""
         try:
+            if self.database.in_transaction:
+                self._facts.set_applied(self.applied_index, self.applied_term, self._store.revision)
             self.database.commit()
+        except StatementError as error:
+            raise self._failed(error) from error
         except StateRolledBack:
             self.reload()
             raise
@@ -191,7 +195,6 @@ class Machine:
         return True
 
     def _set_applied(self, index: int, term: int) -> None:
-        self._facts.set_applied(index, term, self._store.revision)
         self.applied_index, self.applied_term = index, term
 
     def _failed(self, error: StatementError) -> Exception:

@@ -39,7 +39,7 @@ from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.changes import DELETE, PUT, Change, Event, HistoryRow
 from etcd_server.machine.key_count import KeyCount
-from etcd_server.storage.key_tables import Column, CurrentRow, KeyTables, RevisionRow, Selection
+from etcd_server.storage.key_tables import Column, KeyTables, RevisionRow, Selection
 from etcd_server.storage.schema import (
     MAX_CHANGES_PER_REVISION,
     SUB_REVISION_BITS,
@@ -130,29 +130,29 @@ class Store:
     ) -> list[Outcome]:
         """Apply puts without options, each at its own revision, with one statement for each table.
 
-        The hot path of the server. `pending` has the rows of this run, which are not in the tables yet, for
-        keys that are written more than once.
+        The hot path of the server. `current` also takes the rows of this run, which are not in the tables
+        yet, for keys that are written more than once.
         """
         tables = self.tables
-        current = tables.current
+        keys = [put.key for put in puts]
+        current = tables.current_of(keys)
         outcomes: list[Outcome] = []
         revisions: list[RevisionRow] = []
         inserted: list[tuple[bytes, int, int, int, int]] = []
         updated: list[tuple[int, int, int, bytes]] = []
         superseded: list[tuple[bytes, int, int, int, int]] = []
-        pending: dict[bytes, CurrentRow] = {}
         changes = self.changes
         main = self.revision
         short = SHORT_VARINTS
-        for put in puts:
-            key, value, lease = put.key, put.value, put.lease
+        for key, put in zip(keys, puts, strict=True):
+            value, lease = put.value, put.lease
             if lease and not lease_exists(lease):
                 outcomes.append(errors.LeaseNotFound())
                 continue
             main += 1
             packed = main << SUB_REVISION_BITS
             mod = varint(main)
-            row = pending.get(key) or current(key)
+            row = current.get(key)
             length = len(key)
             start = b"\x0a" + (short[length] if length < 16384 else varint(length)) + key + b"\x10"
             if row is None:
@@ -171,7 +171,7 @@ class Store:
             size = len(value)
             if size:
                 kv += b"\x2a" + (short[size] if size < 16384 else varint(size)) + value
-            pending[key] = (packed, create, version, lease)
+            current[key] = (packed, create, version, lease)
             revisions.append((packed, previous, size, kv))
             changes.append((main, [(PUT, key, packed, kv, previous)]))
             outcomes.append((main, b""))

@@ -222,13 +222,15 @@ class WatchHub:
         Raises ValueError when they do not follow the hub's revision: events would be lost or repeated.
         """
         groups = self._groups
+        is_watched = len(groups.index) > 0
         for revision, events in changes:
             if revision != groups.revision + 1:
                 raise ValueError(f"changes of revision {revision} handed to a watch hub at {groups.revision}")
             if revision >= groups.next_future:
                 groups.release_future(revision)
+                is_watched = True
             groups.revision = revision
-            if len(groups.index):
+            if is_watched:
                 self._publish(events)
 
     def compacted(self, revision: int) -> None:

@@ -10,7 +10,7 @@ Errors of SQLite pass through as `StatementError`; `StateDatabase.failed` transl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from functools import cache
@@ -36,6 +36,11 @@ _LARGEST_MAIN_REVISION = (1 << 39) - 2
 
 # Statements that run for each request.
 _CURRENT = "SELECT revision, create_revision, version, lease FROM current WHERE key = ?"
+_GROUP_KEYS = 32
+_CURRENT_OF_GROUP = (
+    "SELECT key, revision, create_revision, version, lease"
+    f" FROM (VALUES {', '.join(['(?)'] * _GROUP_KEYS)}) CROSS JOIN current ON key = column1"
+)
 _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
 RANGE = (
@@ -243,6 +248,19 @@ class KeyTables:
         """The live key's row."""
         row: CurrentRow | None = self._find_current(_CURRENT, (key,)).get
         return row
+
+    def current_of(self, keys: Sequence[bytes]) -> dict[bytes, CurrentRow]:
+        """The rows of those keys that are live. One statement finds a group of keys, because starting a
+        statement takes longer than finding a key."""
+        find, found = self._find_current, {}
+        grouped = len(keys) - len(keys) % _GROUP_KEYS
+        for start in range(0, grouped, _GROUP_KEYS):
+            for row in find(_CURRENT_OF_GROUP, keys[start : start + _GROUP_KEYS]):
+                found[row[0]] = row[1:]
+        for key in keys[grouped:]:
+            if (row := find(_CURRENT, (key,)).get) is not None:
+                found[key] = row
+        return found
 
     def latest(self, key: bytes) -> bytes | None:
         """The live key's serialised key-value."""

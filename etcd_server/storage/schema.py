@@ -14,7 +14,7 @@ revisions   one row for each change, append only; removed by compaction.
 current     the live keys; `revision` names the row of `revisions` that holds each.
 history     former rows of `current`, each with the revision that superseded it in `superseded`.
             At main revision R a key is the row with revision <= R < superseded.
-leases, members, alarms, meta   small tables; `meta` has one row, which every applied entry updates.
+leases, members, alarms, meta   small tables; `meta` has one row, which every commit updates.
 users, user_roles, roles, role_permissions, auth   who may do what; `auth` has one row.
 downgrade   one row: the version to which the cluster is being downgraded.
 v2_nodes, v2_events     the tree of etcd's v2 API, which is separate from the keys, and its latest events.

@@ -22,12 +22,12 @@ from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.fact_tables import FactTables
 from etcd_server.storage.maintenance import StateMaintenance, cut_log
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify_files
 from tests.faults.simdisk import SimulatedDisk
+from tests.sim.mutants import two_transactions
 
 SEEDS = 200
 LIVES = 2
@@ -190,22 +190,13 @@ def test_a_restarted_member_equals_one_that_never_stopped(block: int, tmp_path: 
     assert lost > 0
 
 
-def test_the_harness_notices_an_applied_index_in_a_transaction_of_its_own(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_harness_notices_an_applied_index_in_a_transaction_of_its_own(tmp_path: Path) -> None:
     """The bug of etcd's issue 13766: the effect of an entry is committed before its index."""
-    set_applied = FactTables.set_applied
-
-    def apart(facts: FactTables, index: int, term: int, revision: int) -> None:
-        facts._execute("COMMIT")
-        facts._execute("BEGIN")
-        set_applied(facts, index, term, revision)
-
-    monkeypatch.setattr(FactTables, "set_applied", apart)
     failed = 0
     for seed in range(30):
         try:
-            live(seed, tmp_path / str(seed))
+            with two_transactions():
+                live(seed, tmp_path / str(seed))
         except (AssertionError, apsw.Error):
             failed += 1
     assert failed >= 10

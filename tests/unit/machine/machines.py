@@ -108,7 +108,12 @@ class Lab:
             self.machine.apply(index, 1, commands)
 
     def rows(self, table: str) -> list[tuple[Any, ...]]:
-        return sorted(self.machine.database.connection.execute(f"SELECT * FROM {table}"))
+        """The rows of a table, as the next commit leaves them."""
+        machine = self.machine
+        rows = sorted(machine.database.connection.execute(f"SELECT * FROM {table}"))
+        if table == "meta":
+            return [(0, machine.applied_index, machine.applied_term, machine.revision, *rows[0][4:])]
+        return rows
 
     def content(self, tables: Sequence[str] = TABLES) -> str:
         """A hash of every row of the named tables."""

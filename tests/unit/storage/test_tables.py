@@ -97,6 +97,14 @@ def test_the_tables_are_strict(database: StateDatabase) -> None:
         KeyTables(database.connection).insert_current([("text", pack(2), 2, 1, 0)])  # type: ignore[list-item]
 
 
+@pytest.mark.parametrize("count", [0, 1, 31, 32, 33, 100])
+def test_the_rows_of_many_keys_are_those_of_each(database: StateDatabase, count: int) -> None:
+    tables = KeyTables(database.connection)
+    tables.insert_current([(b"%d" % n, pack(n), n, 1, n % 2) for n in range(0, 70, 3)])
+    keys = [b"%d" % (n % 70) for n in range(count)]
+    assert tables.current_of(keys) == {key: row for key in keys if (row := tables.current(key))}
+
+
 def test_the_two_most_frequent_statements_for_one_key(database: StateDatabase) -> None:
     tables = KeyTables(database.connection)
     for number, (key, value) in enumerate([(b"a", b"1"), (b"b", b""), (b"c", b"3")], 2):
