@@ -33,10 +33,11 @@ class RequestsTransport:
 
     A `requests.Session` is not promised to be thread-safe, so each request borrows one of its own, and
     a returned one is used again with its open connections. Raises ValueError for TLS files that cannot be
-    used.
+    used. proxy: the URL of an HTTP proxy for all requests.
     """
 
-    def __init__(self, tls: Tls = Tls()) -> None:  # noqa: B008 (frozen)
+    def __init__(self, tls: Tls = Tls(), *, proxy: str = "") -> None:  # noqa: B008 (frozen)
+        self._proxies = {"all": proxy} if proxy else {}
         self._tls = tls
         self._live_context = LiveContext(tls)
         if tls.insecure_skip_verify:
@@ -84,6 +85,7 @@ class RequestsTransport:
                 return self._idle.pop()
         session = requests.Session()
         session.trust_env = False
+        session.proxies = self._proxies
         session.verify = not self._tls.insecure_skip_verify
         return session
 
@@ -248,6 +250,9 @@ class TlsAdapter(HTTPAdapter):
             options["server_hostname"] = self._server_name
         super().init_poolmanager(*arguments, **options, ssl_context=self.context)
         self.poolmanager.pool_classes_by_scheme = {"https": _Pool}
+
+    def proxy_manager_for(self, proxy: str, **options: Any) -> Any:
+        return super().proxy_manager_for(proxy, **options, ssl_context=self.context)
 
     def cert_verify(self, *arguments: Any, **options: Any) -> None:
         """Files are not given to the connection: the context has them."""

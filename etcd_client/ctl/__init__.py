@@ -44,6 +44,7 @@ FAMILIES = {
         "member": "members:member",
         "move-leader": "members:move_leader",
         "alarm": "maintenance:alarm",
+        "discovery": "discovery:discovery",
         "snapshot": "snapshot:snapshot",
         "defrag": "maintenance:defrag",
         "downgrade": "maintenance:downgrade",

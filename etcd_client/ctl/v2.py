@@ -15,8 +15,10 @@ import click
 
 from etcd_client.ctl.cluster_v2 import cluster_health, import_, member
 from etcd_client.ctl.commandline import FAILED, Failure
+from etcd_client.ctl.discovery import SIZE
 from etcd_client.ctl.session_v2 import Session
 from etcd_client.ctl.settings import Duration, Settings
+from etcd_client.discovery import new_url
 from etcd_client.keys_v2 import Event
 
 
@@ -252,3 +254,16 @@ def exec_watch(
         variables["MODIFIED_INDEX"] = str(after_index)
         told = {f"ETCD_WATCH_{name}": value for name, value in variables.items()}
         subprocess.run(command[command[0] == "--" :], env={**os.environ, **told}, check=False)
+
+
+@commands.group()
+def discovery() -> None:
+    """Tokens at which the first members of a new cluster find each other: new."""
+
+
+@discovery.command()
+@SIZE
+@click.pass_obj
+def new(session: Session, size: int) -> None:
+    """Create a token and print its URL, for --discovery. It is removed after a day without use."""
+    click.echo(new_url(session.client, size))

@@ -9,6 +9,7 @@ no effect (etcd ignores it).
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,15 @@ _SECTIONS: dict[str, dict[str, str]] = {
     "discovery-config": {
         "discovery-token": "discovery-token",
         "discovery-endpoints": "discovery-endpoints",
+        "token": "discovery-token",
+        **{
+            f"client.{key}": f"discovery-{key.rpartition('.')[2].replace('username', 'user')}"
+            for key in (
+                *("endpoints", "dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout"),
+                *("secure.cert", "secure.key", "secure.cacert", "auth.username", "auth.password"),
+                *("secure.insecure-transport", "secure.insecure-skip-tls-verify"),
+            )
+        },
     },
     "socket-options": {
         "reuse-port": "socket-reuse-port",
@@ -70,13 +80,23 @@ def read_config_file(path: str) -> dict[str, tuple[str, str]]:
         if section is None:
             _take(path, key, key, value, found)
         elif isinstance(value, dict):
-            for inner, inner_value in value.items():
+            for inner, inner_value in _flattened(value, section):
                 if inner not in section:
                     raise _unknown(path, f"{key}.{inner}", nearest(inner, section))
                 _take(path, f"{key}.{inner}", section[inner], inner_value, found)
         elif value is not None:
             raise ConfigFileError(f"{path}: {key}: expected a section of keys, found {_shown(value)}")
     return found
+
+
+def _flattened(keys: dict[Any, Any], known: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """The keys of a section with their values; those of its known inner sections as "inner.key"."""
+    for key, value in keys.items():
+        name = f"{prefix}{key}"
+        if isinstance(value, dict) and any(each.startswith(f"{name}.") for each in known):
+            yield from _flattened(value, known, f"{name}.")
+        else:
+            yield name, value
 
 
 def _parse(path: str, text: str) -> dict[str, Any]:

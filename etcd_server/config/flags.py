@@ -182,13 +182,6 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "Read only when the data directory is new.",
         ),
         _text(
-            "discovery-srv",
-            "",
-            "DNS domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the first "
-            "members, instead of --initial-cluster.",
-        ),
-        _text("discovery-srv-name", "", "Suffix for the services in these names: _etcd-server-NAME._tcp."),
-        _text(
             "initial-cluster-state",
             "new",
             "Whether a new data directory begins a cluster (new) or joins one (existing).",
@@ -246,6 +239,38 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             'History to keep: a duration such as "30m", or a bare number of hours, in mode periodic; a '
             "number of revisions in mode revision. 0: keep everything.",
         ),
+    ),
+    "Discovery": (
+        _text(
+            "discovery-srv",
+            "",
+            "DNS domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the first "
+            "members, instead of --initial-cluster.",
+        ),
+        _text("discovery-srv-name", "", "Suffix for the services in these names: _etcd-server-NAME._tcp."),
+        _text("discovery", "", "URL of a token of v2 discovery, instead of --initial-cluster."),
+        _text("discovery-proxy", "", "HTTP proxy on the way to that URL."),
+        _text("discovery-token", "", "Token of v3 discovery, instead of --initial-cluster."),
+        _list("discovery-endpoints", "", "Client URLs of the cluster that has this token."),
+        _text(
+            "discovery-fallback",
+            "exit",
+            "What to do if the token is full: exit, or forward the ports for clients to the members.",
+            HONOURED,
+            "exit",
+            "proxy",
+        ),
+        _duration("discovery-dial-timeout", "2s", "Time limit of connecting to the discovery service."),
+        _duration("discovery-request-timeout", "5s", "Time limit of a request to the discovery service."),
+        _duration("discovery-keepalive-time", "2s", "Silence of the service that is normal during the wait."),
+        _duration("discovery-keepalive-timeout", "6s", "Further silence after which it is asked anew."),
+        _switch("discovery-insecure-transport", "true", "false: an endpoint without a scheme has TLS."),
+        _switch("discovery-insecure-skip-tls-verify", "false", "Accept any certificate of the service."),
+        _text("discovery-cacert", "", "Authorities of the service's certificate; empty: the system's."),
+        _text("discovery-cert", "", "Client certificate for the discovery service."),
+        _text("discovery-key", "", "Key of this certificate."),
+        _text("discovery-user", "", "User of the discovery service, NAME or NAME:PASSWORD."),
+        _text("discovery-password", "", "Password of this user."),
     ),
     "Comparison of the members": (
         _switch(
@@ -417,13 +442,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "all",
         ),
     ),
-    "Not supported by this version yet": (
-        _text("discovery", "", "URL of a v2 discovery service.", LATER),
-        _text("discovery-proxy", "", "HTTP proxy on the way to the v2 discovery service.", LATER),
-        _text("discovery-token", "", "Token for v3 discovery.", LATER),
-        _list("discovery-endpoints", "", "Endpoints of the v3 discovery service.", LATER),
-        _text("proxy", "off", "Be a v2 proxy.", LATER),
-    ),
+    "Not supported by this version yet": (_text("proxy", "off", "Be a v2 proxy.", LATER),),
     "Accepted without effect": (
         _count("max-snapshots", "5", "Number of snapshot files to keep; there are none.", IGNORED),
         _count("max-wals", "5", "Number of log files to keep; there is one.", IGNORED),
@@ -516,23 +535,6 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "write-only-skip-check",
             "write-only-drop-data",
             "gone",
-        ),
-        *(
-            Flag(name, kind, default, f"{what}; other kinds of discovery are not supported.", IGNORED)
-            for name, kind, default, what in (
-                ("discovery-fallback", Kind.TEXT, "exit", "What to do when v2 discovery fails"),
-                ("discovery-dial-timeout", Kind.DURATION, "2s", "v3 discovery: time limit of connecting"),
-                ("discovery-request-timeout", Kind.DURATION, "5s", "v3 discovery: time limit of a request"),
-                ("discovery-keepalive-time", Kind.DURATION, "2s", "v3 discovery: interval of pings"),
-                ("discovery-keepalive-timeout", Kind.DURATION, "6s", "v3 discovery: time limit of a ping"),
-                ("discovery-insecure-transport", Kind.SWITCH, "true", "v3 discovery: no TLS"),
-                ("discovery-insecure-skip-tls-verify", Kind.SWITCH, "false", "v3 discovery: trust all"),
-                ("discovery-cert", Kind.TEXT, "", "v3 discovery: certificate"),
-                ("discovery-key", Kind.TEXT, "", "v3 discovery: key"),
-                ("discovery-cacert", Kind.TEXT, "", "v3 discovery: authority"),
-                ("discovery-user", Kind.TEXT, "", "v3 discovery: user"),
-                ("discovery-password", Kind.TEXT, "", "v3 discovery: password"),
-            )
         ),
         *(
             Flag(name, kind, default, f"{what}; traces are not supported.", IGNORED)

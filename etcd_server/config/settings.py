@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from etcd_server.config import auth_token, flag_values, log_rotation, tls
+from etcd_server.config import auth_token, discovery, flag_values, log_rotation, tls
 from etcd_server.config.config_file import ConfigFileError, read_config_file
 from etcd_server.config.flag_values import Value
 from etcd_server.config.flags import (
@@ -25,7 +25,6 @@ from etcd_server.config.flags import (
     find,
     nearest,
 )
-from etcd_server.storage.directory.identity import IDENTITY_FILE
 
 LONGEST_ELECTION_TIMEOUT_MS = 50_000
 LARGEST_ADVISED_QUOTA_BYTES = 8 * 1024**3
@@ -33,7 +32,8 @@ LARGEST_ADVISED_REQUEST_BYTES = 10 * 1024**2
 
 _NOT_SETTINGS = frozenset({"config-file", "version", "help"})
 _ROTATION = frozenset({"enable-log-rotation", "log-rotation-config-json"})
-_WITHOUT_FIELD = frozenset({*_NOT_SETTINGS, *tls.GROUPED_FLAGS, *_ROTATION, "logger", "debug"})
+_GROUPED = frozenset({*tls.GROUPED_FLAGS, *discovery.FLAG_OF_FIELD.values(), *_ROTATION})
+_WITHOUT_FIELD = frozenset({*_NOT_SETTINGS, *_GROUPED, "logger", "debug"})
 _NO_FLAGS_OF_OURS = frozenset({"ETCD_UNSUPPORTED_ARCH", "ETCD_PY_DNS_SERVER"})
 
 
@@ -72,7 +72,8 @@ class Config:
     advertise_client_urls: tuple[str, ...]
     initial_advertise_peer_urls: tuple[str, ...]
     initial_cluster: str
-    """name=URL pairs; empty only with `discovery_srv`."""
+    """name=URL pairs; empty only with `discovery` or `discovery_srv`."""
+    discovery: discovery.Discovery
     discovery_srv: str
     discovery_srv_name: str
     initial_cluster_state: str
@@ -217,11 +218,9 @@ def load(command_line: CommandLine, environment: Mapping[str, str]) -> Loaded:
     for name, (source, text) in given.items():
         if name not in _NOT_SETTINGS and text != "":
             values[name] = _read(FLAGS[name], source, text)
-    data_dir = str(values["data-dir"]) or f"{values['name']}.etcd"
-    is_member = os.path.exists(os.path.join(data_dir, IDENTITY_FILE))
     for name, (source, text) in given.items():
         if name not in _NOT_SETTINGS and text != "":
-            _check_support(FLAGS[name], source, text, values[name], notices, is_member=is_member)
+            _check_support(FLAGS[name], source, text, values[name], notices)
     for gate, name in SWITCHES_OF_GATES.items():
         if _is_gate_on(str(values["feature-gates"]), gate):
             values[name] = True
@@ -280,17 +279,10 @@ def _read(flag: Flag, source: str, text: str) -> Value:
         raise ConfigError(f'invalid value "{text}" for {source}: {error}') from None
 
 
-def _check_support(
-    flag: Flag, source: str, text: str, value: Value, notices: list[Notice], *, is_member: bool
-) -> None:
-    """is_member: the data directory belongs to a member of a cluster, which needs no discovery any more."""
+def _check_support(flag: Flag, source: str, text: str, value: Value, notices: list[Notice]) -> None:
     if flag.name == "feature-gates" and not _check_feature_gates(source, text):
         return
     if flag.support is Support.HONOURED or value == flag_values.default(flag):
-        return
-    if flag.name.startswith("discovery") and is_member:
-        ignored = "discovery token ignored since a cluster has already been initialized"
-        notices.append(Notice("warn", ignored, {"setting": source}))
         return
     if flag.support is Support.LATER:
         remedy = f'leave it at its default "{flag.default}"' if flag.default else "leave it out"
@@ -301,7 +293,7 @@ def _check_support(
 
 def _shown(flag: Flag, text: str) -> str:
     """A value as it may appear in the log."""
-    return "***" if flag.name.endswith("password") else text
+    return "***" if flag.name.endswith(("password", "discovery-user", "discovery-proxy")) else text
 
 
 def _is_gate_on(text: str, gate: str) -> bool:
@@ -351,13 +343,11 @@ def _build(
         fields["data_dir"] = f"{name}.etcd"
         default = {"data-dir": f"{name}.etcd"}
         notices.append(Notice("warn", "'data-dir' was empty; using default", default))
-    if values["discovery-srv"]:
-        if values["initial-cluster"]:
-            raise ConfigError(
-                "multiple discovery or bootstrap flags are set. Choose one of --initial-cluster or "
-                "--discovery-srv"
-            )
-    elif not values["initial-cluster"]:
+    try:
+        fields["discovery"] = service = discovery.group(values)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
+    if not (values["initial-cluster"] or values["discovery-srv"] or service.cluster_token):
         peer_urls = _tuple(values["initial-advertise-peer-urls"])
         fields["initial_cluster"] = ",".join(f"{name}={peer_url}" for peer_url in peer_urls)
     fields["auto_compaction_retention"] = _retention(

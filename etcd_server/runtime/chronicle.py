@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from math import inf
 
 from etcd_server.api.proto import rpc_pb2
@@ -31,7 +31,8 @@ REMINDER_S = 60.0
 def tell_start(config: Config) -> None:
     """Log the versions and the effective settings, by the names of the flags as etcd does."""
     versions = {"etcd-version": ETCD_VERSION, "etcd-py-version": VERSION}
-    settings = dict(_shown(name, value) for name, value in asdict(config).items())
+    public = replace(config, discovery=config.discovery.without_secrets())
+    settings = dict(_shown(name, value) for name, value in asdict(public).items())
     settings["data-dir"] = os.path.abspath(config.data_dir)
     log.info("starting an etcd server", extra={"fields": {**versions, **settings}})
 

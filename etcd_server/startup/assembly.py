@@ -59,6 +59,7 @@ from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, MESSAGE_OVERHEAD_BYT
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.auth_v2 import AuthV2
+from etcd_server.transport.http.discovery import DiscoveryPages
 from etcd_server.transport.http.front import HttpFront
 from etcd_server.transport.http.guard_v2 import GuardV2
 from etcd_server.transport.http.keys_v2 import KeysV2
@@ -412,6 +413,7 @@ def build_front(
 ) -> HttpFront:
     """The HTTP side of the ports."""
     guard = GuardV2(engine)
+    keys = KeysV2(engine, guard)
     pages = Pages(engine, transport, collector, VERSION, readers.run, times, guard)
     return HttpFront(
         transport,
@@ -422,8 +424,9 @@ def build_front(
         beside=readers.run,
         has_own_port=bool(config.listen_client_http_urls),
         has_gateway=config.enable_grpc_gateway,
-        keys=KeysV2(engine, guard).take if config.enable_v2 else None,
+        keys=keys.take if config.enable_v2 else None,
         auth=AuthV2(engine, guard).take if config.enable_v2 else None,
+        tokens=DiscoveryPages(engine, guard, keys).take if config.enable_v2 else None,
         guard=guard,
     )
 

@@ -14,9 +14,18 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_server.config.flags import FLAGS, GROUPS, HONOURED, Flag, Kind
-from etcd_server.config.settings import CommandLine, ConfigError, Loaded, UsageError, load, parse_command_line
+from etcd_server.config.settings import (
+    CommandLine,
+    Config,
+    ConfigError,
+    Loaded,
+    UsageError,
+    load,
+    parse_command_line,
+)
 from etcd_server.runtime import logs
-from etcd_server.startup import bootstrap, srv
+from etcd_server.startup import bootstrap
+from etcd_server.startup.discovery import srv
 from etcd_server.version import ETCD_VERSION, describe
 
 log = logging.getLogger("etcd_server")
@@ -102,7 +111,7 @@ def _server(command_line: CommandLine) -> int:
         return 0
     loaded = load(command_line, os.environ)
     config = loaded.config
-    if bootstrap.is_new(config.data_dir):
+    if bootstrap.is_new(config.data_dir) and not config.discovery.cluster_token:
         if config.discovery_srv:
             config = srv.with_members_from_dns(config)
             loaded = replace(loaded, config=config)
@@ -126,7 +135,7 @@ def _run(loaded: Loaded) -> int:
 
     tell_start(loaded.config)
     try:
-        status = assembly.run(loaded.config)
+        status = (_discover if loaded.config.discovery.cluster_token else assembly.run)(loaded.config)
         log.info("closed etcd server", extra={"data-dir": loaded.config.data_dir})
         return status
     except (ConfigError, StorageError, WireError) as error:
@@ -134,6 +143,28 @@ def _run(loaded: Loaded) -> int:
             log.critical("failed to run", extra={"error": str(error)})
         print(f"etcd-py: {error}", file=sys.stderr)
         return 1
+
+
+def _discover(config: Config) -> int:
+    """Run a member whose settings name a discovery service. Raises as `assembly.run`."""
+    from etcd_server.startup import assembly
+
+    if not bootstrap.is_new(config.data_dir):
+        log.warning("discovery token ignored since a cluster has already been initialized")
+        return assembly.run(config)
+    from etcd_server.startup.discovery import fallback, rendezvous, waiting
+
+    if peer_urls := fallback.stored_peers(config):
+        return fallback.forward(config, peer_urls)
+    try:
+        config = waiting.with_discovered_members(config, assembly.read_data_key(config))
+    except waiting.Terminated:
+        return 0
+    except rendezvous.Refusal as refusal:
+        if isinstance(refusal, rendezvous.ClusterIsFull) and config.discovery.fallback == "proxy":
+            return fallback.forward(config, refusal.peer_urls)
+        raise ConfigError(f"discovery: {refusal}") from None
+    return assembly.run(config)
 
 
 def _verify(command_line: CommandLine, words: Sequence[str]) -> int:

@@ -138,6 +138,15 @@ class V2Store:
 
     # --- reading ------------------------------------------------------------------------------------------
 
+    def names(self, directory: str) -> list[str]:
+        """The names of the nodes in a directory, with the hidden ones."""
+        return self._tables.names(directory)
+
+    def expiry_ns(self, path: str) -> int:
+        """When a node expires; 0 if it does not, or is missing."""
+        row = self._tables.node(path)
+        return 0 if row is None else row[3]
+
     def _get(self, request: V2Request) -> Answer:
         path, now_ns = request.path, request.time_ns
         row = self._existing(path) if path else (None, 0, 0, 0)

@@ -321,6 +321,8 @@ class V2Keys(Service):
     def _check_again(self, watcher: Watcher) -> None:
         """Raises EtcdError if a watch is no longer permitted."""
         auth, users, caller = self._core.machine.auth, self._core.machine.v2.users, watcher.caller
+        if caller.kind is CallerKind.SELF:
+            return  # The watch of a token of discovery needs no user.
         is_of_v2 = caller.kind is CallerKind.V2
         if users.enabled:
             user = users.user(caller.user) if is_of_v2 and caller.user else None

@@ -3,7 +3,9 @@
     DATA-DIR/
       format      the format of the directory; written first, so that a partly created directory is recognised
       identity    the IDs of the member and its cluster; written after the log has been created
+      discovery   the ID with which the member has registered at a discovery service
       lock        locked (flock) by the process that uses the directory
+      proxy       the peers of the cluster, if --discovery-fallback has made this a gateway
       raft.db     the raft log and hard state, synced with every append
       state.db    the state; the sqlite3 shell may open it read-only at any time
       reserve     reserved space, released when the disk is full

@@ -65,10 +65,12 @@ def _progress(match_index: int, next_index: int, state: str) -> dict[str, object
 
 
 def _without_passwords(arguments: Sequence[str]) -> Iterator[str]:
-    """The command line, in which "***" replaces the value of each flag that ends with "password"."""
+    """The command line, in which "***" replaces the value of each flag that can have a password."""
     is_value = False
     for argument in arguments:
         name, separator, _ = argument.partition("=")
-        is_password = name.startswith("-") and name.endswith("password")
+        is_password = name.startswith("-") and name.endswith(
+            ("password", "discovery-user", "discovery-proxy")
+        )
         yield "***" if is_value else f"{name}=***" if is_password and separator else argument
         is_value = is_password and not separator

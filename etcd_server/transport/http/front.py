@@ -18,7 +18,7 @@ from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
-from etcd_server.transport.http import auth_v2, gateway, keys_v2, stats_v2, websocket
+from etcd_server.transport.http import auth_v2, discovery, gateway, keys_v2, stats_v2, websocket
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.guard_v2 import GuardV2
 from etcd_server.transport.http.health import CHECK_PAGES
@@ -42,6 +42,7 @@ def routes(
     call_rpc: Handler | None,
     use_keys: Handler | None,
     use_auth: Handler | None,
+    use_tokens: Handler | None,
     pages: Pages,
     client: str = CLIENT,
 ) -> tuple[Route, ...]:
@@ -59,6 +60,8 @@ def routes(
         Route((client,), ANY_METHOD, f"{auth_v2.PREFIX}roles", use_auth),
         Route((client,), ANY_METHOD, f"{auth_v2.PREFIX}roles/*", use_auth),
         Route((client,), ANY_METHOD, f"{auth_v2.PREFIX}enable", use_auth),
+        Route((client,), "GET", discovery.NEW, use_tokens),
+        Route((client,), "GET,PUT", f"{discovery.PREFIX}*", use_tokens),
         Route((client,), "GET", "/v2/members", pages.members),
         Route((client,), "GET", "/v2/members/*", pages.members),
         Route((client,), "POST,DELETE,PUT", "/v2/members", pages.change_members),
@@ -95,23 +98,26 @@ class HttpFront:
         has_gateway: bool = True,
         keys: Handler | None = None,
         auth: Handler | None = None,
+        tokens: Handler | None = None,
         guard: GuardV2 | None = None,
     ) -> None:
         """served: the gRPC paths that the engine serves; other RPCs are answered as not implemented.
 
         beside: runs a function in another thread; the loop then calls the function that it returns.
         has_own_port: clients have listeners for HTTP; those for gRPC serve only the pages for monitoring.
-        has_gateway: RPCs are served as JSON. keys, auth: the handlers of /v2/keys and /v2/auth; None:
-        it is not served. guard: continues requests whose password was checked.
+        has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
+        discovery; None: it is not served. guard: continues requests whose password was checked.
         """
         self._transport = transport
         self._served = frozenset(served)
         self._max_message_bytes = max_message_bytes
         self._guard = guard
         listeners = CLIENT_HTTP if has_own_port else CLIENT
-        use_keys = None if keys is None else partial(self._serve, keys)
-        use_auth = None if auth is None else partial(self._serve, auth)
-        table = routes(self._call_rpc if has_gateway else None, use_keys, use_auth, pages, listeners)
+        use_keys, use_auth, use_tokens = (
+            None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
+        )
+        call_rpc = self._call_rpc if has_gateway else None
+        table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listeners)
         self._routes = tuple(route for route in table if route.handler is not None)
         self._pages = pages
         self._access = access

@@ -228,7 +228,7 @@ class KeysV2:
             return
         if self._guard.is_open:
             caller = request.connection.caller_with(CallerKind.GATEWAY, {})
-            self._send(parsed, is_watch, exchange, batch, caller)
+            self.send(parsed, is_watch, exchange, batch, caller)
             return
 
         def permits(user: User | None) -> bool:
@@ -237,16 +237,17 @@ class KeysV2:
             return users.permits(user, path, is_write=is_write, is_recursive=parsed.recursive)
 
         def proceed(batch: Batch, caller: Caller) -> None:
-            self._send(parsed, is_watch, exchange, batch, caller)
+            self.send(parsed, is_watch, exchange, batch, caller)
 
         def refuse(reason: str) -> None:
             exchange.respond(self.refused(V2Refusal(errors.UNAUTHORIZED, reason)))
 
         self._guard.enter(Entrance(request, exchange, permits, proceed, refuse), batch)
 
-    def _send(
+    def send(
         self, parsed: V2Request, is_watch: bool, exchange: Exchange, batch: Batch, caller: Caller
     ) -> None:
+        """Pass a permitted request to the service, and answer it."""
         if is_watch:
             watch = _Watch(self, exchange)
             exchange.transport.open_stream(batch, exchange.exchange_id, WATCH, (parsed,), watch, caller)

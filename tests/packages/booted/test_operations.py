@@ -24,6 +24,8 @@ SECURED = ("Certificates", "A cluster with TLS and users")
 """Sections whose commands run in `test_secured.py`."""
 BACKUPS, QUERIES = "Backups", "Queries on the data"
 """Their commands run in `test_backups.py`."""
+DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from DNS"
+"""Their commands run in `test_first_cluster.py`."""
 ENCRYPTION = "Encrypting the data"
 """It needs a package that these machines cannot download; tests/encryption runs `rekey`."""
 ETCD_UNIT = """
@@ -272,6 +274,8 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 
 def test_every_command_was_run() -> None:
     elsewhere = {
-        command for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION) for command in commands(heading)
+        command
+        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
+        for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere

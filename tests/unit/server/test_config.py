@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_server.config.discovery import Discovery
 from etcd_server.config.flags import FLAGS, FORMER_NAMES, GROUPS, IGNORED, LATER, Kind
 from etcd_server.config.settings import Config, ConfigError, Loaded, UsageError, load, parse_command_line
 from etcd_server.config.tls import TlsFiles, TlsProtocols
@@ -50,6 +51,7 @@ def test_defaults_are_those_of_etcd() -> None:
         advertise_client_urls=("http://localhost:2379",),
         initial_advertise_peer_urls=("http://localhost:2380",),
         initial_cluster="default=http://localhost:2380",
+        discovery=Discovery(),
         discovery_srv="",
         discovery_srv_name="",
         initial_cluster_state="new",
@@ -501,20 +503,12 @@ def test_a_flag_without_effect_is_accepted_with_a_message(name: str) -> None:
             "setting has no effect here",
             {
                 "setting": f"--{name}",
-                "value": "***" if name == "discovery-password" else text,
+                "value": text,
                 "reason": flag.help,
             },
         )
     ]
     assert re.search("[;,] |which is|there, too", flag.help), "the help says why"
-
-
-def test_discovery_is_ignored_by_a_member(tmp_path: Path) -> None:
-    discovery = ("--data-dir", str(tmp_path), "--discovery", "https://discovery.etcd.io/x")
-    assert "not supported" in refusal(*discovery)
-    (tmp_path / "identity").touch()
-    (text,) = [text for text, _ in warnings(*discovery)]
-    assert text == "discovery token ignored since a cluster has already been initialized"
 
 
 def test_former_names_are_accepted() -> None:
@@ -548,8 +542,7 @@ def test_no_flag_that_protects_data_or_access_is_accepted_without_effect() -> No
     """A server that ignored such a flag would be less safe than its administrator expects."""
     guards = re.compile("corrupt|hash-check|fsync|tls|cert|cipher|auth|crypt|cors|whitelist")
     ignored = [flag.name for flag in FLAGS.values() if flag.support is IGNORED]
-    # --discovery-token already refuses v3 discovery.
-    assert not [name for name in ignored if guards.search(name) and not name.startswith("discovery-")]
+    assert not [name for name in ignored if guards.search(name)]
 
 
 def test_the_table_is_consistent() -> None:

@@ -154,8 +154,8 @@ def test_an_empty_file_means_defaults(tmp_path: Path, name: str) -> None:
         ("- a", "etcd.yml: expected keys with values, found a list"),
         ("a: b: c", "etcd.yml: line 1, column 5: mapping values are not allowed here"),
         (
-            "discovery: x",
-            'discovery in etcd.yml "x" is not supported by this version yet; leave it out',
+            "proxy: x",
+            'proxy in etcd.yml "x" is not supported by this version yet; leave it at its default "off"',
         ),
     ],
 )

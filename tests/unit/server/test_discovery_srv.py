@@ -8,7 +8,7 @@ import pytest
 
 from etcd_server.config.settings import Config, load, parse_command_line
 from etcd_server.startup.bootstrap import BootstrapError
-from etcd_server.startup.srv import with_members_from_dns
+from etcd_server.startup.discovery.srv import with_members_from_dns
 
 SECURE, PLAIN = "_etcd-server-ssl._tcp.example.com", "_etcd-server._tcp.example.com"
 ADDRESSES = {"m1.example.com": "10.0.0.1", "m2.example.com": "10.0.0.2", "10.0.0.1": "10.0.0.1"}
@@ -47,6 +47,7 @@ def test_members_with_tls_and_a_suffix() -> None:
         ({}, f"{SECURE}: there is none; {PLAIN}: there is none"),
         ({PLAIN: [("m2.example.com.", 2380)]}, 'cannot find local etcd member "a" in SRV records'),
         ({SECURE: [("m1.example.com.", 2380)]}, "has another scheme than"),
+        ({SECURE: [("m2.notexample.com.", 2380)]}, "is outside the domain"),
     ],
 )
 def test_unusable_records(records: Records, text: str) -> None:

@@ -19,7 +19,7 @@ OTHER_DEFAULTS = {
     "max-concurrent-streams": "a limit protects the memory",
 }
 """Why a default differs from that of etcd 3.7."""
-REFUSED = {"discovery", "discovery-endpoints", "discovery-proxy", "discovery-token", "proxy"}
+REFUSED = {"proxy"}
 """Dangerous to ignore: a member would begin a cluster of its own."""
 
 

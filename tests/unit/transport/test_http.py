@@ -57,7 +57,7 @@ class Front:
 
 # --- routes -----------------------------------------------------------------------------------------------
 
-CALL, KEYS, USERS, PAGES = Mock(), Mock(), Mock(), Mock(spec=Pages)
+CALL, KEYS, USERS, TOKENS, PAGES = Mock(), Mock(), Mock(), Mock(), Mock(spec=Pages)
 READ, CHANGE = ("GET",), ("POST", "PUT", "DELETE")
 
 
@@ -67,6 +67,7 @@ READ, CHANGE = ("GET",), ("POST", "PUT", "DELETE")
         (CLIENT, ("POST", "GET"), ["/v3/kv/put", "/v3/", "/v3beta/kv/put"], CALL),
         (CLIENT, ("GET", "HEAD", *CHANGE), ["/v2/keys", "/v2/keys/", "/v2/keys/a/b"], KEYS),
         (CLIENT, ("GET", "PUT"), ["/v2/auth/users", "/v2/auth/roles/a", "/v2/auth/enable"], USERS),
+        (CLIENT, READ, ["/new", "/discovery/a"], TOKENS),
         (CLIENT, ("GET",), ["/v2/stats/self", "/v2/stats/leader", "/v2/stats/store"], PAGES.stats),
         (CLIENT, READ, ["/v2/members", "/v2/members/", "/v2/members/leader"], PAGES.members),
         (CLIENT, CHANGE, ["/v2/members", "/v2/members/", "/v2/members/1"], PAGES.change_members),
@@ -92,7 +93,7 @@ def test_the_handler_of_a_request(
 ) -> None:
     for method in methods:
         for path in paths:
-            route = find(routes(CALL, KEYS, USERS, PAGES), port, method, path)
+            route = find(routes(CALL, KEYS, USERS, TOKENS, PAGES), port, method, path)
             assert not isinstance(route, HttpAnswer), (method, path)
             assert route.handler is handler
 
@@ -112,7 +113,7 @@ def test_the_handler_of_a_request(
 @pytest.mark.parametrize("method", ["GET", "POST"])
 def test_paths_without_a_route(port: str, paths: list[str], method: str) -> None:
     for path in paths:
-        assert find(routes(CALL, KEYS, USERS, PAGES), port, method, path) == error_text(
+        assert find(routes(CALL, KEYS, USERS, TOKENS, PAGES), port, method, path) == error_text(
             404, "404 page not found"
         )
 
@@ -131,7 +132,7 @@ def test_paths_without_a_route(port: str, paths: list[str], method: str) -> None
 def test_methods_without_a_route(port: str, path: str, methods: tuple[str, ...], allowed: str) -> None:
     expected = error_text(405, "Method Not Allowed", ("Allow", allowed))
     for method in methods:
-        assert find(routes(CALL, KEYS, USERS, PAGES), port, method, path) == expected
+        assert find(routes(CALL, KEYS, USERS, TOKENS, PAGES), port, method, path) == expected
 
 
 def test_the_path_is_decoded_once_and_has_no_query(front: Front) -> None:
