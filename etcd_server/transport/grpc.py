@@ -221,8 +221,8 @@ class Transport:
 
     @property
     def open_calls(self) -> int:
-        """The number of calls and streams that have not ended."""
-        return len(self._open)
+        """The number of calls and streams that have not ended, including those over plain HTTP."""
+        return len(self._open) + len(self._functions)
 
     def is_open(self, call_id: int) -> bool:
         """Whether a call or stream has not ended, including those over plain HTTP."""

@@ -237,6 +237,13 @@ def test_a_long_body_is_parsed_in_parts(front: Front) -> None:
     assert kinds(turns[1], 2) == {STREAM_MESSAGE: 1, STREAM_HALF_CLOSE: 1}
 
 
+def test_calls_over_http_count_as_open(front: Front) -> None:
+    """The loop syncs the log itself only if a single call is open."""
+    for count in (1, 2):
+        front.take(PUT, FAR, 100.0)
+        assert front.transport.open_calls == count
+
+
 def test_a_message_that_is_too_large_ends_the_stream(front: Front) -> None:
     large = b'{"create_request":{"key":"%s"}}' % (b"A" * (2 << 20))
     batch = front.take(WATCH, FAR, 100.0, b"{}" + large)
