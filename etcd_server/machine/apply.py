@@ -206,11 +206,23 @@ class Machine:
     def _apply_all(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
         """Apply runs of plain puts together, as these are most commands under load, and
         all others one by one."""
+        commands = commands[:]  # Iterating over a list is faster.
+        if commands and commands[0].HasField("v2") and (of_v2 := self._apply_v2(commands)):
+            return of_v2
         outcomes: list[Outcome] = []
-        left = iter(commands[:])  # Iterating over a list is faster.
+        left = iter(commands)
         # Either ends early when a command enables or disables authentication.
         while (self._apply_permitted if self.auth.enabled else self._apply_open)(left, outcomes):
             pass
+        return outcomes
+
+    def _apply_v2(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+        """Apply commands together if all are of the v2 API and none can be refused here; otherwise none."""
+        requests = [command.v2 for command in commands if command.HasField("v2")]
+        if len(requests) < len(commands) or self.auth.enabled or self.alarms:
+            return []
+        outcomes: list[Outcome] = [*self.v2.apply_all(requests)]
+        self.observer.applied("v2", requests, outcomes)
         return outcomes
 
     def _apply_open(self, commands: Iterator[command_pb2.Command], outcomes: list[Outcome]) -> bool:

@@ -30,7 +30,7 @@ TreeRow = tuple[str, str, str | None, int, int, int]
 _VALUE_COLUMN = 2
 _NODE = "SELECT value, created, modified, expires_ns FROM v2_nodes WHERE parent = ? AND name = ?"
 _SET_NODE = "INSERT OR REPLACE INTO v2_nodes VALUES (?, ?, ?, ?, ?, ?)"
-_SET_EVENT = "INSERT OR REPLACE INTO v2_events VALUES (?, ?, ?, ?, ?, ?)"
+_SET_EVENT = f"INSERT OR REPLACE INTO v2_events VALUES (?1 % {KEPT_EVENTS}, ?1, ?2, ?3, ?4, ?5)"
 _EVENT = 'SELECT "index", kind, path, nodes, body FROM v2_events WHERE slot = ?'
 _TREE = "SELECT parent, name, value, created, modified, expires_ns FROM v2_nodes"
 _ORDER = " ORDER BY parent, name"
@@ -56,7 +56,7 @@ class V2Tables:
         self._execute: Execute = connection.cursor().execute
         self._find: Execute = connection.cursor().execute
         self._put: Execute = connection.cursor().execute
-        self._put_event: Execute = connection.cursor().execute
+        self._put_events = connection.cursor().executemany
 
     # --- nodes --------------------------------------------------------------------------------------------
 
@@ -114,9 +114,9 @@ class V2Tables:
 
     # --- events -------------------------------------------------------------------------------------------
 
-    def add_event(self, event: EventRow) -> None:
-        """Add the event that follows the newest one. The oldest one is replaced when the ring is full."""
-        self._put_event(_SET_EVENT, (event.event_index % KEPT_EVENTS, *event))
+    def add_events(self, events: Iterable[EventRow]) -> None:
+        """Add the events that follow the newest one. Each replaces the oldest one when the ring is full."""
+        self._put_events(_SET_EVENT, events)
 
     def delete_event(self, index: int) -> None:
         self._execute("DELETE FROM v2_events WHERE slot = ?", (index % KEPT_EVENTS,))

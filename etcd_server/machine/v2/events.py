@@ -33,7 +33,11 @@ _ESCAPES = {character: f"\\u{ord(character):04x}" for character in "<>&\b\f\u202
 
 def quoted(text: str) -> str:
     """A JSON string as Go writes it."""
-    if _SPECIAL.search(text) is None:
+    # These searches are much faster than that of the pattern.
+    is_plain = text.isascii() and not (
+        "<" in text or ">" in text or "&" in text or "\b" in text or "\f" in text
+    )
+    if is_plain or _SPECIAL.search(text) is None:
         return encode_basestring(text)
     parts = [_ESCAPES.get(part) or encode_basestring(part)[1:-1] for part in _SPECIAL.split(text)]
     return f'"{"".join(parts)}"'
@@ -104,14 +108,11 @@ def tree(rows: Iterable[TreeRow], top: str, now_ns: int) -> list[str]:
     return found.get(top, [])[::-1]
 
 
-def event(action: str, changed: str, previous: str = "") -> str:
+def event(action: str, changed: str, previous: str = "") -> bytes:
     """An event as a line of JSON. changed, previous: nodes as JSON; empty: omitted."""
-    text = f'{{"action":"{action}"'
-    if changed:
-        text += f',"node":{changed}'
-    if previous:
-        text += f',"prevNode":{previous}'
-    return text + "}\n"
+    changed = changed and f',"node":{changed}'
+    previous = previous and f',"prevNode":{previous}'
+    return f'{{"action":"{action}"{changed}{previous}}}\n'.encode()
 
 
 def concerns(event: EventRow, path: str, *, is_recursive: bool) -> bool:

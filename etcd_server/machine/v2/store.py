@@ -13,7 +13,7 @@ Sources: etcd 3.4 etcdserver/api/v2store/store.go, etcdserver/api/v2error/error.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import Final
 
@@ -21,6 +21,7 @@ from etcd_server.api.encoding import bytes_field, integer_field
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2 import errors, events
 from etcd_server.machine.v2.errors import V2Refusal
+from etcd_server.machine.v2.read_cache import ReadCache
 from etcd_server.machine.v2.users import USERS_ROOT, V2Users
 from etcd_server.storage.v2_tables import KEPT_BYTES, KEPT_EVENTS, EventRow, NodeRow, V2Tables
 
@@ -29,10 +30,10 @@ FIRST_INDEX: Final = 3
 # etcd ignores the expiry of a new node before 2000 (minExpireTime in store.go).
 _EARLIEST_EXPIRY_NS = 946_684_800 * events.SECOND_NS
 
-_SUCCESS = integer_field(2, 200)
+_STATUS_FIELDS = {status: integer_field(2, status) for status in (200, 201)}
 
 Outcome = tuple[int, bytes]
-Answer = tuple[int, str]
+Answer = tuple[int, bytes]
 """HTTP status and body."""
 
 
@@ -48,12 +49,23 @@ class V2Store:
         self.counts = Counter[str]() if counts is None else counts
         self.index, self.nodes = tables.newest_event() or (FIRST_INDEX, 0)
         self.latest: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
+        self._unwritten: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
+        """The events of the running `apply_all`."""
         self._known_directory = ""
         """One that exists: usually the next node is created in the directory of the last one."""
+        self._read_cache = ReadCache()
 
     def apply(self, request: V2Request) -> Outcome:
         """Change the tree; the method must not be GET."""
-        return self._outcome(CHANGES[request.method], request)
+        return self.apply_all((request,))[0]
+
+    def apply_all(self, requests: Iterable[V2Request]) -> list[Outcome]:
+        """As `apply` for each request, but their events are written together."""
+        outcomes = [self._outcome(CHANGES[request.method], request) for request in requests]
+        if self._unwritten:
+            self._keep(list(self._unwritten))
+            self._unwritten.clear()
+        return outcomes
 
     def read(self, request: V2Request) -> Outcome:
         """Answer a GET: one node, or a directory with its content."""
@@ -62,12 +74,17 @@ class V2Store:
     def read_file(self, request: V2Request) -> Outcome | None:
         """The same for a file; None for all others. It takes little time."""
         path = request.path
-        row = self._tables.node(path) if path else None
-        if row is None or row[0] is None:
-            return None
+        fields = self._read_cache.get(path)
+        if fields is None:
+            row = self._tables.node(path) if path else None
+            if row is None or row[0] is None:
+                return None
+            body = events.event("get", events.node(path, row, request.time_ns))
+            fields = _STATUS_FIELDS[200] + bytes_field(3, body)
+            if not row[3]:  # Otherwise the answer has the remaining time.
+                self._read_cache.add(path, fields)
         self.counts["get"] += 1
-        body = events.event("get", events.node(path, row, request.time_ns))
-        return self.index, _SUCCESS + bytes_field(3, body.encode())
+        return self.index, fields
 
     def _outcome(self, method: Callable[[V2Store, V2Request], Answer], request: V2Request) -> Outcome:
         try:
@@ -75,9 +92,7 @@ class V2Store:
         except V2Refusal as refusal:
             self.counts[f"{_action(request)} failed"] += 1
             return refusal.outcome(self.index)
-        if request.method == V2Request.GET:
-            self.counts["get"] += 1
-        return self.index, integer_field(2, status) + bytes_field(3, body.encode())
+        return self.index, _STATUS_FIELDS[status] + bytes_field(3, body)
 
     @cached_property
     def users(self) -> V2Users:
@@ -119,16 +134,18 @@ class V2Store:
         """The index of the oldest event that is kept."""
         return self.index - len(self._sizes) + 1
 
-    def _keep(self, event: EventRow) -> None:
-        """Add the newest event, and remove the oldest ones beyond the limits."""
-        self._kept_bytes += len(event.body)
-        self._sizes.append(len(event.body))
-        self._tables.add_event(event)
-        if len(self._sizes) > KEPT_EVENTS:
-            self._kept_bytes -= self._sizes.popleft()  # The new event has replaced it.
+    def _keep(self, new: list[EventRow]) -> None:
+        """Add the newest events, and remove the oldest ones beyond the limits."""
+        sizes = [len(event.body) for event in new]
+        self._kept_bytes += sum(sizes)
+        self._sizes += sizes
+        while len(self._sizes) > KEPT_EVENTS:
+            self._kept_bytes -= self._sizes.popleft()  # A new event replaces it.
         while self._kept_bytes > KEPT_BYTES and len(self._sizes) > 1:
             self._tables.delete_event(self._oldest)
             self._kept_bytes -= self._sizes.popleft()
+        self._tables.add_events(new[-len(self._sizes) :])
+        self.latest += new
 
     def events_since(self, index: int, limit: int = KEPT_EVENTS) -> list[EventRow]:
         """The events from this index on, at most `limit`. Raises V2Refusal as `check_kept`."""
@@ -150,10 +167,12 @@ class V2Store:
     def _get(self, request: V2Request) -> Answer:
         path, now_ns = request.path, request.time_ns
         row = self._existing(path) if path else (None, 0, 0, 0)
-        if row[0] is not None:
-            return 200, events.event("get", events.node(path, row, now_ns))
-        rows = self._tables.tree(path) if request.recursive else self._tables.children(path)
-        return 200, events.event("get", events.node(path, row, now_ns, events.tree(rows, path, now_ns)))
+        nodes = []
+        if row[0] is None:
+            rows = self._tables.tree(path) if request.recursive else self._tables.children(path)
+            nodes = events.tree(rows, path, now_ns)
+        self.counts["get"] += 1
+        return 200, events.event("get", events.node(path, row, now_ns, nodes))
 
     def _existing(self, path: str) -> NodeRow:
         """The node at a path. Raises V2Refusal, with the first part of the path that is missing."""
@@ -216,7 +235,7 @@ class V2Store:
 
     def _replace(
         self, request: V2Request, action: str, path: str, value: str, former: NodeRow | None = None
-    ) -> str:
+    ) -> bytes:
         """Write a new node, also over a former one."""
         index = self.index + 1
         expires_ns = request.expires_ns if request.expires_ns >= _EARLIEST_EXPIRY_NS else 0
@@ -273,7 +292,7 @@ class V2Store:
             raise V2Refusal(errors.COMPARE_FAILED, " ".join(causes))
         return row
 
-    def _overwrite(self, request: V2Request, action: str, former: NodeRow) -> str:
+    def _overwrite(self, request: V2Request, action: str, former: NodeRow) -> bytes:
         """Change a node, which keeps its created index; a directory also its modified index."""
         path, index, expires_ns = request.path, self.index + 1, request.expires_ns
         former_value, created, modified, _ = former
@@ -304,9 +323,9 @@ class V2Store:
                 break
             path = expiry[1]
             self._remove(request, "expire", path, self._existing(path))
-        return 200, ""
+        return 200, b""
 
-    def _remove(self, request: V2Request, action: str, path: str, former: NodeRow) -> str:
+    def _remove(self, request: V2Request, action: str, path: str, former: NodeRow) -> bytes:
         """Delete a node with all nodes below it."""
         value, created, _, _ = former
         self._tables.delete_node(path)
@@ -314,6 +333,7 @@ class V2Store:
         if value is None:
             self.nodes -= self._tables.delete_tree(path)
             self._known_directory = ""
+            self._read_cache.clear()
         removed = events.node(path, (value, created, self.index + 1, 0), 0, has_value=False)
         previous = events.node(path, former, request.time_ns)
         kind = events.REMOVED_DIRECTORY if value is None else events.CHANGED
@@ -321,16 +341,15 @@ class V2Store:
 
     def _finish(
         self, request: V2Request, kind: int, action: str, path: str, changed: str, previous: str
-    ) -> str:
+    ) -> bytes:
         """Add the event of a change. Returns the body of the response."""
         self.index += 1
         self.counts[action] += 1
+        self._read_cache.forget(path)
         if path.startswith(USERS_ROOT):
             self.__dict__.pop("users", None)
         body = events.event(action, changed, previous)
-        event = EventRow(self.index, kind, path, self.nodes, body.encode())
-        self._keep(event)
-        self.latest.append(event)
+        self._unwritten.append(EventRow(self.index, kind, path, self.nodes, body))
         return events.event(action, "") if request.no_value and request.method != V2Request.DELETE else body
 
 

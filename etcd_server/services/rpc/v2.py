@@ -91,12 +91,13 @@ class V2Keys(Service):
         core = self._core
         refused = core.refuses_growth()
         for call_id, request, caller in calls:
-            if request.method == V2Request.GET:
+            method = request.method
+            if method == V2Request.GET:
                 if request.quorum:
                     self._reads.gathered.append((self._read, call_id, request))
                 else:
                     self._read(call_id, request)
-            elif refused is not None and request.method in _GROWS:
+            elif refused is not None and method in _GROWS:
                 core.refuse_growth(call_id, refused)
             elif reason := self._excess(request):
                 index, fields = V2Refusal(RAFT_INTERNAL_ERROR, reason).outcome(core.machine.v2.index)
@@ -108,7 +109,7 @@ class V2Keys(Service):
         """Which limit a change exceeds, or ""."""
         if request.path.count("/") > MAX_DEPTH:
             return f"a path has at most {MAX_DEPTH} parts"
-        if request.method in _GROWS and self._core.machine.v2.nodes >= MAX_NODES:
+        if self._core.machine.v2.nodes >= MAX_NODES and request.method in _GROWS:
             return f"the v2 API has at most {MAX_NODES} nodes"
         return ""
 

@@ -10,6 +10,7 @@ from etcd_server.api.proto.command_pb2 import Command
 from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.machine.v2.events import SECOND_NS, concerns, timestamp
+from etcd_server.machine.v2.read_cache import CACHE_BYTES, LARGEST_BYTES, ReadCache
 from etcd_server.storage.limit import ReadTooLong
 from etcd_server.storage.v2_tables import KEPT_BYTES, EventRow
 from tests.unit.machine.machines import Lab
@@ -92,6 +93,54 @@ def test_the_store_after_a_crash(lab: Lab) -> None:
     lab.replay()
     assert lab.content() == before
     assert (lab.machine.v2.index, lab.machine.v2.nodes) == (5, 3)
+
+
+@pytest.mark.parametrize(("count", "value_bytes"), [(700, 1), (2_500, 1), (25, 1 << 20)])
+def test_the_state_does_not_depend_on_how_changes_share_entries(
+    tmp_path_factory: pytest.TempPathFactory, count: int, value_bytes: int
+) -> None:
+    """The changes of an entry write their events together, also beyond both limits of the kept events."""
+    together, apart = (Lab(tmp_path_factory.mktemp("lab")) for _ in range(2))
+    for size_bytes in (1, value_bytes):
+        requests = [
+            V2Request(method=V2Request.PUT, path=f"/{n % 3}", value="x" * size_bytes) for n in range(count)
+        ]
+        commands = [Command(v2=request) for request in requests]
+        assert together.apply(*commands) == [apart.do(v2=request) for request in requests]
+        assert together.rows("v2_events") == apart.rows("v2_events")
+        assert together.machine.v2.take_events() == apart.machine.v2.take_events()
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "fields"),
+    [
+        ("PUT", "/d/f", {"value": "2"}),
+        ("PUT", "/d/f", {"value": "2", "prev_value": "1"}),
+        ("PUT", "/d/f", {"dir": True}),
+        ("PUT", "/d/f", {"refresh": True, "prev_exist": True, "ttl_s": 5}),
+        ("DELETE", "/d/f", {}),
+        ("DELETE", "/d", {"recursive": True}),
+    ],
+)
+def test_a_repeated_read_sees_each_change(lab: Lab, method: str, path: str, fields: dict[str, Any]) -> None:
+    do(lab, "PUT", "/d/f", "1")
+    request = V2Request(path="/d/f", time_ns=NOW_S * SECOND_NS)
+    before = lab.machine.read_v2(request)[1]
+    do(lab, method, path, **fields)
+    for _ in range(2):
+        request.time_ns += SECOND_NS
+        assert lab.machine.read_v2(request) == lab.machine.v2.read(request)
+        assert lab.machine.read_v2(request)[1] != before
+
+
+def test_the_cache_of_reads_is_bounded() -> None:
+    cache, answer = ReadCache(), bytes(LARGEST_BYTES // 2)
+    paths = [f"/{number}" for number in range(2 * CACHE_BYTES // len(answer))]
+    for path in paths:
+        cache.add(path, answer)
+    cache.add("/large", bytes(LARGEST_BYTES))
+    assert sum(len(cache.get(path, b"")) for path in paths) <= CACHE_BYTES
+    assert (cache.get(paths[-1]), cache.get("/large")) == (answer, None)
 
 
 def test_large_directories_are_left_to_another_thread(lab: Lab) -> None:
