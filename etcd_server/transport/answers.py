@@ -36,6 +36,14 @@ class HttpAnswer(NamedTuple):
     body: bytes
 
 
+def header_of(headers: Sequence[tuple[str, str]], wanted: str) -> str:
+    """The first value of a header of a request; empty if it has none. wanted: in lower case."""
+    for name, value in headers:
+        if name == wanted:
+            return value
+    return ""
+
+
 def error_text(status: int, text: str, *headers: tuple[str, str]) -> HttpAnswer:
     """An error in the format of Go's net/http: `text` and a line feed."""
     return HttpAnswer(status, [*headers, TEXT, NO_SNIFF], f"{text}\n".encode())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from google.protobuf.message import Message
 
@@ -14,6 +15,7 @@ from etcd_server.transport.grpc import AnswerFunction, Transport
 
 Beside = Callable[[Callable[[], Callable[[], None]]], None]
 """Runs a function in another thread; the loop then calls the function that it returns."""
+Convert = Callable[[bytes | EtcdError], HttpAnswer]
 
 
 class Exchange:
@@ -26,9 +28,8 @@ class Exchange:
         self._headers = headers
 
     def respond(self, answer: HttpAnswer) -> None:
-        self.transport.respond(
-            self.exchange_id, answer.status, [*answer.headers, *self._headers], answer.body
-        )
+        status, headers, body = answer
+        self.transport.respond(self.exchange_id, status, headers + self._headers, body)
 
     def begin(self, status: int, headers: Headers) -> None:
         self.transport.begin(self.exchange_id, status, [*headers, *self._headers])
@@ -54,6 +55,16 @@ class Exchange:
                 self.fail(error)
 
         return self.transport.call(batch, path, request, answered, caller)
+
+    def relay(self, batch: Batch, path: str, request: Message, convert: Convert, caller: Caller) -> None:
+        """Add the one call that this request needs, and respond with its converted answer."""
+        self.transport.call(batch, path, request, partial(self._relayed, convert), caller)
+
+    def _relayed(self, convert: Convert, answer: bytes | EtcdError) -> None:
+        try:
+            self.respond(convert(answer))
+        except Exception as error:
+            self.fail(error)
 
     def fail(self, error: Exception) -> None:
         """Answer 500, because handling the request has raised `error`."""

@@ -9,7 +9,7 @@ send some requests without an OPTIONS request before them (docs/adr/0006-tls.md)
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_server.transport.answers import Headers, HttpAnswer, error_text
+from etcd_server.transport.answers import Headers, HttpAnswer, error_text, header_of
 
 ANY = frozenset({"*"})
 
@@ -30,12 +30,12 @@ class AccessRules:
 
         headers: names in lower case.
         """
-        if not over_tls and not _allows_all(self.host_whitelist):
-            host = _hostname(_header(headers, "host") or _header(headers, ":authority"))
+        if not over_tls and self.host_whitelist and "*" not in self.host_whitelist:
+            host = _hostname(header_of(headers, "host") or header_of(headers, ":authority"))
             if host not in self.host_whitelist:
                 refusal = "is not in the host white list: refused as a possible DNS rebinding"
                 return error_text(421, f"the Host header names {host!r}, which {refusal}")
-        origin = _header(headers, "origin")
+        origin = header_of(headers, "origin")
         if origin and not self.cors & {origin, "*"} and not _is_same(origin, headers):
             return error_text(403, f"web pages of {origin!r} may not send requests: it is not in --cors")
         if method == "OPTIONS":
@@ -44,9 +44,11 @@ class AccessRules:
 
     def headers(self, headers: Sequence[tuple[str, str]]) -> Headers:
         """The headers to add to the answer to a request with these headers."""
+        if not self.cors:
+            return []
         if "*" in self.cors:
             origin = "*"
-        elif (origin := _header(headers, "origin")) not in self.cors:
+        elif (origin := header_of(headers, "origin")) not in self.cors:
             return []
         return [
             ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -55,17 +57,9 @@ class AccessRules:
         ]
 
 
-def _allows_all(listed: frozenset[str]) -> bool:
-    return not listed or "*" in listed
-
-
 def _is_same(origin: str, headers: Sequence[tuple[str, str]]) -> bool:
     """Whether the page itself comes from this server."""
-    return origin.partition("://")[2] == (_header(headers, "host") or _header(headers, ":authority"))
-
-
-def _header(headers: Sequence[tuple[str, str]], wanted: str) -> str:
-    return next((value for name, value in headers if name == wanted), "")
+    return origin.partition("://")[2] == (header_of(headers, "host") or header_of(headers, ":authority"))
 
 
 def _hostname(host: str) -> str:

@@ -67,10 +67,7 @@ class AuthV2:
 
         def proceed(batch: Batch, caller: Caller) -> None:
             wanted = V2AuthRequest(name=name, document=document)
-            exchange.ask(batch, _RPCS[request.method], wanted, answered, caller)
-
-        def answered(answer: bytes | EtcdError) -> None:
-            exchange.respond(self.answer(answer))
+            exchange.relay(batch, _RPCS[request.method], wanted, self.answer, caller)
 
         def refuse(reason: str) -> None:
             exchange.respond(refused(401, reason))

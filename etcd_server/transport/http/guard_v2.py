@@ -30,7 +30,7 @@ from etcd_server.machine.v2.users import ROOT, User
 from etcd_server.services.rpc.v2_auth import LOGIN
 from etcd_server.services.turn.caller import BY_MEMBER, Caller, CallerKind
 from etcd_server.services.turn.events import Batch
-from etcd_server.transport.answers import Request
+from etcd_server.transport.answers import Request, header_of
 from etcd_server.transport.exchanges import Exchange
 from etcd_server.transport.guard import SparingLog
 
@@ -106,7 +106,7 @@ class GuardV2:
     def enter(self, entrance: Entrance, batch: Batch) -> None:
         """Continue or refuse a request, now or after its password is checked."""
         request, machine = entrance.request, self._engine.machine
-        header = next((value for name, value in request.headers if name == "authorization"), "")
+        header = header_of(request.headers, "authorization")
         if machine.v2.users.enabled and not (entrance.is_of_cluster and machine.auth.enabled):
             if header:
                 self._log_in(entrance, header, batch, is_v2=True)

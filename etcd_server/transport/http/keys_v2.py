@@ -32,7 +32,7 @@ from etcd_server.machine.v2.users import USERS_ROOT, User
 from etcd_server.services.rpc.v2 import KEYS, WATCH
 from etcd_server.services.turn.caller import Caller, CallerKind
 from etcd_server.services.turn.events import Batch
-from etcd_server.transport.answers import JSON, Headers, HttpAnswer, Request
+from etcd_server.transport.answers import JSON, Headers, HttpAnswer, Request, header_of
 from etcd_server.transport.exchanges import Exchange
 from etcd_server.transport.http.guard_v2 import Entrance, GuardV2
 from etcd_server.transport.http.members_v2 import CLUSTER_ID_HEADER
@@ -68,8 +68,8 @@ codecs.register_error("each byte", lambda error: ("\ufffd" * (error.end - error.
 
 def parse(request: Request, now_ns: int) -> tuple[V2Request, bool]:
     """The request for the service, and whether it is a watch. Raises V2Refusal."""
-    form = _form(request)
-    path = _path(request.path)
+    form = _form(request) if request.query or request.body else {}
+    path = request.path.removeprefix(PATH).removesuffix("/")  # Empty for the root.
     if path.startswith(USERS_ROOT):
         raise V2Refusal(errors.UNAUTHORIZED, f"{USERS_ROOT} is reserved for users and roles")
     parsed = V2Request(method=_NUMBERS[request.method], path=path, time_ns=now_ns)
@@ -101,15 +101,10 @@ def parse(request: Request, now_ns: int) -> tuple[V2Request, bool]:
     return parsed, is_watch and not parsed.quorum
 
 
-def _path(path: str) -> str:
-    """The path of a node; empty for the root."""
-    return path.removeprefix(PATH).removesuffix("/")
-
-
 def _form(request: Request) -> dict[str, str]:
     form: dict[str, str] = {}
     if request.method in _WITH_BODY and request.body:
-        kind = next((value for name, value in request.headers if name == "content-type"), "")
+        kind = header_of(request.headers, "content-type")
         if kind == _FORM or kind.partition(";")[0].strip().lower() == _FORM:
             _read_pairs(request.body.decode("latin-1"), form)
     if request.query:
@@ -229,7 +224,11 @@ class KeysV2:
         if self._guard.is_open:
             caller = request.connection.caller_with(CallerKind.GATEWAY, {})
             self.send(parsed, is_watch, exchange, batch, caller)
-            return
+        else:
+            self._guard.enter(self._entrance(request, parsed, is_watch, exchange), batch)
+
+    def _entrance(self, request: Request, parsed: V2Request, is_watch: bool, exchange: Exchange) -> Entrance:
+        """A request as the guard takes it."""
 
         def permits(user: User | None) -> bool:
             path, is_write = request.path.removeprefix(PATH), request.method not in ("GET", "HEAD")
@@ -242,7 +241,7 @@ class KeysV2:
         def refuse(reason: str) -> None:
             exchange.respond(self.refused(V2Refusal(errors.UNAUTHORIZED, reason)))
 
-        self._guard.enter(Entrance(request, exchange, permits, proceed, refuse), batch)
+        return Entrance(request, exchange, permits, proceed, refuse)
 
     def send(
         self, parsed: V2Request, is_watch: bool, exchange: Exchange, batch: Batch, caller: Caller
@@ -251,12 +250,8 @@ class KeysV2:
         if is_watch:
             watch = _Watch(self, exchange)
             exchange.transport.open_stream(batch, exchange.exchange_id, WATCH, (parsed,), watch, caller)
-            return
-
-        def answered(answer: bytes | EtcdError) -> None:
-            exchange.respond(self.answer(answer))
-
-        exchange.ask(batch, KEYS, parsed, answered, caller)
+        else:
+            exchange.relay(batch, KEYS, parsed, self.answer, caller)
 
     def answer(self, answer: bytes | EtcdError) -> HttpAnswer:
         """The HTTP answer for a response of the service."""

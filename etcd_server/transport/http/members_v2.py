@@ -20,7 +20,7 @@ from typing import Any
 from etcd_server.api import errors, urls
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.transport.answers import JSON, TEXT, HttpAnswer, Request, error_text
+from etcd_server.transport.answers import JSON, TEXT, HttpAnswer, Request, error_text, header_of
 from etcd_server.transport.http.protojson import dump, is_unicode
 
 MEMBERS = "/v2/members"
@@ -147,7 +147,7 @@ def _member_id(name: str) -> int:
 
 
 def _peer_urls(request: Request) -> tuple[str, ...]:
-    given = next((value for name, value in request.headers if name == "content-type"), "")
+    given = header_of(request.headers, "content-type")
     kind = given.partition(";")[0].strip().lower() if ";" in given else given
     if kind != "application/json":
         raise _Refused(415, f"Bad Content-Type {kind}, accept application/json")

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import cache
-from typing import NamedTuple
+from dataclasses import dataclass
+from functools import cached_property
 
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
@@ -17,7 +17,8 @@ ANY_PORT: tuple[str, ...] = ()
 ANY_METHOD = ""
 
 
-class Route(NamedTuple):
+@dataclass(frozen=True)
+class Route:
     """Which handler answers a request.
 
     ports: names of the listeners, or ANY_PORT. methods: as in the header Allow, "GET, HEAD", or ANY_METHOD.
@@ -29,24 +30,28 @@ class Route(NamedTuple):
     path: str
     handler: Handler | None
 
+    @cached_property
+    def beginning(self) -> str:
+        """Of each path of this route."""
+        return self.path.removesuffix("*")
 
-@cache
-def _listed(methods: str) -> frozenset[str]:
-    return frozenset(methods.replace(",", " ").split())
+    @cached_property
+    def method_names(self) -> frozenset[str]:
+        """Empty for ANY_METHOD."""
+        return frozenset(self.methods.replace(",", " ").split())
 
 
 def find(table: Iterable[Route], port: str, method: str, path: str) -> Route | HttpAnswer:
     """The first route for a request. Without one: 405 if the path has routes for other methods, else 404."""
     allowed = []
     for route in table:
-        ports, methods, pattern = route[:3]
-        if ports and port not in ports:
+        if not path.startswith(route.beginning) or (route.path[-1] != "*" and path != route.path):
             continue
-        if path != pattern and not (pattern[-1] == "*" and path.startswith(pattern[:-1])):
+        if route.ports and port not in route.ports:
             continue
-        if methods == ANY_METHOD or method in _listed(methods):
+        if method in route.method_names or route.methods == ANY_METHOD:
             return route
-        allowed.append(methods)
+        allowed.append(route.methods)
     if allowed:
         return error_text(405, "Method Not Allowed", ("Allow", ",".join(allowed)))
     return error_text(404, "404 page not found")

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 
-from etcd_server.transport.answers import Headers, HttpAnswer, Request
+from etcd_server.transport.answers import Headers, HttpAnswer, Request, header_of
 from etcd_server.transport.exchanges import Exchange
 
 METHOD = "WEBSOCKET"
@@ -50,7 +50,7 @@ def is_opening(request: Request) -> bool:
 
 
 def _protocol(request: Request) -> str:
-    return next((value for name, value in request.headers if name == _PROTOCOL), "")
+    return header_of(request.headers, _PROTOCOL)
 
 
 def as_post(request: Request, message: bytes) -> Request:
