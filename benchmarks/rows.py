@@ -336,6 +336,8 @@ def leader_killed(trio: Trio, scale: Scale) -> Sample:
     return Sample({"pause_s": pause.longest_s})
 
 
+V2_TARGETS = (Target("rate", 2.0), Target("rss_mib", 0.5, at_most=True))
+
 ROWS = (
     Row("put-1", "put, 1 client", put_1, (Target("rate", 1.0),)),
     Row(
@@ -359,8 +361,8 @@ ROWS = (
     Row("range-100k", "range of 100,000 keys", range_100k, (Target("rate", 1.0),)),
     Row("stream-100k", "RangeStream of 100,000 keys", stream_100k, (Target("rate", 1.0),)),
     Row("lease-keepalive", "lease keep-alive, 1,000 streams", lease_keepalive),
-    Row("v2-set", "v2 API: set, 100 clients", v2_set, (Target("rate", 2.0),)),
-    Row("v2-get", "v2 API: get, 100 clients", v2_get, (Target("rate", 2.0),)),
+    Row("v2-set", "v2 API: set, 100 clients", v2_set, V2_TARGETS),
+    Row("v2-get", "v2 API: get, 100 clients", v2_get, V2_TARGETS),
     Row("tls-put-1000", "TLS: put, 1,000 clients", put_1000, (Target("rate", 1.5),), tls=True),
     Row(
         "tls-get",
