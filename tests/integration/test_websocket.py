@@ -199,6 +199,6 @@ def test_a_method_with_the_name_of_the_event_opens_nothing(server: LiveServer) -
         assert client.finish(client.request(headers)).headers[":status"] == "405"
         refused = client.finish(client.request([*headers, ("upgrade", "websocket")]))
         assert refused.reset is not None or refused.headers[":status"] == "400"
-    for more, status in (({}, 405), ({"Connection": "Upgrade", "Upgrade": "websocket"}, 500)):
+    for more in ({}, {"Connection": "Upgrade", "Upgrade": "websocket"}):
         answer = requests.request("WEBSOCKET", f"{server.url}/v3/watch", headers=more, timeout=LIMIT_S)
-        assert answer.status_code == status
+        assert answer.status_code == 405

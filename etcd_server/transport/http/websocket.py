@@ -44,8 +44,8 @@ class WebSocketExchange(Exchange):
 
 
 def is_opening(request: Request) -> bool:
-    """Whether the wire has accepted the request to open a WebSocket. A client can send a method of this name,
-    too, but over HTTP/2 it cannot send the header."""
+    """Whether the wire has accepted the request to open a WebSocket. A client can send a method of this name
+    only over HTTP/2, where it cannot send the header."""
     return request.method == METHOD and any(name == "upgrade" for name, _ in request.headers)
 
 

@@ -356,6 +356,10 @@ fn check(parts: &RequestParts) -> Result<(), StatusCode> {
     if expected.iter().any(|value| !value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
         return Err(StatusCode::EXPECTATION_FAILED);
     }
+    // Python would take it for a handshake that has been checked.
+    if parts.method == websocket::METHOD {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
+    }
     Ok(())
 }
 

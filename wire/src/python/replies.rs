@@ -84,17 +84,13 @@ pub fn parse_reply(reply: &Bound<'_, PyAny>, max_frame_bytes: usize) -> PyResult
         },
         operations::RESPOND => {
             let (status, headers) = status_and_headers(tuple, false)?;
-            let body = Bytes::copy_from_slice(tuple.get_borrowed_item(4)?.cast::<PyBytes>()?.as_bytes());
-            Command::Respond { status, headers, body }
+            Command::Respond { status, headers, body: body(tuple, 4)? }
         }
         operations::BEGIN => {
             let (status, headers) = status_and_headers(tuple, true)?;
             Command::Begin { status, headers }
         }
-        operations::CHUNK => {
-            let body = Bytes::copy_from_slice(tuple.get_borrowed_item(2)?.cast::<PyBytes>()?.as_bytes());
-            Command::Chunk { body }
-        }
+        operations::CHUNK => Command::Chunk { body: body(tuple, 2)? },
         operations::FRAME_OUT => return Ok(Reply::Frame(id, frame(tuple, max_frame_bytes)?)),
         operations::LINK_ACCEPT => Command::LinkAccept,
         operations::LINK_REFUSE | operations::FILE_REFUSE => {
@@ -130,6 +126,17 @@ fn status_and_text(tuple: &Bound<'_, PyTuple>, low: u16) -> PyResult<(u16, Strin
         return Err(PyValueError::new_err(format!("{status} is not a status from {low} to 599")));
     }
     Ok((status, tuple.get_borrowed_item(3)?.extract()?))
+}
+
+/// The item at `position` as an HTTP body. A large one is not copied, because that would block the loop.
+fn body(tuple: &Bound<'_, PyTuple>, position: usize) -> PyResult<Bytes> {
+    let item = tuple.get_borrowed_item(position)?;
+    let body = item.cast::<PyBytes>()?;
+    Ok(if body.as_bytes().len() < Framed::LARGE_BYTES {
+        Bytes::copy_from_slice(body.as_bytes())
+    } else {
+        Bytes::from_owner(PyBackedBytes::from(body.to_owned()))
+    })
 }
 
 /// A message: bytes, or a tuple of its parts.
