@@ -32,6 +32,7 @@ from etcd_server.services.turn.events import (
     STREAM_RESUMED,
     Batch,
     Effects,
+    Response,
     whole,
 )
 from etcd_server.transport import _wire
@@ -86,6 +87,7 @@ Gathered = tuple[Batch, list[object], list[tuple[Any, ...]]]
 """The engine's batch, the reports of threads, and plain HTTP requests."""
 Parse = Callable[[bytes], Message]
 AnswerFunction = Callable[["bytes | EtcdError"], None]
+PartsFunction = Callable[["Response | EtcdError"], None]
 MessageFunction = Callable[[bytes, Batch], None]
 
 
@@ -139,7 +141,7 @@ class Transport:
         self._counted: dict[
             int, str
         ] = {}  # paths of the streams whose messages to the client are counted here
-        self._functions: dict[int, AnswerFunction] = {}  # the member's own calls
+        self._functions: dict[int, PartsFunction] = {}  # the member's own calls
         self._sinks: dict[int, Sink] = {}  # streams over plain HTTP
         self._bodies: dict[int, Iterator[Message]] = {}  # their requests that are not in a batch yet
         self._open_ended: set[int] = set()  # those of WebSockets, which get more requests later
@@ -474,6 +476,12 @@ class Transport:
     ) -> int:
         """Add a call that was not received over gRPC to a batch; returns its id. `function` receives the
         answer."""
+        return self.call_for_parts(batch, path, request, lambda answer: function(whole(answer)), caller)
+
+    def call_for_parts(
+        self, batch: Batch, path: str, request: Message, function: PartsFunction, caller: Caller
+    ) -> int:
+        """As `call`, but the parts of a large answer are not joined."""
         call_id = self._next_own_id
         self._next_own_id -= 1
         self._functions[call_id] = function
@@ -568,7 +576,7 @@ class Transport:
             if arrival is None:
                 # The member's own call, or one that was cancelled.
                 if (function := self._functions.pop(call_id, None)) is not None:
-                    function(whole(answer))
+                    function(answer)
             elif type(answer) is bytes or type(answer) is tuple:
                 replies.append((_wire.REPLY, call_id, answer))
                 if not arrival.answered:

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from etcd_server.api.errors import DeadlineExceeded, EtcdError, Unimplemented
 from etcd_server.api.methods import Kind, Rpc
 from etcd_server.services.turn.caller import Caller, CallerKind
-from etcd_server.services.turn.events import Batch
+from etcd_server.services.turn.events import Batch, Response
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
@@ -222,7 +222,7 @@ class HttpFront:
         elif call.rpc.kind is Kind.UNARY:
             unary = _Unary(exchange, call.rpc, self._beside, self._calls)
             (request,) = call.requests
-            call_id = exchange.ask(batch, call.rpc.path, request, unary.answer, caller)
+            call_id = exchange.ask_for_parts(batch, call.rpc.path, request, unary.answer, caller)
             self._calls[exchange.exchange_id] = call_id
             if deadline_s < inf:
                 self._deadlines[call_id] = (deadline_s, unary.time_out)
@@ -281,16 +281,16 @@ class _Unary:
         self._beside = beside
         self._calls = calls
 
-    def answer(self, answer: bytes | EtcdError) -> None:
+    def answer(self, answer: Response | EtcdError) -> None:
         del self._calls[self._exchange.exchange_id]
         if isinstance(answer, EtcdError):
             self._exchange.respond(gateway.failure(answer))
-        elif len(answer) < LARGE_ANSWER_BYTES:
+        elif isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
             self._exchange.respond(gateway.answer(self._rpc, answer))
         else:
             self._beside(partial(self._convert, answer))
 
-    def _convert(self, answer: bytes) -> Callable[[], None]:
+    def _convert(self, answer: Response) -> Callable[[], None]:
         try:
             return partial(self._exchange.respond, gateway.answer(self._rpc, answer))
         except Exception as error:

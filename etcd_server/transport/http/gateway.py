@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 
 from etcd_server.api.errors import EtcdError, InvalidRequest, MessageTooLarge
 from etcd_server.api.methods import GATEWAY_PATHS, Kind, Rpc
+from etcd_server.services.turn.events import Response
 from etcd_server.transport.answers import JSON, Headers, HttpAnswer, Request, error_text
 from etcd_server.transport.http.protojson import (
     TooManyValues,
@@ -89,9 +90,15 @@ def next_request(path: str, body: bytes, max_message_bytes: int) -> Message:
         raise InvalidRequest(f"request body: {wrong}") from None
 
 
-def answer(rpc: Rpc, response: bytes) -> HttpAnswer:
-    """The answer to a unary call. response: the serialised response message."""
-    return HttpAnswer(200, [JSON, _FROM_GRPC], dump_message(rpc.response.FromString(response)))
+def answer(rpc: Rpc, response: Response) -> HttpAnswer:
+    """The answer to a unary call. response: the serialised message, or parts of it with whole fields.
+
+    Each part is parsed alone, because parsing holds the interpreter lock.
+    """
+    message = rpc.response()
+    for part in response if isinstance(response, tuple) else (response,):
+        message.MergeFromString(part)
+    return HttpAnswer(200, [JSON, _FROM_GRPC], dump_message(message))
 
 
 def failure(error: EtcdError) -> HttpAnswer:

@@ -119,16 +119,18 @@ def dump(value: object) -> bytes:
 def dump_message(message: Message) -> bytes:
     """The same as `dump(to_object(message))`, but converted in pieces. This limits the memory, and the time
     for which the interpreter lock is held, if a field has many elements."""
-    fields = []
-    for field, value in _present(message):
+    pieces = [b"{"]
+    for position, (field, value) in enumerate(_present(message)):
+        pieces += (b"," if position else b"", dump(field.name), b":")
         if field.is_repeated:
-            starts = range(0, len(value), _PIECE)
-            pieces = [dump([field.write(item) for item in value[n : n + _PIECE]])[1:-1] for n in starts]
-            written = b"[%s]" % b",".join(pieces)
+            for start in range(0, len(value), _PIECE):
+                items = [field.write(item) for item in value[start : start + _PIECE]]
+                pieces += (b"," if start else b"[", dump(items)[1:-1])
+            pieces.append(b"]")
         else:
-            written = dump(field.write(value))
-        fields.append(dump(field.name) + b":" + written)
-    return b"{%s}" % b",".join(fields)
+            pieces.append(dump(field.write(value)))
+    pieces.append(b"}")
+    return b"".join(pieces)  # Unlike other copies, a large join releases the lock.
 
 
 _PIECE = 200

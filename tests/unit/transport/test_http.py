@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import socket
+import tracemalloc
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 
 import pytest
 
+from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.member.engine import SERVED
 from etcd_server.services.turn.events import STREAM_HALF_CLOSE, STREAM_MESSAGE, STREAM_OPEN, Batch, Effects
 from etcd_server.transport import _wire
@@ -217,6 +220,22 @@ def test_a_call_that_no_client_waits_for_is_cancelled(front: Front) -> None:
     answer(front, front.take(LOCK, FAR, 100.0))
     front.front.tick(Batch(), 200.0)
     assert front.front._calls == {} and front.statuses() == [504]
+
+
+def test_the_parts_of_a_large_range_are_joined_beside_the_loop(front: Front) -> None:
+    works: list[Callable[[], Callable[[], None]]] = []
+    front.front._beside = works.append
+    part = rpc_pb2.RangeResponse(kvs=[{"key": b"k", "value": bytes(100_000)}]).SerializeToString()
+    parts = (*[part] * 40, rpc_pb2.RangeResponse(count=40).SerializeToString())
+    [[(call_id, _, _)]] = front.take("/v3/kv/range", FAR, 100.0).calls.values()
+    tracemalloc.start()
+    front.transport.perform(Effects(answers=[(call_id, parts)]))
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < 10 * len(part)
+    works.pop()()()
+    document = json.loads(front.transport._replies.pop()[4])
+    assert (len(document["kvs"]), document["count"]) == (40, "40")
 
 
 def kinds(batch: Batch, stream_id: int) -> Counter[int]:
