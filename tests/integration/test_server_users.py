@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 import requests
 
+from etcd_client import Client
+from etcd_client.past import times_of
 from tests import servers
 from tests.live import wait_until
 
@@ -66,6 +68,18 @@ def test_the_gateway(member: servers.Server) -> None:
     assert put("r", Authorization=token(member, "eve")) == (200, None)
     assert put("r", Authorization=f"Bearer {token(member, 'eve')}") == (200, None)
     assert put("x", Authorization=token(member, "eve")) == (403, "etcdserver: permission denied")
+
+
+def test_the_times_of_revisions_need_a_user(member: servers.Server) -> None:
+    def ask(**headers: str) -> tuple[int, Any]:
+        answer = requests.post(f"{member.url}/revisions", json={"of": []}, headers=headers, timeout=60)
+        return answer.status_code, answer.json().get("message")
+
+    assert ask() == (400, "etcdserver: user name is empty")
+    assert ask(Authorization="abc") == (401, "etcdserver: invalid auth token")
+    assert ask(Authorization=token(member, "eve")) == (200, None)
+    with Client(member.url, user="eve", password="eve") as client:
+        assert times_of(client, [1 << 40]) == [None]
 
 
 def test_pages_that_change_something(member: servers.Server) -> None:

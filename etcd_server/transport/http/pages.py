@@ -15,14 +15,14 @@ from etcd_server.api.errors import EtcdError, NoLeader
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.alarms import name_of
 from etcd_server.services.member.engine import Engine
-from etcd_server.services.turn.caller import Caller
+from etcd_server.services.turn.caller import Caller, CallerKind
 from etcd_server.services.turn.events import Batch
 from etcd_server.storage.revision_times import RevisionTimes
 from etcd_server.transport.answers import HttpAnswer, Request
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import Transport
-from etcd_server.transport.http import health, members_v2, revisions, stats_v2
+from etcd_server.transport.http import gateway, health, members_v2, revisions, stats_v2
 from etcd_server.transport.http.debug import debug_variables
 from etcd_server.transport.http.guard_v2 import Entrance, GuardV2, is_root
 from etcd_server.transport.http.health import HealthSnapshot, Read, Versions
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from etcd_server.transport.metrics.pages import Metrics
 
 RANGE = "/etcdserverpb.KV/Range"
+STATUS = "/etcdserverpb.Maintenance/Status"
 HEALTH_KEY = b"health"
 """The key that health checks read, as in etcd. It need not exist."""
 ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
@@ -136,7 +137,7 @@ class Pages:
                 exchange.ask(batch, RANGE, key_range, partial(received, read))
 
     def revisions(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """/revisions. Another thread reads the file."""
+        """/revisions, for those who may ask for the status. Another thread reads the file."""
 
         def answer() -> Callable[[], None]:
             try:
@@ -144,7 +145,14 @@ class Pages:
             except Exception as error:
                 return partial(exchange.fail, error)
 
-        self._beside(answer)
+        def checked(result: bytes | EtcdError) -> None:
+            if isinstance(result, EtcdError):
+                exchange.respond(gateway.failure(result))
+            else:
+                self._beside(answer)
+
+        caller = request.connection.caller_with(CallerKind.GATEWAY, dict(request.headers))
+        exchange.ask(batch, STATUS, rpc_pb2.StatusRequest(), checked, caller)
 
     def members(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         """GET of /v2/members and the paths below it."""
