@@ -47,6 +47,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_REFUSAL = {"alarm": "CORRUPT", "memberID": "1"}
+"""The alarm that makes a cluster refuse changes. IDs of members are hashes, so it is not the alarm of one."""
+
 DEFAULT_IDLE_TIMEOUT_S = 60.0
 
 
@@ -370,14 +373,13 @@ class Client:
 
         Watches continue. `accept_changes` or `etcdctl alarm disarm` ends it.
         """
-        body = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": str(self.status().member_id)}
-        return self._call("/v3/maintenance/alarm", body, Header.from_json).revision
+        return self._call(
+            "/v3/maintenance/alarm", {**_REFUSAL, "action": "ACTIVATE"}, Header.from_json
+        ).revision
 
     def accept_changes(self) -> None:
-        """Disarms all alarms CORRUPT."""
-        body = {"action": "GET", "alarm": "CORRUPT"}
-        for alarm in self._call("/v3/maintenance/alarm", body, lambda answer: answer.get("alarms", ())):
-            self._call("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"}, Header.from_json)
+        """Disarms the alarm of `refuse_changes`. Those of members with damaged data stay."""
+        self._call("/v3/maintenance/alarm", {**_REFUSAL, "action": "DEACTIVATE"}, Header.from_json)
 
     def member_list(self, *, linearizable: bool = True) -> tuple[Member, ...]:
         """The members of the cluster. linearizable is ignored by etcd before 3.5."""

@@ -58,13 +58,15 @@ class Takeover:
     def run(self) -> None:
         """Copies all changes since the snapshot, and ends the source's service for changes.
 
-        Raises InputError if the copy does not have the state of a snapshot of the source, Compacted if the
-        source no longer has the changes since then.
+        Raises InputError if the copy does not have the state of a snapshot of the source, or the source no
+        longer has the changes since then; Compacted if it loses them meanwhile.
         """
         copied, present = (_position(client) for client in (self._copy, self._source))
         if copied[1] == present[1]:
             raise InputError("source and destination are the same cluster: expected another one")
         self.revision = copied[0]
+        if self.revision < present[0]:
+            self._check_history()
         if self.revision > present[0] or self._has_other_changes():
             raise InputError(
                 f"the destination has changes of its own up to revision {self.revision}: expected one that "
@@ -74,6 +76,19 @@ class Takeover:
             self._copy_leases()
             self._catch_up()
             self._end()
+
+    def _check_history(self) -> None:
+        """Raises InputError if the source has compacted a revision that is not copied yet.
+
+        A watch would not always tell: it can begin at the revision of a compaction, whose deletions are gone.
+        """
+        try:
+            self._tried(lambda: self._source.range(b"\0", revision=self.revision, count_only=True))
+        except Compacted:
+            raise InputError(
+                f"the source has compacted its changes after revision {self.revision}: expected all of them; "
+                "restore the destination from a new snapshot"
+            ) from None
 
     def _has_other_changes(self) -> bool:
         """Whether the latest changes of the copy are not those of the source with the same revisions."""
@@ -140,6 +155,7 @@ class Takeover:
         """Copies the changes up to a revision, which exists. Changes after it may be copied, too."""
         if self.revision >= last:
             return
+        self._check_history()
         with self._source.watch(prefix=b"", start_revision=self.revision + 1) as watch:
             for batch in watch:
                 for events in by_revision(batch.events):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -175,6 +176,27 @@ def test_a_snapshot_without_history(tmp_path: Path) -> None:
             assert new.put("a", "1").revision == takeover.revision + 1
 
 
+def test_a_deletion_that_is_compacted_before_it_is_copied(
+    servers: tuple[Server, Server], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A watch from the revision of a compaction is accepted, but the deletion may have no event."""
+    with Client(servers[0].url) as source, Client(servers[1].url) as copy, ThreadPoolExecutor() as threads:
+
+        def compact_meanwhile() -> tuple[int, ...]:
+            request = rpc_pb2.CompactionRequest(revision=source.delete("old/4").revision, physical=True)
+            with Calls(servers[0].address) as calls:
+                calls.call("/etcdserverpb.KV/Compact", request)
+            return ()
+
+        monkeypatch.setattr(source, "leases", compact_meanwhile)
+        try:
+            with pytest.raises(InputError, match="has compacted its changes after revision"):
+                threads.submit(Takeover(source, copy).run).result(LIMIT_S)
+            assert source.put("a", "1").revision
+        finally:
+            source.close()
+
+
 def test_the_source_continues_if_the_answer_to_its_alarm_is_lost(
     servers: tuple[Server, Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,3 +211,13 @@ def test_the_source_continues_if_the_answer_to_its_alarm_is_lost(
         with pytest.raises(InputError, match="lost"):
             Takeover(source, copy).run()
         assert source.put("a", "1").revision
+
+        # The alarm of a member whose data is damaged must stay.
+        member_id = source.status().member_id
+        with Calls(servers[0].address) as calls:
+            alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm="CORRUPT")
+            calls.call("/etcdserverpb.Maintenance/Alarm", alarm)
+            refuse()
+            source.accept_changes()
+            left = calls.call("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest()).alarms
+        assert [each.memberID for each in left] == [member_id]
