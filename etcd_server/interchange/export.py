@@ -14,7 +14,6 @@ import hashlib
 import json
 import os
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
@@ -35,12 +34,9 @@ from etcd_server.storage.schema import last_of
 Item = tuple[bytes, bytes]
 
 _CACHE_BYTES = 4 << 20
-# A pause after each step of about 0.5 ms. Without it, the operating system would let this process have a
-# processor for several milliseconds at a time, while requests of clients wait for it.
 _STEP_ROWS = 100
-_STEP_BYTES = 256 * 1024
-_PAUSE_S = 0.0005
-_BUFFER_BYTES = 1 << 20
+_STEP_BYTES = 64 * 1024
+"""Small, because `pacing.py` cannot interrupt a write or a hash."""
 
 
 class ParentEnded(Exception):
@@ -66,7 +62,6 @@ def write(state_path: str, file: BinaryIO, storage_version: str) -> int:
     file.seek(0)
     while chunk := file.read(_STEP_BYTES):
         digest.update(chunk)
-        time.sleep(_PAUSE_S)
     file.write(digest.digest())
     file.flush()
     return size_bytes
@@ -98,7 +93,6 @@ def _keys(tables: KeyTables, meta: Meta) -> Iterator[Item]:
         for packed, is_tombstone, kv in rows:
             yield etcd_row(packed, is_tombstone, kv)
         position = rows[-1][0] + 1
-        time.sleep(_PAUSE_S)
         if os.getppid() != parent:
             raise ParentEnded
 
@@ -198,12 +192,12 @@ def _revision(main: int) -> bytes:
 def _opened(descriptor: int, state_path: str, keys: Sequence[str]) -> BinaryIO:
     """The file to write. keys: of the state and for the file, in hexadecimal digits; empty: no encryption."""
     if not keys:
-        return os.fdopen(descriptor, "r+b", buffering=_BUFFER_BYTES)
+        return os.fdopen(descriptor, "r+b", buffering=_STEP_BYTES)
     from etcd_server.storage.cipher_file import open_encrypted
 
     key, file_key = (DataKey(bytes.fromhex(digits)) for digits in keys)
     use_key([os.path.dirname(state_path)], key)
-    return open_encrypted(descriptor, file_key, _BUFFER_BYTES)
+    return open_encrypted(descriptor, file_key, _STEP_BYTES)
 
 
 def main() -> int:
@@ -212,7 +206,7 @@ def main() -> int:
     state_path, descriptor, storage_version = sys.argv[1:]
     try:
         with _opened(int(descriptor), state_path, sys.stdin.read().split()) as file:
-            print(write(state_path, file, storage_version))
+            print(write(state_path, file, storage_version), flush=True)
     except ParentEnded:
         return 1
     except (StorageError, OSError) as error:

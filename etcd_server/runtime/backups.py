@@ -8,7 +8,6 @@ exists only for it. The process gets both keys on its standard input.
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import subprocess
@@ -26,6 +25,7 @@ from typing import BinaryIO
 import etcd_server
 from etcd_server.api.errors import DeviceFull, EtcdError, Internal
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.interchange import pacing
 from etcd_server.runtime.disk_maintenance import lowest_room_bytes
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.services.turn.events import Effects
@@ -36,15 +36,23 @@ from etcd_server.storage.errors import StorageError
 
 log = logging.getLogger("etcd_server")
 
-PART_BYTES = 64 * 1024
-"""Small, because the loop converts each part to JSON for clients of the gateway."""
+SMALLEST_PART_BYTES, LARGEST_PART_BYTES = 64 * 1024, 1024 * 1024
+"""Small if possible, because the loop converts each part to JSON for clients of the gateway."""
+LEAST_BYTES_PER_S = 25_000_000
 PAUSE_S = 0.001
 """Between two parts: 60 MB/s at most, so that requests of other clients are not delayed."""
 TRAILER_BYTES = 32
 _PROGRAM = (
-    "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
-    "from etcd_server.interchange.export import main; sys.exit(main())"
+    "import os, sys; sys.path[:] = sys.argv[4:]; del sys.argv[4:]; "
+    f"from {pacing.__name__} import begin; begin(); "
+    "from etcd_server.interchange.export import main; os._exit(main())"
 )
+
+
+def part_bytes(interval_s: float) -> int:
+    """The size of a part, if the one before it took this long. The loop takes one part in a turn, and the
+    turns of a busy member are long."""
+    return max(SMALLEST_PART_BYTES, min(int(interval_s * LEAST_BYTES_PER_S), LARGEST_PART_BYTES))
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +80,11 @@ class Backups:
         self._post = post
         self._version = storage_version
         self._running: dict[int, Backup] = {}
+
+    @property
+    def running(self) -> int:
+        """The number of clients that are receiving a snapshot."""
+        return len(self._running)
 
     def perform(self, effects: Effects) -> None:
         """Start, continue and end backups. The state must have been committed."""
@@ -173,7 +186,7 @@ class Backup:
         """Write the state to the file; returns its size without the trailer. Raises StorageError, OSError."""
         descriptor = file.fileno()
         path = [str(Path(etcd_server.__file__).parents[1]), *sys.path]
-        arguments = [json.dumps(path), self._directory.state_path, str(descriptor), self._version]
+        arguments = [self._directory.state_path, str(descriptor), self._version, *path]
         with self._starting:
             if self._is_stopped:
                 raise StorageError("it was stopped")
@@ -196,10 +209,12 @@ class Backup:
     def _send(self, file: BinaryIO, size_bytes: int) -> bool:
         """Post all parts, each when it is wanted; returns False if the client does not want the rest."""
         position, end = 0, size_bytes + TRAILER_BYTES
+        interval_s = 0.0
         while position < end:
+            begun_s = time.monotonic()
             # The trailer is a part of its own, as in etcd.
             limit = size_bytes - position if position < size_bytes else TRAILER_BYTES
-            blob = os.pread(file.fileno(), min(PART_BYTES, limit), position)
+            blob = os.pread(file.fileno(), min(part_bytes(interval_s), limit), position)
             if not blob:
                 raise StorageError("its file is incomplete")
             if self._file_key is not None:
@@ -212,4 +227,5 @@ class Backup:
             if not self._wanted.get():
                 return False
             time.sleep(PAUSE_S)
+            interval_s = time.monotonic() - begun_s
         return True

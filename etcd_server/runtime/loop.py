@@ -158,8 +158,9 @@ class Loop:
         """Whether a single client is waiting in the cluster.
 
         On its own member, its call is the only one. Another member can only judge by the size of the entries.
+        A client that receives a snapshot does not count: it can wait for a write.
         """
-        open_calls = self._transport.open_calls
+        open_calls = self._transport.open_calls - self._exchange.running_backups
         if open_calls or not effects.persist:
             return open_calls == 1
         return (

@@ -48,6 +48,11 @@ class SnapshotExchange:
         self._readers = readers
         self._backups = backups
 
+    @property
+    def running_backups(self) -> int:
+        """The number of clients that are receiving a snapshot."""
+        return self._backups.running
+
     def take(self, news: Copied | Inspected | BackupRead, batch: Batch) -> None:
         """Handle a report of the snapshot worker or of a backup."""
         if isinstance(news, BackupRead):

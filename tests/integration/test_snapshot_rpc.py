@@ -188,4 +188,4 @@ def test_a_client_that_reads_nothing_holds_little(tmp_path: Path) -> None:
         for each in running:
             each.cancel()
         wait_until(lambda: not temporary(), "the files of cancelled backups are closed")
-        assert len(save(calls)) > 180
+        assert sum(len(part.blob) for part in save(calls)) > 12_000_000

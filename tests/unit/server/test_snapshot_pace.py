@@ -1,0 +1,47 @@
+"""A snapshot delays a single client little, and still ends soon on a busy member."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from unittest.mock import Mock
+
+from etcd_server.interchange import pacing
+from etcd_server.runtime import backups
+from etcd_server.runtime.loop import Loop
+from etcd_server.services.turn.events import Effects
+from tests.markdown import ROOT
+
+_PACED = """
+import os
+from etcd_server.interchange import pacing
+pauses = []
+pacing.pause_s = lambda passed_s, cpu_s: pauses.append(cpu_s) or 1e-6
+pacing.begin()
+while len(pauses) < 20:
+    pass
+os._exit(0)
+"""
+
+
+def test_code_without_pauses_of_its_own_is_interrupted() -> None:
+    subprocess.run([sys.executable, "-c", _PACED], cwd=ROOT, timeout=60, check=True)
+
+
+def test_a_process_that_has_waited_for_a_processor_makes_no_pause() -> None:
+    assert pacing.pause_s(passed_s=2.5, cpu_s=1.0) > 0
+    assert pacing.pause_s(passed_s=6.0, cpu_s=1.0) == 0
+
+
+def test_the_parts_grow_with_the_turns_of_the_loop() -> None:
+    """One part is sent in a turn, and a turn with a thousand clients takes 10 ms or more."""
+    assert backups.part_bytes(backups.PAUSE_S) == backups.SMALLEST_PART_BYTES
+    assert backups.part_bytes(0.01) / 0.01 >= 20e6
+    assert backups.part_bytes(3600.0) == backups.LARGEST_PART_BYTES
+
+
+def test_a_snapshot_does_not_count_as_a_second_client() -> None:
+    loop = Mock(**{"_transport.open_calls": 2, "_exchange.running_backups": 1})
+    assert Loop._is_alone(loop, Effects())
+    loop._exchange.running_backups = 0
+    assert not Loop._is_alone(loop, Effects())
