@@ -188,18 +188,19 @@ class Server:
 
     def cpu_s(self) -> float:
         """The CPU seconds since its start, user and system, of all threads."""
-        return cpu_s(self._pid, self.binary.name)
+        return cpu_s(self.pid, self.binary.name)
 
     def memory(self) -> Memory:
         """Its current memory."""
-        return memory(self._pid, self.binary.name)
+        return memory(self.pid, self.binary.name)
 
     def disk_bytes(self) -> int:
         """The size of its data directory."""
         return sum(path.stat().st_blocks * 512 for path in self.data_dir.rglob("*") if path.is_file())
 
     @property
-    def _pid(self) -> int:
+    def pid(self) -> int:
+        """The ID of its process, while it runs."""
         assert self._process is not None
         return self._process.pid
 

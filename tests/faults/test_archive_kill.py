@@ -27,7 +27,8 @@ from tests.unit.machine.machines import Lab
 ROUNDS = int(os.environ.get("ARCHIVE_ROUNDS", "3"))
 SEED = int(os.environ.get("ARCHIVE_SEED", "1"))
 CLIENTS, KEYS = 4, 5
-RESTORES = 4
+RESTORES = ROUNDS + 1
+"""Of revisions, and as many of times."""
 LATENESS_S = 3.0
 """The times of the archive are exact to about a second; a loaded machine adds to it."""
 
@@ -94,6 +95,7 @@ def check(
         assert ledger[value].key == key and ledger[value].revision in (0, revision)
 
 
+@pytest.mark.timeout(max(400, 60 * ROUNDS))
 def test_any_state_can_be_restored(tmp_path: Path) -> None:
     draw = random.Random(SEED)
     archived, work = tmp_path / "archive", tmp_path / "work"
