@@ -13,16 +13,26 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the command; returns the exit status."""
     arguments = sys.argv[1:] if arguments is None else arguments
     try:
-        if arguments in (["--version"], ["-version"], ["version"]):
-            from etcd_server.version import describe
-
-            print(describe(), end="")
-            return 0
-        from etcd_server.startup.commands import run
-
-        return run(arguments)
+        status = _run(arguments)
+        print(end="", flush=True)
+        return status
     except KeyboardInterrupt:
         return INTERRUPTED
+    except OSError as error:
+        from etcd_client.ctl.commandline import report_lost_output
+
+        return report_lost_output("etcd-py", error)
+
+
+def _run(arguments: list[str]) -> int:
+    if arguments in (["--version"], ["-version"], ["version"]):
+        from etcd_server.version import describe
+
+        print(describe(), end="")
+        return 0
+    from etcd_server.startup.commands import run
+
+    return run(arguments)
 
 
 if __name__ == "__main__":

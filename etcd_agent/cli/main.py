@@ -289,6 +289,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     except AgentError as error:
         click.echo(f"etcd-py-agent: {error}", err=True)
         sys.exit(error.exit_status)
+    except OSError as error:
+        from etcd_client.ctl.commandline import report_lost_output
+
+        sys.exit(report_lost_output("etcd-py-agent", error))
 
 
 if __name__ == "__main__":

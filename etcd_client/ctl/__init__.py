@@ -83,6 +83,9 @@ def commands(**options: Any) -> None:
     The options below may stand anywhere, and each can be set in the environment: ETCDCTL_ and the long
     option, such as ETCDCTL_ENDPOINTS, ETCDCTL_COMMAND_TIMEOUT or ETCDCTL_PASSWORD.
 
+    The commands for files are passed on to etcd-pyutl: backup, sql, import, hashkv, snapshot status and
+    snapshot restore.
+
     \b
     Exit status:
       0    done

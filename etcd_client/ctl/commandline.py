@@ -5,6 +5,7 @@ The table of commands is in `etcd_client/ctl/__init__.py`. A command's module is
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from collections.abc import Iterator, Mapping, MutableMapping
@@ -16,8 +17,9 @@ import click
 
 FAILED, CONNECTION, INPUT, FEATURE, ENDED, ARGUMENTS, INTERRUPTED = 1, 2, 3, 4, 5, 128, 130
 """etcdctl's exit statuses (pkg/cobrautl/error.go), and that of an interruption from the keyboard."""
-ON_FILES = frozenset({"backup", "hashkv", "import", "sql"})
-"""Commands of etcd-pyutl, which needs no server."""
+UTILITY = "etcd-pyutl"
+ON_FILES = frozenset({"backup", "hashkv", "import", "sql", "snapshot restore", "snapshot status"})
+"""Commands that are passed on to UTILITY, which is a part of the server."""
 _TRUE, _FALSE = {"1", "t", "T", "true", "True", "TRUE"}, {"0", "f", "F", "false", "False", "FALSE"}
 
 
@@ -35,18 +37,32 @@ def open_streams() -> None:
 
 
 def end(status: int) -> NoReturn:
-    """End the process after writing the rest of the output.
-
-    If that fails, the rest is dropped. Otherwise Python would try it again, and end with status 120.
-    """
+    """End the process after writing the rest of the output."""
     try:
         sys.stdout.flush()
     except OSError as error:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        drop_output()
         if not status:
             click.echo(f"Error: the output cannot be written: {error.strerror}", err=True)
             status = FAILED
     sys.exit(status)
+
+
+def drop_output() -> None:
+    """Drop output that could not be written. Otherwise Python would try it again, and end with status 120."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def report_lost_output(program: str, error: OSError) -> int:
+    """Print the line for output to a full disk or a closed pipe; returns the exit status.
+
+    Raises any other error again.
+    """
+    if error.filename is not None or error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EPIPE):
+        raise error
+    drop_output()
+    click.echo(f"{program}: the output cannot be written: {error.strerror}", err=True)
+    return FAILED
 
 
 class Failure(click.ClickException):
@@ -124,9 +140,10 @@ class Program(click.Group):
             if name is None:
                 if not strict:
                     return args
+                if " ".join([*path, word]) in ON_FILES:
+                    _become_utility(args)
                 words = " ".join([program, *path])
-                hint = f"see {words} --help" if path or word not in ON_FILES else f"use etcd-pyutl {word}"
-                raise Failure(f'unknown command "{word}" for "{words}"; {hint}')
+                raise Failure(f'unknown command "{word}" for "{words}"; see {words} --help')
             path.append(name)
             command = command.commands[name]
         return [*path, *_plain([*options, *rest], command)] if path else args
@@ -146,6 +163,16 @@ class Program(click.Group):
             if rows:
                 with formatter.section(title):
                     formatter.write_dl(rows)
+
+
+def _become_utility(args: list[str]) -> NoReturn:
+    """Replace this process by UTILITY: the one beside this program, or one in PATH. Raises Failure."""
+    from shutil import which
+
+    found = which(UTILITY, path=os.path.dirname(sys.argv[0])) or which(UTILITY)
+    if found is None:
+        raise Failure(f"this command needs {UTILITY}, which was not found; install the package etcd-py")
+    os.execv(found, [found, *args])
 
 
 def _named(group: click.Group, word: str) -> str | None:

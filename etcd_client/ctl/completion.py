@@ -39,8 +39,7 @@ def steps(incomplete: str, keys: list[bytes]) -> list[str]:
 
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
-@click.pass_context
-def completion(context: click.Context, shell: str) -> None:
+def completion(shell: str) -> None:
     """Print the completion script of a shell. It completes commands, options and the keys of the server.
 
     \b
@@ -49,13 +48,18 @@ def completion(context: click.Context, shell: str) -> None:
       etcd-pyctl completion powershell | Out-String | Invoke-Expression
       etcd-pyctl completion fish > ~/.config/fish/completions/etcd-pyctl.fish
     """
+    click.echo(script(shell, "_ETCD_PYCTL_COMPLETE"))
+
+
+def script(shell: str, variable: str) -> str:
+    """The completion script of the running program. variable: by which the shell asks for completions."""
     from click.shell_completion import get_completion_class
 
     from etcd_client.ctl.powershell import register
 
     register()
 
-    root = context.find_root()
+    root = click.get_current_context().find_root()
     made = get_completion_class(shell)
     assert made is not None
-    click.echo(made(root.command, {}, root.command_path, "_ETCD_PYCTL_COMPLETE").source())
+    return made(root.command, {}, root.command_path, variable).source()

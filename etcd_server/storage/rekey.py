@@ -1,4 +1,4 @@
-"""Writes the databases of a stopped member anew with another data key, or with none.
+"""Writes the databases of a stopped member anew with another data key, with none, or with the same.
 
 The old files stay as they are until both new ones are complete and synced; see `directory/rekey_plan.py` for
 the replacement. After a crash at any point, one key opens both files, and the command can be repeated.
@@ -48,17 +48,35 @@ def rekey(
     try:
         if key == new_key:
             return False
-        directory.check_restore_is_whole()
-        directory.check_log_is_there()
-        if (pending := pending_plan(directory)) is not None:
-            raise pending
         _write(directory, new_key, tell)
     finally:
         directory.close()
     return True
 
 
+def defragment(data_dir: str, key: DataKey | None) -> tuple[int, int]:
+    """Write the databases anew, without free pages; returns their size before and after, in bytes.
+
+    Raises StorageError, as `rekey`.
+    """
+    if not os.path.exists(os.path.join(data_dir, "format")):
+        DataDirectory.open_offline(
+            data_dir, key
+        ).close()  # It says what is there instead, and creates nothing.
+    directory = DataDirectory.open(data_dir, key=key)
+    try:
+        before_bytes = sum(map(_with_journal_bytes, directory.database_paths))
+        _write(directory, key, lambda written_bytes, expected_bytes: None)
+        return before_bytes, sum(map(_with_journal_bytes, directory.database_paths))
+    finally:
+        directory.close()
+
+
 def _write(directory: DataDirectory, new_key: DataKey | None, tell: Callable[[int, int], None]) -> None:
+    directory.check_restore_is_whole()
+    directory.check_log_is_there()
+    if (pending := pending_plan(directory)) is not None:
+        raise pending
     # Copies for other members and for clients, which a killed server has left. They may be readable, so they
     # are removed before the data count as encrypted.
     if os.path.isdir(directory.snapshot_path):
@@ -87,7 +105,7 @@ def _check_room(paths: Sequence[str]) -> int:
     for path in paths:
         folder = os.path.dirname(path)
         device = os.stat(folder).st_dev
-        needed_bytes[device] = needed_bytes.get(device, 0) + _size_bytes(path) + _size_bytes(f"{path}-wal")
+        needed_bytes[device] = needed_bytes.get(device, 0) + _with_journal_bytes(path)
         status = os.statvfs(folder)
         if status.f_bavail * status.f_frsize < needed_bytes[device] + _MARGIN_BYTES:
             raise DiskFull(
@@ -120,6 +138,10 @@ def _write_anew(
             raise damaged(path, str(found))
     finally:
         abandon(new)
+
+
+def _with_journal_bytes(path: str) -> int:
+    return _size_bytes(path) + _size_bytes(f"{path}-wal")
 
 
 def _size_bytes(path: str) -> int:

@@ -59,16 +59,18 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     Example:
       etcd-pyutl backup create /var/backups/etcd-py --keep-days 30
     """
+    from etcd_client.ctl.progress import waiting
     from etcd_server.storage.archive import folder
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 
     request = f"{archive}/{folder.REQUEST}"
     OPERATING_SYSTEM.write_synced(request, b"")
     end_s = time.monotonic() + limit_s
-    while os.path.exists(request):
-        if time.monotonic() >= end_s:
-            raise click.ClickException(f"{archive}: no base copy in {limit_s} s; does a server write there?")
-        time.sleep(POLL_S)
+    with waiting("the server is writing a base copy"):
+        while os.path.exists(request) and time.monotonic() < end_s:
+            time.sleep(POLL_S)
+    if os.path.exists(request):
+        raise click.ClickException(f"{archive}: no base copy in {limit_s} s; does a server write there?")
     copies = folder.bases(archive)
     if not copies:
         raise click.ClickException(f"{archive}: the base copy was removed")
@@ -101,10 +103,12 @@ def verify(archive: str) -> None:
 
     The exit status is 1 if a base copy is damaged, or nothing can be restored.
     """
+    from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.archive import ranges
     from etcd_server.storage.archive import folder
 
-    found, problems = ranges(archive)
+    with waiting(f"reading {archive}"):
+        found, problems = ranges(archive)
     for each in found:
         begin, end = folder.shown(each.begin_ms), folder.shown(each.end_ms)
         click.echo(f"complete from {begin} (revision {each.revision}) until {end}")
@@ -133,6 +137,7 @@ def restore(
       etcd-pyutl backup restore /var/backups/etcd-py --to-time 2026-07-01T12:00:00Z --data-dir new
       etcd-pyutl backup restore /var/backups/etcd-py --before-key-change /app/config --data-dir new
     """
+    from etcd_client.ctl.progress import waiting
     from etcd_server.interchange import export
     from etcd_server.interchange.archive import last_change, rebuild
     from etcd_server.storage.archive.folder import shown
@@ -147,10 +152,13 @@ def restore(
     # Beside the data directory, where there is space for the state.
     with tempfile.TemporaryDirectory(prefix=".restore-", dir=data_dir.parent) as work:
         state, saved = f"{work}/state.db", Path(work, "snapshot.db")
-        if key is not None:
-            to_revision = last_change(archive, state, key.encode(), time_ms) - 1
-        rebuilt = rebuild(archive, state, revision=to_revision, time_ms=None if key is not None else time_ms)
-        with saved.open("w+b") as file:
-            export.write(state, file, CLUSTER_VERSION)
+        with waiting(f"reading {archive}"):
+            if key is not None:
+                to_revision = last_change(archive, state, key.encode(), time_ms) - 1
+            rebuilt = rebuild(
+                archive, state, revision=to_revision, time_ms=None if key is not None else time_ms
+            )
+            with saved.open("w+b") as file:
+                export.write(state, file, CLUSTER_VERSION)
         click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
         make_member(saved, None, **member)

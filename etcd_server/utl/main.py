@@ -15,7 +15,8 @@ from typing import Any, NoReturn
 import click
 
 from etcd_server.utl.backup import backup
-from etcd_server.utl.options import form_of, format_option, make_member, member_options
+from etcd_server.utl.directory import defrag, migrate
+from etcd_server.utl.options import common_options, make_member, member_options, output_format
 from etcd_server.utl.output import Figure, write
 from etcd_server.utl.sql import sql
 
@@ -29,8 +30,8 @@ FAILED, FEATURE, ARGUMENTS, INTERRUPTED = 1, 4, 128, 130
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
-@format_option(default="simple", show_default=True)
-def commands(write_out: str) -> None:
+@common_options
+def commands() -> None:
     """Check and restore snapshots, query data, and take over those of an etcd, without a running server.
 
     \b
@@ -51,19 +52,20 @@ def commands(write_out: str) -> None:
     """
 
 
-commands.add_command(backup)
-commands.add_command(sql)
+for command in (backup, defrag, migrate, sql):
+    commands.add_command(command)
 
 
 @commands.group()
+@common_options
 def snapshot() -> None:
     """Check or restore a snapshot of etcd or etcd-py."""
 
 
 @snapshot.command()
 @click.argument("file", type=click.Path())
-@format_option()
-def status(file: str, write_out: str | None) -> None:
+@common_options
+def status(file: str) -> None:
     """Read a whole snapshot and print its hash, revision, number of keys, size and version.
 
     \b
@@ -71,10 +73,11 @@ def status(file: str, write_out: str | None) -> None:
       etcd-pyutl snapshot status backup.db -w table
     """
     from etcd_client.ctl.formats.go import size
+    from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.status import status_of
     from etcd_server.storage.bolt.reader import BoltFile
 
-    with BoltFile(file) as opened:
+    with BoltFile(file) as opened, waiting(f"reading {file}"):
         found = status_of(opened)
     figures = [
         Figure("hash", "Hash", "hash", f"{found.hash:x}", found.hash),
@@ -83,31 +86,32 @@ def status(file: str, write_out: str | None) -> None:
         Figure("total size", "Size", "totalSize", size(found.size_bytes), found.size_bytes),
         Figure("version", "Version", "version", found.version, found.version),
     ]
-    write(figures, form_of(write_out))
+    write(figures, output_format())
 
 
 @commands.command()
 @click.argument("file", type=click.Path())
 @click.option("--rev", default=0, help="the latest revision to hash; 0: the latest of the file")
-@format_option()
-def hashkv(file: str, rev: int, write_out: str | None) -> None:
+@common_options
+def hashkv(file: str, rev: int) -> None:
     """Print the hash of the keys in a snapshot and of their history, as HashKV of a member.
 
     \b
     Example:
       etcd-pyutl hashkv backup.db
     """
+    from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.hashes import hash_kv
     from etcd_server.storage.bolt.reader import BoltFile
 
-    with BoltFile(file) as opened:
+    with BoltFile(file) as opened, waiting(f"reading {file}"):
         value, revision, compacted = hash_kv(opened, rev)
     figures = [
         Figure("hash", "Hash", "hash", str(value), value),
         Figure("hash revision", "Hash revision", "hashRevision", str(revision), revision),
         Figure("compact revision", "Compact revision", "compactRevision", str(compacted), compacted),
     ]
-    write(figures, form_of(write_out))
+    write(figures, output_format())
 
 
 @snapshot.command()
@@ -115,6 +119,7 @@ def hashkv(file: str, rev: int, write_out: str | None) -> None:
 @member_options
 @click.option("--skip-hash-check", is_flag=True, help="accept a file without a valid SHA-256 at its end")
 @click.option("--initial-memory-map-size", type=int, help="without effect, for scripts of etcdutl")
+@common_options
 def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **member: Any) -> None:
     """Make the data directory of a new member from a snapshot.
 
@@ -164,6 +169,21 @@ def take_over(source: str, **member: Any) -> None:
 
 
 @commands.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
+def completion(shell: str) -> None:
+    """Print the completion script of a shell.
+
+    \b
+    Example:
+      source <(etcd-pyutl completion bash)
+    """
+    from etcd_client.ctl.completion import script
+
+    click.echo(script(shell, COMPLETE))
+
+
+@commands.command()
+@common_options
 def version() -> None:
     """Print the version of etcdutl whose commands this program has, and its own."""
     from etcd_server.version import VERSION
@@ -192,6 +212,10 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
     from etcd_client.ctl.commandline import end
 
+    if os.environ.get(COMPLETE, "").startswith("powershell"):
+        from etcd_client.ctl.powershell import register
+
+        register()
     try:
         with _one_line():
             commands.main(arguments, name, COMPLETE, standalone_mode=False)

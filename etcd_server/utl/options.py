@@ -2,33 +2,65 @@
 
 from __future__ import annotations
 
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from etcd_server.config.flag_values import duration_s
 from etcd_server.utl.output import FORMATS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from etcd_server.config.settings import Config
 
 
-def format_option(**options: Any) -> Callable[[Any], Any]:
-    return click.option(
-        "-w",
-        "--write-out",
-        type=click.Choice(FORMATS),
-        help="the output format",
-        expose_value=True,
-        **options,
+LOCK_TIMEOUT_S = 10.0
+
+key_option = click.option(
+    "--data-key-file",
+    envvar="ETCD_DATA_KEY_FILE",
+    default="",
+    help="the key of the data, if they are encrypted",
+)
+
+
+def common_options(command: Any) -> Any:
+    """The options of etcdutl that may stand before, between and after the names of its commands."""
+    kept: dict[str, Any] = {"expose_value": False, "callback": _keep}
+    form = click.option(
+        "-w", "--write-out", type=_Format(FORMATS), help="the output format; default: simple", **kept
     )
+    timeout = click.option(
+        "--timeout",
+        type=duration_s,
+        metavar="DURATION",
+        help=f"how long to wait for a data directory in use; 0: no limit; default: {LOCK_TIMEOUT_S:.0f}s",
+        **kept,
+    )
+    return form(timeout(command))
 
 
-def form_of(write_out: str | None) -> str:
-    """The format given after the command, or before it."""
-    return str(write_out or click.get_current_context().find_root().params["write_out"])
+class _Format(click.Choice[str]):
+    """Go programs also accept `-w=json`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return super().convert(value.removeprefix("="), param, ctx)
+
+
+def _keep(context: click.Context, parameter: click.Parameter, value: object) -> None:
+    if value is not None:
+        context.meta[str(parameter.name)] = value
+
+
+def output_format() -> str:
+    """The value of --write-out."""
+    return str(click.get_current_context().meta.get("write_out", FORMATS[0]))
+
+
+def lock_timeout_s() -> float:
+    """The value of --timeout; infinite for 0."""
+    return float(click.get_current_context().meta.get("timeout", LOCK_TIMEOUT_S)) or inf
 
 
 def member_options(command: Any) -> Any:
@@ -83,13 +115,14 @@ def make_member(
     file: Path, log_folder: Path | None, *, bump_revision: int, mark_compacted: bool, **member: str
 ) -> None:
     """Make the data directory of a new member from a database file of etcd, and print what it has."""
+    from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.load import Source
     from etcd_server.startup.restore import restore
     from etcd_server.storage.bolt.reader import BoltFile
 
     check_bump(bump_revision, mark_compacted)
     config = config_of(member)
-    with BoltFile(file) as opened:
+    with BoltFile(file) as opened, waiting("writing the data directory"):
         made = restore(Source(opened), config, bump_revision, log_folder)
     loaded = made.loaded
     click.echo(

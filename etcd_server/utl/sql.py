@@ -16,6 +16,8 @@ from typing import IO, Any
 
 import click
 
+from etcd_server.utl.options import key_option, output_format
+
 FORMS = ("table", "csv", "json")
 _MEMORY_BYTES = 16 << 20
 """Larger output is first written to a temporary file."""
@@ -33,12 +35,7 @@ _TABLE_BYTES = 64 << 20
     show_default=True,
     help="the data directory of the member, or a file such as a base copy of an archive",
 )
-@click.option(
-    "--data-key-file",
-    envvar="ETCD_DATA_KEY_FILE",
-    default="",
-    help="the key of the data, if they are encrypted",
-)
+@key_option
 @click.option(
     "--timeout",
     "limit_s",
@@ -74,7 +71,7 @@ def sql(statement: str, data_dir: str, data_key_file: str, limit_s: float, write
     from etcd_server.storage.encryption import DataKey, check_key, is_encrypted, use_key
     from etcd_server.storage.sql import query
 
-    given = click.get_current_context().find_root().params.get("write_out")
+    given = output_format()
     form = write_out or (given if given in FORMS else FORMS[0])
     path = Path(data_dir)
     if path.is_dir():

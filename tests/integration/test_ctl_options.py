@@ -47,6 +47,24 @@ def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path
     assert done.returncode == (0 if "input" in redirection else 3), done.stderr
 
 
+@pytest.mark.parametrize(
+    ("module", "option"),
+    [
+        ("etcd_server.cli", "--help"),
+        ("etcd_server.cli", "--version"),
+        ("etcd_server.utl.main", "--help"),
+        ("etcd_agent.cli.main", "--help"),
+        ("etcd_client.ctl", "--help"),
+    ],
+)
+def test_each_program_reports_output_to_a_full_disk(module: str, option: str) -> None:
+    command = [sys.executable, "-c", f"import sys; from {module} import main; sys.exit(main())", option]
+    with open("/dev/full", "wb") as full:
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=60, check=False)
+    assert done.returncode == 1
+    assert done.stderr.count(b"\n") == 1 and b"No space left on device" in done.stderr
+
+
 def test_yaml(server: Server) -> None:
     run_ctl(server.address, "put", "/y/text", "8080")
     run_ctl(server.address, "put", "/y/bytes", stdin=b"\xff")

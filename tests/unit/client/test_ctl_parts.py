@@ -53,8 +53,9 @@ def test_an_unknown_command_is_refused(words: str) -> None:
         commands.arranged(words.split())
 
 
-def test_a_command_of_the_other_program_is_named() -> None:
-    with pytest.raises(Failure, match='unknown command "sql" for "etcd-pyctl"; use etcd-pyutl sql'):
+def test_a_command_of_the_other_program_needs_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", lambda name, path=None: None)
+    with pytest.raises(Failure, match="needs etcd-pyutl, which was not found"):
         commands.arranged(["sql", "SELECT 1"])
 
 
