@@ -145,6 +145,6 @@ def _administration(programs: Programs, run: Callable[[Case], Done], port: int) 
             note(f"alarm list -w {form}")
         note("endpoint health")
     note("put a 1")
-    # etcdctl before 3.7 ends this line with a space.
-    found.append((0, run(Case("alarm disarm")).stdout.strip()))
+    # etcdctl before 3.7 ends this line with a space, and some builds of 3.7 have two spaces within it.
+    found.append((0, " ".join(run(Case("alarm disarm")).stdout.split())))
     return found
