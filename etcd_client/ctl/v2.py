@@ -33,11 +33,18 @@ from etcd_client.keys_v2 import Event
 @click.option("--ca-file", envvar="ETCDCTL_CA_FILE", help="CA certificates (PEM) for https.")
 @click.option("--cert-file", envvar="ETCDCTL_CERT_FILE", help="Client certificate (PEM).")
 @click.option("--key-file", envvar="ETCDCTL_KEY_FILE", help="Key of the client certificate (PEM).")
+@click.option("--discovery-srv", "-D", "domain", envvar="ETCDCTL_DISCOVERY_SRV",
+              help="Domain with SRV records of the servers.")  # fmt: skip
+@click.option("--discovery-srv-name", "suffix", envvar="ETCDCTL_DISCOVERY_SRV_NAME",
+              help="Suffix of the service in those records.")  # fmt: skip
+@click.option("--insecure-discovery", envvar="ETCDCTL_INSECURE_DISCOVERY", is_flag=True,
+              help="Use http endpoints of SRV records, too.")  # fmt: skip
 @click.option("--no-sync", is_flag=True, help="Accepted: only the given endpoints are used.")
 @click.pass_context
 def commands(
     context: click.Context, *, endpoints: str, output: str, timeout: float, total_timeout: float,
     user: str | None, ca_file: str | None, cert_file: str | None, key_file: str | None, no_sync: bool,
+    domain: str | None, suffix: str | None, insecure_discovery: bool,
 ) -> None:  # fmt: skip
     """Read, write and watch the keys of the v2 API. Without ETCDCTL_API=2 the commands are those of v3.
 
@@ -50,6 +57,7 @@ def commands(
     settings = Settings(
         endpoints=endpoints, command_timeout_s=timeout, dial_timeout_s=timeout, user=user,
         ca_file=ca_file, cert_file=cert_file, key_file=key_file,
+        discovery_srv=domain, discovery_srv_name=suffix, insecure_discovery=insecure_discovery,
     )  # fmt: skip
     context.obj = Session(context.with_resource(settings.client(lasting=True)), output)
 

@@ -41,6 +41,8 @@ def test_the_command_line(name_server: NameServer, member: Server) -> None:
     assert run_ctl("127.0.0.1:1", *found, "put", "/dns", "1").stdout == "OK\n"
     done = run_ctl("127.0.0.1:1", "get", "/dns", ETCDCTL_DISCOVERY_SRV=DOMAIN)
     assert done.stdout == "/dns\n1\n"
+    v2 = ["-D", DOMAIN, "--insecure-discovery", f"--timeout={LIMIT_S}s", "set", "/dns", "2"]
+    assert run_ctl("127.0.0.1:1", *v2, ETCDCTL_API="2").stdout == "2\n"
     done = run_ctl("127.0.0.1:1", *found, "endpoint", "status")
     assert done.stdout.startswith(f"http://localhost:{member.client_port}, ")
     done = run_ctl("", *found, "--discovery-srv-name", "eu", "--command-timeout", "300ms", "get", "a")
