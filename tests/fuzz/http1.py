@@ -14,6 +14,7 @@ PATHS = (
     "/readyz/", "/version", "/metrics", "/revisions", "/members", "/members/hashkv", "/leases",
     "/leases/internal", "/members/promote/1", "/members/promote/" + "9" * 5000, "/v2/members",
     "/v2/members/", "/v2/members/leader", "/v2/members/a", "/v2/members/" + "f" * 5000, "/v2/machines",
+    "/new", "/new?size=%ff", "/discovery/", f"/discovery/{0:032}/a?prevExist=false",
     "/v2/keys/a", "/v3/kv/range", "/v3/watch", "/v3/kv/put", "/v3/", "/v3beta/kv/txn",
     "/etcdserverpb.KV/Range", "/etcd-py/link/1", "/etcd-py/snapshot/1", "http://a/health", "http://a", "a",
     "a:1", "/%", "/%ff", "/%00", "/health%3fa", "/é",

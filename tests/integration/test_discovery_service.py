@@ -243,8 +243,14 @@ def test_a_proxy_and_an_outage(make: Make) -> None:
     assert_no_traceback(member.output)
 
 
-def test_wrong_tokens(service: Service, make: Make) -> None:
-    assert_refused(make("m1", f"--discovery={service.url}/discovery/wrong"), "size key not found")
+def test_refusals(service: Service, make: Make) -> None:
+    """With a token that is made by hand, as etcd's documentation shows it."""
+    url = f"{service.url}/v2/keys/discovery/by-hand"
+    member = make("m1", f"--discovery={url}")
+    assert_refused(member, "size key not found")
+    assert register(f"{url}/_config/size", "3") == 201
+    assert register(f"{url}/{member_id([member.peer_url], url):x}", f"m1={member.peer_url}") == 201
+    assert_refused(member, "found duplicate id")
     assert_refused(make("m1", f"--discovery={service.url}/wrong"), "bad discovery endpoint")
 
 
@@ -256,7 +262,8 @@ def test_what_the_url_of_a_token_permits(service: Service) -> None:
     assert [register(url), register(f"{url}/_config/size"), register(f"{url}/a/b")] == [401, 401, 404]
     assert requests.put(f"{url}/a", {"value": "x"}, timeout=LIMIT_S).status_code == 401
     assert requests.delete(f"{url}/a", timeout=LIMIT_S).status_code == 405
-    assert register(f"{service.url}/discovery/{'0' * 32}/a") == 404
+    unknown = f"{service.url}/discovery/{'0' * 32}"
+    assert register(f"{unknown}/a") == get(f"{unknown}?wait=true").status_code == 404
     assert [get(each).status_code for each in (f"{service.url}/discovery/", f"{url}/%2e%2e/")] == [404, 404]
     with ThreadPoolExecutor(8) as at_once:
         list(at_once.map(register, (f"{url}/{number}" for number in range(50))))

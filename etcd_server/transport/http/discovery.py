@@ -118,6 +118,9 @@ class DiscoveryPages:
         directory, now_ns = f"{REGISTRY}/{found['token']}", time.time_ns()
         as_key = request._replace(path=keys_v2.PATH + directory + (found["key"] or ""))
         parsed, is_watch = keys_v2.parse(as_key, now_ns)
+        expiry_ns = self._engine.machine.v2.expiry_ns(directory)
+        if is_watch and not expiry_ns:
+            raise V2Refusal(errors.KEY_NOT_FOUND, directory)  # A stranger gets no watch.
         if parsed.method == V2Request.GET:
             self._keys.send(parsed, is_watch, exchange, batch, SELF)
             return
@@ -125,7 +128,7 @@ class DiscoveryPages:
             raise V2Refusal(errors.UNAUTHORIZED, "a token only takes new members, with prevExist=false")
         if len(parsed.value.encode()) > LARGEST_REGISTRATION_BYTES:
             raise V2Refusal(errors.INVALID_FIELD, f"a member has at most {LARGEST_REGISTRATION_BYTES} bytes")
-        if self._engine.machine.v2.expiry_ns(directory) < now_ns + LAST_MINUTE_NS:
+        if expiry_ns < now_ns + LAST_MINUTE_NS:
             raise V2Refusal(errors.KEY_NOT_FOUND, directory)
         if self._count(directory) > MOST_REGISTRATIONS:  # One node is _config.
             raise V2Refusal(errors.INVALID_FIELD, f"a token has at most {MOST_REGISTRATIONS} members")
