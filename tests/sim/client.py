@@ -79,20 +79,28 @@ class Client:
                 process.cancel(call_id)
                 told(None)
 
-        self.clients.history.operations.append(operation)
+        self.record(operation)
         self.world.after(
             self.draw.uniform(0.0001, 0.003), _arrive, process, call_id, path, request, told, self.caller
         )
         self.world.after(self.draw.uniform(0.5, 5), give_up)
 
+    def record(self, operation: Operation) -> None:
+        """Add a call to the history that is checked."""
+        self.clients.history.operations.append(operation)
+
+    def succeeded(self, operation: Operation, answer: bytes) -> None:
+        """Take the response of a call."""
+        operation.response = METHODS[operation.path].response.FromString(answer)
+        revision = operation.response.header.revision
+        self.clients.highest_revision = max(self.clients.highest_revision, revision)
+        self.world.counts["operation succeeded"] += 1
+
     def _take(self, operation: Operation, answer: bytes | EtcdError | None) -> None:
         counts = self.world.counts
         if isinstance(answer, bytes):
-            operation.response = METHODS[operation.path].response.FromString(answer)
             operation.completed_s = self.world.now
-            revision = operation.response.header.revision
-            self.clients.highest_revision = max(self.clients.highest_revision, revision)
-            counts["operation succeeded"] += 1
+            self.succeeded(operation, answer)
             return
         if answer is None or isinstance(answer, OutcomeUnknown):
             counts["outcome unknown"] += 1

@@ -29,6 +29,8 @@ from tests.sim.lockers import LOCKERS, Locker
 from tests.sim.node import Cluster
 from tests.sim.process import Process, Stream
 from tests.sim.requests import Requests
+from tests.sim.v2_clients import WATCHERS, WRITERS, V2Watcher, V2Writer
+from tests.sim.v2_ledger import V2Ledger
 from tests.sim.world import Violation, World
 
 LEASE_KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -48,6 +50,7 @@ class Clients:
         self.cluster = cluster
         self.hosts = cluster.hosts
         self.history = History()
+        self.v2 = V2Ledger(world, cluster)
         self.is_asking = True
         self.highest_revision = 1
         self.live_leases: list[int] = []
@@ -66,6 +69,9 @@ class Clients:
             self.lonely += [GuestWatcher(self, number) for number in range(4)]
         if plan.has_locks:
             self.lonely += [Locker(self, number) for number in range(LOCKERS)]
+        if plan.has_v2:
+            self.lonely += [V2Writer(self, number) for number in range(WRITERS)]
+            self.lonely += [V2Watcher(self, number) for number in range(WATCHERS)]
 
     def begin(self) -> None:
         for client in (*self.writers, *self.watchers, *self.holders):

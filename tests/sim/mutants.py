@@ -2,8 +2,8 @@
 system once had.
 
 They show that the simulator finds bugs: each must be found within 200 seeds (`search.py`). The numbers are
-those of the list of bug classes; mutants that begin with R are in the consensus core. The `canary` fails in
-every run, and shows that failures are reported at all.
+those of the list of bug classes; mutants that begin with R are in the consensus core, those with V in the v2
+API. The `canary` fails in every run, and shows that failures are reported at all.
 
 M23 needs a feature that the simulated members do not have: addresses. A second snapshot during an
 installation (M16) cannot occur, because an installation takes no time here.
@@ -21,10 +21,12 @@ from unittest.mock import patch
 from etcd_server.api.encoding import integer_field, varint
 from etcd_server.api.errors import PermissionDenied
 from etcd_server.api.keys import IntervalSet
+from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine import compaction
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.members import Members
 from etcd_server.machine.mvcc import Store
+from etcd_server.machine.v2.store import V2Store
 from etcd_server.machine.watcher_groups import HELD, LAGGING, SYNCED, WatcherGroups
 from etcd_server.machine.watchers import NO_WATCH_ID, WatchHub
 from etcd_server.raft import election, replication, requests
@@ -35,6 +37,7 @@ from etcd_server.services.rpc.cluster import Cluster
 from etcd_server.services.rpc.kv import KV
 from etcd_server.services.rpc.lease import Lease, Lessor
 from etcd_server.services.rpc.queues import Place
+from etcd_server.services.rpc.v2 import V2Keys
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.reads import Group, Reads
 from etcd_server.services.turn.state import MemberState
@@ -403,6 +406,43 @@ def only_the_first_key_is_checked() -> Iterator[None]:
 
 
 @contextmanager
+def v2_quorum_is_ignored() -> Iterator[None]:
+    original = Reads.request_index
+
+    def ask(reads: Reads, now: float) -> bool:
+        for read in [read for read in reads.gathered if isinstance(read[2], V2Request)]:
+            reads.gathered.remove(read)
+            read[0](*read[1:])
+        return original(reads, now)
+
+    with patch.object(Reads, "request_index", ask):
+        yield
+
+
+@contextmanager
+def v2_watches_skip_a_snapshot() -> Iterator[None]:
+    original = V2Keys._follow
+
+    def follow(keys: V2Keys, events: Any) -> None:
+        keys._seen_index = max(keys._seen_index, keys._core.machine.v2.index - len(events))
+        original(keys, events)
+
+    with patch.object(V2Keys, "_follow", follow):
+        yield
+
+
+@contextmanager
+def v2_swap_ignores_the_index() -> Iterator[None]:
+    original = V2Store._compared
+
+    def compared(store: V2Store, request: V2Request) -> Any:
+        return original(store, V2Request(path=request.path, prev_value=request.prev_value))
+
+    with patch.object(V2Store, "_compared", compared):
+        yield
+
+
+@contextmanager
 def canary() -> Iterator[None]:
     def answer_range(kv: KV, call_id: int, request: Any) -> None:
         core = kv._core
@@ -448,5 +488,8 @@ MUTANTS = (
     ),
     Mutant("R4", "a change of the membership starts before the previous one is complete", changes_overlap),
     Mutant("R5", "messages that no correct member can have sent are accepted", everything_is_believed),
+    Mutant("V1", "a read of the v2 API with quorum is answered at once", v2_quorum_is_ignored),
+    Mutant("V2", "watches of the v2 API miss the changes in a snapshot", v2_watches_skip_a_snapshot),
+    Mutant("V3", "compare-and-swap of the v2 API ignores the index", v2_swap_ignores_the_index),
 )
 CANARY = Mutant("canary", "every read finds nothing", canary)

@@ -30,6 +30,7 @@ TURN_S = 0.0002
 RETRY_FULL_DISK_S = 0.5
 KEEPER_INTERVAL_S = 1.0
 LOWEST_ROOM_BYTES = 64 * 1024
+EPOCH_S = 1_700_000_000
 
 Reply = Callable[["bytes | EtcdError | None"], None]
 """Told once: the serialised answer, the error, or None when the connection broke first."""
@@ -113,6 +114,7 @@ class Host:
         self.disk = SimulatedDisk(plan.seed * 1000 + number, scratch)
         self.rate = 1 + self.draw.uniform(-1, 1) * plan.clock_drift
         self.clock_offset_s = self.draw.uniform(0, 1e6)
+        self.date_error_s = world.source(f"date {number}").uniform(-2, 2)
         self.process: Process | None = None
         self.durable: tuple[HardState, Extent] = (HardState(), Extent(0, ((0, 0),)))
         self.installing = 0
@@ -129,6 +131,12 @@ class Host:
     def local_time(self) -> float:
         """The time of this host's clock, in seconds."""
         return self.clock_offset_s + self.world.now * self.rate
+
+    def unix_time_s(self) -> float:
+        """The date of this host, in seconds since 1970. Only the v2 API depends on its error and drift."""
+        if self.world.plan.has_v2:
+            return EPOCH_S + self.date_error_s + self.world.now * self.rate
+        return EPOCH_S + int(self.world.now)
 
     def write_latency_s(self) -> float:
         """The duration of the next write to the log."""

@@ -89,6 +89,12 @@ class Plan:
         return self.seed % 10 == 0
 
     @property
+    def has_v2(self) -> bool:
+        """Whether clients use the v2 API, and the dates of the hosts differ. It does not change the other
+        seeds."""
+        return self.seed % 30 in (13, 14, 19)
+
+    @property
     def comparison_interval_s(self) -> float:
         """How often the leader compares the data of the members; 0: never. It does not change the other
         seeds."""

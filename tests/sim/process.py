@@ -67,7 +67,6 @@ LOWEST_ROOM_BYTES = 64 * 1024
 SHORT_REST_BYTES = 64 * 1024
 MOST_TICKS_AT_ONCE = 100
 CLOSE_GRACE_S = 1.0
-EPOCH_S = 1_700_000_000
 VERSION = "3.6.0"
 
 Reply = Callable[["bytes | EtcdError | None"], None]
@@ -295,7 +294,7 @@ class Process:
         if passed:
             batch.ticks = min(passed, MOST_TICKS_AT_ONCE)
             self._last_tick_s += passed * interval_s
-        batch.unix_time_s = EPOCH_S + int(self.world.now)
+        batch.unix_time_s = self.host.unix_time_s()
         self._handle(batch, now_s)
 
     def leave(self) -> None:

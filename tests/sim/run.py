@@ -23,7 +23,7 @@ from pathlib import Path
 from etcd_server.raft.quorum import majority
 from tests.sim.clients import Clients
 from tests.sim.faults import Faults, free_disk
-from tests.sim.invariants import Invariants
+from tests.sim.invariants import Invariants, Record
 from tests.sim.leases import LeaseLedger
 from tests.sim.network import Network
 from tests.sim.node import Cluster
@@ -51,7 +51,13 @@ class Simulation:
             self.cluster.add_host(member_id)
         self.hosts = self.cluster.hosts
         self.clients = Clients(self.world, self.cluster)
-        self.invariants.first_applied = LeaseLedger(self.world, self.clients.history.leases).applied
+        self._leases = LeaseLedger(self.world, self.clients.history.leases)
+        self.invariants.first_applied = self._first_applied
+
+    def _first_applied(self, record: Record) -> None:
+        self._leases.applied(record)
+        if self.plan.has_v2:
+            self.clients.v2.applied(record)
 
     def _close(self) -> None:
         for host in self.cluster.all_hosts.values():
@@ -68,6 +74,7 @@ class Simulation:
         faults.is_over = True
         self._recover()
         check_run(world, self.invariants, self.clients.history, self.hosts)
+        self.clients.v2.check(self.hosts)
 
     # --- liveness -----------------------------------------------------------------------------------------
 
@@ -147,7 +154,7 @@ class Simulation:
             machine = process.machine
             if any(member.ID not in self.cluster.all_hosts for member in machine.members.all()):
                 return False
-            if machine.compaction_pending or machine.leases.all():
+            if machine.compaction_pending or machine.leases.all() or machine.v2.next_expiry_ns:
                 return False
             engine = process.engine
             if len(engine.core.proposals) or engine.reads._requested or engine.reads._confirmed:
@@ -263,10 +270,12 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--workers", type=int, default=1, help="processes to share the seeds")
     parser.add_argument("--counts", action="store_true", help="print how often everything happened")
     parser.add_argument("--minutes", type=float, default=inf, help="begin no seed after so long")
+    parser.add_argument("--v2", action="store_true", help="only the seeds with clients of the v2 API")
     options = parser.parse_args(arguments)
     begun_s = time.monotonic()
     reports = []
-    for report in run_many(options.seeds, options.workers):
+    seeds = [seed for seed in options.seeds if not options.v2 or draw_plan(seed).has_v2]
+    for report in run_many(seeds, options.workers):
         reports.append(report)
         if report.failed:
             show_failure(report)
@@ -278,7 +287,7 @@ def main(arguments: Sequence[str]) -> int:
     if options.counts or len(reports) == 1:
         for name, count in sorted(total(reports).items()):
             print(f"{count:9}  {name}")
-    lacking = shortcomings(reports)
+    lacking = [] if options.v2 else shortcomings(reports)  # No such seed has locks.
     for shortcoming in lacking:
         print(shortcoming)
     print(summary(reports, time.monotonic() - begun_s), flush=True)

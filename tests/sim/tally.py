@@ -67,6 +67,10 @@ INTERESTING = (
     "guest refused",
     "guest event",
     "guest watch ended",
+    "v2 compareAndSwap",
+    "v2 condition failed",
+    "v2 expire",
+    "v2 event",
     "integrity check",
     "run twice",
 )

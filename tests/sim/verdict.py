@@ -27,8 +27,9 @@ from tests.sim.watch_checks import Truth, check_watch
 from tests.sim.world import Violation, World
 
 # The model ignores it, because it changes no key and no lease.
-BESIDES = ("alarm", "member_attributes", "cluster_version")
+BESIDES = ("alarm", "member_attributes", "cluster_version", "v2")
 
+TABLES = ("current", "leases", "members", "alarms", "v2_nodes", "v2_events")
 REFUSALS = (PermissionDenied, UserNameEmpty)
 
 RESPONSES: dict[str, Any] = {
@@ -177,7 +178,7 @@ def check_states(model: Model, hosts: Sequence[Host]) -> None:
         machine = process.machine
         if machine.applied_index == len(host.invariants.ledger):
             _check_against_model(host, model)
-        dump = {table: _rows(host, table) for table in ("current", "leases", "members", "alarms")}
+        dump = {table: _rows(host, table) for table in TABLES}
         if not machine.compaction_pending:
             dump |= {table: _rows(host, table) for table in ("revisions", "history")}
         if dump["alarms"]:
