@@ -6,7 +6,7 @@ A key is a file with a value, or a directory with other keys. The index counts t
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -67,17 +67,17 @@ class Node:
             ttl_s=fields.get("ttl", 0),
         )
 
-    def files(self) -> Iterator[Node]:
-        """This file, or all files below this directory. One in a directory that expires has its TTL, too."""
+    def walk(self) -> Iterator[Node]:
+        """This node and all below it; each directory before its content."""
         left = [self]
         while left:
             node = left.pop()
-            if not node.is_directory:
-                yield node
-            for each in reversed(node.nodes):
-                if node.ttl_s and not 0 < each.ttl_s <= node.ttl_s:
-                    each = replace(each, ttl_s=node.ttl_s)
-                left.append(each)
+            yield node
+            left += reversed(node.nodes)
+
+    def files(self) -> Iterator[Node]:
+        """This file, or all files below this directory."""
+        return (node for node in self.walk() if not node.is_directory)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +94,11 @@ class Event:
     def removes(self) -> bool:
         """Whether the node no longer exists."""
         return self.action in ("delete", "expire", "compareAndDelete")
+
+    @property
+    def removes_directory(self) -> bool:
+        """Whether a directory no longer exists. The event does not tell which nodes it had."""
+        return self.removes and (self.node.is_directory or bool(self.previous and self.previous.is_directory))
 
 
 class KeysV2:

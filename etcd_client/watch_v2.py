@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from etcd_client.connection.session import Backoff, no_answer
 from etcd_client.connection.transport import IdleTimeout, Response, TransportError
 from etcd_client.errors import Compacted, EtcdError, NotNow, ServerError, StoreReplaced
-from etcd_client.keys_v2 import OUTDATED, Event, Refused, event_of, target
+from etcd_client.keys_v2 import OUTDATED, Event, KeysV2, Refused, event_of, target
 from etcd_client.pages import Pages
 
 logger = logging.getLogger(__name__)
@@ -120,3 +120,44 @@ class WatchV2:
         if 0 < page.index < self.next_index - 1:
             text = f"the store is at index {page.index}, {self.next_index - 1} was already seen"
             raise StoreReplaced(text, endpoint=page.endpoint)
+
+
+class FollowV2:
+    """The tree of `key` (an event with the action "get"), then its changes; the tree again if some are lost.
+
+    As `follow.Follow`: `next` raises the errors of reading the tree, and may be called again afterwards.
+    """
+
+    def __init__(self, pages: Pages, key: str) -> None:
+        self._pages = pages
+        self._key = key
+        self._watch: WatchV2 | None = None
+        self._is_cancelled = False
+
+    @property
+    def last_error(self) -> EtcdError | None:
+        """What keeps it from following now; None when nothing does."""
+        watch = self._watch
+        return watch.last_error if watch else None
+
+    def __iter__(self) -> Iterator[Event]:
+        return self
+
+    def __next__(self) -> Event:
+        if self._is_cancelled:
+            raise StopIteration
+        if self._watch is not None:
+            try:
+                return next(self._watch)
+            except (Compacted, StoreReplaced) as error:
+                logger.info("follow %s: %s; reading again", self._key, error)
+                self._watch = None
+        tree = KeysV2(self._pages).tree(self._key)
+        self._watch = WatchV2(self._pages, self._key, start_index=tree.index + 1)
+        return tree
+
+    def cancel(self) -> None:
+        """Ends the iteration, from any thread."""
+        self._is_cancelled = True
+        if (watch := self._watch) is not None:
+            watch.cancel()

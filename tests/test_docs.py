@@ -285,7 +285,7 @@ def test_the_commands_of_the_command_line() -> None:
         next((words for words in commands if f"{line} ".startswith(f"{words} ")), line) for line in lines
     }
     assert documented == set(commands)
-    options = set(re.findall(r"--[a-z][a-z-]+", text))
+    options = set(re.findall(r"--[a-z][a-z0-9-]+", text))
     known = {option for command in (ctl.commands, *commands.values())
              for parameter in command.params for option in parameter.opts}  # fmt: skip
     assert options <= known

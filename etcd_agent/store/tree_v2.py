@@ -76,7 +76,7 @@ class Batches:
 def _events(change: Change) -> Iterator[Event]:
     """A change as events of keys with values. Raises Compacted if it does not tell which keys are gone."""
     node = change.node
-    if change.removes and (node.is_directory or (change.previous and change.previous.is_directory)):
+    if change.removes_directory:
         raise Compacted(f"the directory {node.key} was deleted")
     entry = _entry(node)
     kind = EventKind.DELETE if change.removes or node.is_directory else EventKind.PUT

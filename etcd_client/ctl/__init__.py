@@ -54,6 +54,7 @@ FAMILIES = {
     "Users": {"auth": "auth:auth", "user": "users:user", "role": "roles:role", "audit": "audit:audit"},
     "Tools": {
         "make-mirror": "mirror:make_mirror",
+        "migrate": "migrate:migrate",
         "check": "check:check",
         "cert": "cert:cert",
         "completion": "completion:completion",

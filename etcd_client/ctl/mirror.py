@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import click
 
@@ -24,6 +24,38 @@ _REPORT_S = 30.0
 _SIGNALS = [getattr(signal, name) for name in ("SIGHUP", "SIGTERM") if hasattr(signal, name)]
 """Those that end a process without an exception. Windows has no SIGHUP."""
 _FILE = click.Path(exists=True, dir_okay=False)
+_OF_DESTINATION = (
+    click.option("--dest-cert", type=_FILE, help="Client certificate for the destination."),
+    click.option("--dest-key", type=_FILE, help="Key of that certificate."),
+    click.option("--dest-cacert", type=_FILE, help="CA certificates for the destination."),
+    click.option(
+        "--dest-insecure-transport/--no-dest-insecure-transport",
+        default=True,
+        help="A destination without a scheme is http.",
+    ),
+    click.option("--dest-user", help="NAME[:PASSWORD] for the destination."),
+    click.option("--dest-password", help="Password of --dest-user."),
+)
+
+
+def destination_options(command: Any) -> Any:
+    """The options with which a command reaches a second cluster."""
+    for option in reversed(_OF_DESTINATION):
+        command = option(command)
+    return command
+
+
+def settings_of_destination(settings: Settings, destination: str | None, **given: Any) -> Settings:
+    """given: the values of `destination_options`. Without a destination it is the source, where only the user
+    can be another one."""
+    user = {"user": given["dest_user"], "password": given["dest_password"], "token": None}
+    if destination is None:
+        return replace(settings, **user) if user["user"] else settings
+    return replace(
+        settings, endpoints=destination, ca_file=given["dest_cacert"], cert_file=given["dest_cert"],
+        key_file=given["dest_key"], insecure_transport=given["dest_insecure_transport"], discovery_srv=None,
+        **user,
+    )  # fmt: skip
 
 
 @click.command("make-mirror")
@@ -39,18 +71,11 @@ _FILE = click.Path(exists=True, dir_okay=False)
     help="Replace the source by a cluster that was restored from its snapshot: copy the later changes, with "
     "their revisions and leases; then make the source refuse changes, and end.",
 )
-@click.option("--dest-cert", type=_FILE, help="Client certificate for the destination.")
-@click.option("--dest-key", type=_FILE, help="Key of that certificate.")
-@click.option("--dest-cacert", type=_FILE, help="CA certificates for the destination.")
-@click.option(
-    "--dest-insecure-transport/--no-dest-insecure-transport", default=True,
-    help="A destination without a scheme is http.",
-)  # fmt: skip
-@click.option("--dest-user", help="NAME[:PASSWORD] for the destination.")
-@click.option("--dest-password", help="Password of --dest-user.")
+@destination_options
 @with_settings
 def make_mirror(
     settings: Settings,
+    /,
     *,
     destination: str,
     prefix: str,
@@ -59,12 +84,7 @@ def make_mirror(
     no_dest_prefix: bool,
     max_txn_ops: int,
     move: bool,
-    dest_cert: str | None,
-    dest_key: str | None,
-    dest_cacert: str | None,
-    dest_insecure_transport: bool,
-    dest_user: str | None,
-    dest_password: str | None,
+    **access: Any,
 ) -> None:
     """Copy the keys to another cluster, and follow their changes until interrupted.
 
@@ -81,11 +101,7 @@ def make_mirror(
         raise Failure("--move copies everything: expected no --prefix, --rev or --dest-prefix", ARGUMENTS)
     if no_dest_prefix and dest_prefix:
         raise Failure("--dest-prefix and --no-dest-prefix exclude each other", ARGUMENTS)
-    other = replace(
-        settings, endpoints=destination, ca_file=dest_cacert, cert_file=dest_cert, key_file=dest_key,
-        insecure_transport=dest_insecure_transport, user=dest_user, password=dest_password,
-        token=None, discovery_srv=None,
-    )  # fmt: skip
+    other = settings_of_destination(settings, destination, **access)
     ended = threading.Event()
     with settings.client(lasting=True) as source, other.client(lasting=True) as copy:
         if move:
@@ -98,7 +114,7 @@ def make_mirror(
             destination_prefix="" if no_dest_prefix else dest_prefix or prefix,
             revision=revision,
             most_operations=max_txn_ops,
-            on_trouble=_tell,
+            on_trouble=tell_trouble,
         )
 
         def report() -> None:
@@ -118,7 +134,7 @@ def make_mirror(
 
 
 def _move(source: Client, copy: Client, destination: str) -> None:
-    takeover = Takeover(source, copy, on_trouble=_tell)
+    takeover = Takeover(source, copy, on_trouble=tell_trouble)
     with _interrupted_by_signals():
         takeover.run()
     write(
@@ -147,5 +163,6 @@ def _interrupted_by_signals() -> Iterator[None]:
             signal.signal(number, usual[number])
 
 
-def _tell(error: EtcdError) -> None:
+def tell_trouble(error: EtcdError) -> None:
+    """Print an error whose end the command waits for."""
     click.echo(f"waiting: {told(error)}", err=True)

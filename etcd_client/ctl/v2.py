@@ -179,11 +179,8 @@ def ls(
         return
     if not event.node.is_directory:
         click.echo(event.node.key)
-    left = list(reversed(event.node.nodes))
-    while left:
-        node = left.pop()
+    for node in list(event.node.walk())[1:]:
         click.echo(node.key + ("/" if node.is_directory and marks_directories else ""))
-        left += reversed(node.nodes)
 
 
 @commands.command()
