@@ -64,6 +64,7 @@ class ClusterMember:
         self.folder.mkdir(exist_ok=True)
         self.is_running = False
         self.version = "3.6.0"
+        self.date_error_s = 0
         self.answers: dict[int, bytes | EtcdError] = {}
         self.delivered: dict[int, list[bytes]] = {}
         self.ended: dict[int, EtcdError | None] = {}
@@ -153,7 +154,7 @@ class ClusterMember:
                 batch.messages.append(message)
             else:
                 batch.forwarded.append(message)
-        batch.unix_time_s = self.cluster.unix_time_s
+        batch.unix_time_s = self.cluster.unix_time_s + self.date_error_s
         batch.connected, self.connected = self.connected, []
         batch.versions, self.versions = self.versions, []
         batch.snapshots_sent, self.snapshots_sent = self.snapshots_sent, []
