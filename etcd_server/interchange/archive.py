@@ -17,7 +17,7 @@ from etcd_server.api.proto import command_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.changes import Change
 from etcd_server.machine.mvcc import Outcome
-from etcd_server.raft.messages import EntryKind
+from etcd_server.raft.messages import Entry, EntryKind
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.folder import Base, NotInArchive, shown
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
@@ -177,22 +177,27 @@ class _Replay:
         self._take_changes()
 
     def _apply(self, record: Record, commands: int | None = None) -> Sequence[Outcome]:
+        entry = Entry(record.index, record.term, EntryKind(record.kind), record.data)
         try:
-            if record.kind == EntryKind.CONF_CHANGE.value:
-                change = command_pb2.ConfChange.FromString(record.data)
-                self._machine.apply_conf_change(record.index, record.term, change)
-                return ()
-            batch = command_pb2.Batch()
-            if record.kind == EntryKind.NORMAL.value:
-                batch.ParseFromString(record.data)
+            return apply_entry(self._machine, entry, commands)
         except DecodeError as error:
             raise DamagedFile(f"{self._base.path}: entry {record.index} after it cannot be read") from error
-        return self._machine.apply(record.index, record.term, batch.commands[:commands])
 
     def _take_changes(self) -> None:
         self._changed(self._machine.take_changes())
         self._machine.take_lease_changes()
         self._machine.auth.take_sessions()
+
+
+def apply_entry(machine: Machine, entry: Entry, commands: int | None = None) -> Sequence[Outcome]:
+    """Apply an entry, or only this number of its commands. Raises DecodeError."""
+    if entry.kind is EntryKind.CONF_CHANGE:
+        machine.apply_conf_change(entry.index, entry.term, command_pb2.ConfChange.FromString(entry.data))
+        return ()
+    batch = command_pb2.Batch()
+    if entry.kind is EntryKind.NORMAL:
+        batch.ParseFromString(entry.data)
+    return machine.apply(entry.index, entry.term, batch.commands[:commands])
 
 
 def _count_up_to(revision: int, outcomes: Sequence[Outcome]) -> int:

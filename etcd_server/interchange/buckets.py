@@ -11,6 +11,7 @@ auth               "authEnabled" -> one byte, "authRevision" -> 8 bytes
 authUsers          name -> authpb.User
 authRoles          name -> authpb.Role
 meta               index and term of the last applied entry, progress of the compaction, voters, version
+v2Events, v2Nodes  only of etcd-py: see `v2.py`
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ LEASE: Final = b"lease"
 MEMBERS: Final = b"members"
 MEMBERS_REMOVED: Final = b"members_removed"
 META: Final = b"meta"
+V2_EVENTS: Final = b"v2Events"
+V2_NODES: Final = b"v2Nodes"
 
 AUTH_ENABLED: Final = b"authEnabled"
 AUTH_REVISION: Final = b"authRevision"

@@ -20,7 +20,7 @@ from typing import BinaryIO
 import apsw
 
 from etcd_server.api.proto import auth_pb2, lease_pb2, rpc_pb2
-from etcd_server.interchange import buckets
+from etcd_server.interchange import buckets, v2
 from etcd_server.machine.hashing import etcd_row
 from etcd_server.storage.auth_tables import AuthTables
 from etcd_server.storage.bolt import writer
@@ -29,7 +29,9 @@ from etcd_server.storage.encryption import DataKey, use_key
 from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.fact_tables import FactTables, Meta
 from etcd_server.storage.key_tables import KeyTables
+from etcd_server.storage.limit import ReadLimit
 from etcd_server.storage.schema import last_of
+from etcd_server.storage.v2_tables import V2Tables
 
 Item = tuple[bytes, bytes]
 
@@ -76,7 +78,7 @@ def _buckets(connection: apsw.Connection, storage_version: str) -> Iterator[tupl
     yield buckets.AUTH_ROLES, _roles(auth)
     yield buckets.AUTH_USERS, _users(auth)
     yield buckets.CLUSTER, [(buckets.CLUSTER_VERSION, (meta.cluster_version or storage_version).encode())]
-    yield buckets.KEY, _keys(KeyTables(connection), meta)
+    yield buckets.KEY, _while_wanted(_keys(KeyTables(connection), meta))
     yield buckets.LEASE, _leases(facts)
     yield buckets.MEMBERS, _members(facts)
     yield (
@@ -84,17 +86,25 @@ def _buckets(connection: apsw.Connection, storage_version: str) -> Iterator[tupl
         sorted((_hexadecimal(each), b"removed") for each in facts.removed_members()),
     )
     yield buckets.META, _meta(facts, meta, storage_version)
+    for name, items in v2.items_of(V2Tables(connection, ReadLimit(connection))).items():
+        yield name, _while_wanted(items)
+
+
+def _while_wanted(items: Iterator[Item]) -> Iterator[Item]:
+    """Raises ParentEnded when the process that has started this one has ended."""
+    parent = os.getppid()
+    for count, item in enumerate(items):
+        if count % _STEP_ROWS == 0 and os.getppid() != parent:
+            raise ParentEnded
+        yield item
 
 
 def _keys(tables: KeyTables, meta: Meta) -> Iterator[Item]:
-    parent = os.getppid()
     position, end = 0, last_of(meta.revision)
     while rows := tables.some_revisions(position, end, _STEP_ROWS, _STEP_BYTES):
         for packed, is_tombstone, kv in rows:
             yield etcd_row(packed, is_tombstone, kv)
         position = rows[-1][0] + 1
-        if os.getppid() != parent:
-            raise ParentEnded
 
 
 def _leases(facts: FactTables) -> list[Item]:

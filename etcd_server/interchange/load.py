@@ -1,7 +1,7 @@
 """Reads the state from a database file of etcd, and writes it as state.db.
 
-Keys with their revisions and history, leases, users and roles are taken over. Members and alarms are not: the
-loaded state belongs to a new cluster.
+Keys with their revisions and history, leases, users and roles are taken over, and from a file of etcd-py the
+tree of the v2 API. Members and alarms are not: the loaded state belongs to a new cluster.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ import apsw
 from google.protobuf.message import DecodeError, Message
 
 from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
-from etcd_server.interchange import buckets
+from etcd_server.interchange import buckets, v2
 from etcd_server.machine.mvcc import serialize, tombstone
 from etcd_server.storage.auth_tables import AuthMeta, AuthTables, PermissionRow, UserRow
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bulk import Change, load_keys, new_state
 from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
 from etcd_server.storage.fact_tables import FactTables, MemberRow
+from etcd_server.storage.limit import ReadLimit
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
+from etcd_server.storage.v2_tables import V2Tables
 
 _Message = TypeVar("_Message", bound=Message)
 _EVERYTHING = (1 << 39) - 2
@@ -48,7 +50,7 @@ class Source:
 
     def __init__(self, file: BoltFile) -> None:
         """Raises UnknownFormat if the file has no buckets of etcd v3."""
-        self._file = file
+        self.file = file
         if buckets.KEY not in file.buckets():
             raise UnknownFormat(f"{file.path}: not a database of etcd v3: it has no bucket 'key'")
         self.meta = dict(file.items(buckets.META))
@@ -71,7 +73,7 @@ class Source:
 
     def changes(self) -> Iterator[Change]:
         """All changes of keys, in order."""
-        for name, value in self._file.items(buckets.KEY):
+        for name, value in self.file.items(buckets.KEY):
             main, sub, is_deletion = self._revision(name)
             self.revision = main
             try:
@@ -102,18 +104,18 @@ class Source:
 
     def leases(self) -> list[tuple[int, int]]:
         """(ID, TTL in seconds)."""
-        found = [self._parsed(lease_pb2.Lease, value) for _, value in self._file.items(buckets.LEASE)]
+        found = [self._parsed(lease_pb2.Lease, value) for _, value in self.file.items(buckets.LEASE)]
         return [(lease.ID, lease.TTL) for lease in found]
 
     def users(self) -> list[auth_pb2.User]:
-        return [self._parsed(auth_pb2.User, value) for _, value in self._file.items(buckets.AUTH_USERS)]
+        return [self._parsed(auth_pb2.User, value) for _, value in self.file.items(buckets.AUTH_USERS)]
 
     def roles(self) -> list[auth_pb2.Role]:
-        return [self._parsed(auth_pb2.Role, value) for _, value in self._file.items(buckets.AUTH_ROLES)]
+        return [self._parsed(auth_pb2.Role, value) for _, value in self.file.items(buckets.AUTH_ROLES)]
 
     def auth(self) -> tuple[bool, int]:
         """Whether authentication is enabled, and the revision of users and roles."""
-        found = dict(self._file.items(buckets.AUTH))
+        found = dict(self.file.items(buckets.AUTH))
         number = found.get(buckets.AUTH_REVISION, b"")
         revision = int.from_bytes(number, "big") if len(number) == 8 else 1
         return found.get(buckets.AUTH_ENABLED) == b"\1", max(revision, 1)
@@ -125,7 +127,7 @@ class Source:
             raise self.damage(f"a {kind.__name__.lower()} cannot be read") from error
 
     def damage(self, what: str) -> DamagedFile:
-        return DamagedFile(f"{self._file.path}: the file is damaged: {what}")
+        return DamagedFile(f"{self.file.path}: the file is damaged: {what}")
 
 
 def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision: int = 0) -> Loaded:
@@ -153,6 +155,7 @@ def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision:
         for number, ttl_s in leases:
             facts.insert_lease(number, ttl_s)
         users = _load_auth(source, auth)
+        v2.load_tree(source.file, V2Tables(connection, ReadLimit(connection)))
         for member in members:
             facts.set_member(member)
         facts.set_applied(len(members), 1, revision)

@@ -6,7 +6,7 @@ through as `StatementError`. A path is "/a/b"; that of the root, which has no ro
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import apsw
@@ -82,6 +82,11 @@ class V2Tables:
     def _rows(self, statement: str, bindings: tuple[str, ...]) -> list[TreeRow]:
         return self._limit.rows(self._execute, statement, bindings, _VALUE_COLUMN)
 
+    def all_nodes(self) -> Iterator[tuple[str, str | None, int, int, int]]:
+        """The path and the NodeRow of each node, one at a time."""
+        for parent, name, value, created, modified, expires_ns in self._execute(_TREE + _ORDER):
+            yield f"{parent}/{name}", value, created, modified, expires_ns
+
     def names(self, path: str) -> list[str]:
         """The names of the nodes in a directory, in order."""
         return [
@@ -120,6 +125,11 @@ class V2Tables:
 
     def delete_event(self, index: int) -> None:
         self._execute("DELETE FROM v2_events WHERE slot = ?", (index % KEPT_EVENTS,))
+
+    def all_events(self) -> Iterator[EventRow]:
+        """The kept events in order, one at a time."""
+        for row in self._execute('SELECT "index", kind, path, nodes, body FROM v2_events ORDER BY "index"'):
+            yield EventRow(*row)
 
     def event_sizes(self) -> list[int]:
         """The bytes of the body of each event, in order."""

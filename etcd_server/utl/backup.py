@@ -1,10 +1,12 @@
-"""`etcd-pyutl backup`: works on the archive that a server writes with `--archive-dir`."""
+"""`etcd-pyutl backup`: works on the archive that a server writes with `--archive-dir`, or on its data."""
 
 from __future__ import annotations
 
 import os
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -43,7 +45,7 @@ archive_argument = click.argument("archive", type=click.Path(), callback=_named)
 
 @click.group()
 def backup() -> None:
-    """Restore the state of any second from the archive that a server writes (--archive-dir)."""
+    """Restore the state of any second from the archive that a server writes (--archive-dir), or copy it."""
 
 
 @backup.command()
@@ -138,13 +140,47 @@ def restore(
       etcd-pyutl backup restore /var/backups/etcd-py --before-key-change /app/config --data-dir new
     """
     from etcd_client.ctl.progress import waiting
-    from etcd_server.interchange import export
     from etcd_server.interchange.archive import last_change, rebuild
     from etcd_server.storage.archive.folder import shown
-    from etcd_server.version import CLUSTER_VERSION
 
     if to_revision is not None and (time_ms is not None or key is not None):
         raise click.UsageError("--to-revision cannot be combined with --to-time or --before-key-change")
+    with _new_member(member) as state:
+        with waiting(f"reading {archive}"):
+            if key is not None:
+                to_revision = last_change(archive, state, key.encode(), time_ms) - 1
+            rebuilt = rebuild(
+                archive, state, revision=to_revision, time_ms=None if key is not None else time_ms
+            )
+        click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
+
+
+@backup.command()
+@click.argument("source", type=click.Path(path_type=Path))
+@member_options
+def copy(source: Path, **member: Any) -> None:
+    """Make the data directory of a new member from that of another one, which may be running.
+
+    It needs no archive. The rest is as for `snapshot restore`.
+
+    \b
+    Example:
+      etcd-pyutl backup copy /var/lib/etcd-py --data-dir /backup/etcd-py
+    """
+    from etcd_client.ctl.progress import waiting
+    from etcd_server.interchange.member import copy_state
+
+    with _new_member(member) as state, waiting(f"reading {source}"):
+        copy_state(source, state)
+
+
+@contextmanager
+def _new_member(member: dict[str, Any]) -> Iterator[str]:
+    """The path for a temporary state.db, of which a member with these options is made at the end."""
+    from etcd_client.ctl.progress import waiting
+    from etcd_server.interchange import export
+    from etcd_server.version import CLUSTER_VERSION
+
     check_bump(member["bump_revision"], member["mark_compacted"])
     data_dir = Path(member["data_dir"] or f"{member['name']}.etcd").absolute()
     if (data_dir / "state.db").exists():
@@ -152,13 +188,7 @@ def restore(
     # Beside the data directory, where there is space for the state.
     with tempfile.TemporaryDirectory(prefix=".restore-", dir=data_dir.parent) as work:
         state, saved = f"{work}/state.db", Path(work, "snapshot.db")
-        with waiting(f"reading {archive}"):
-            if key is not None:
-                to_revision = last_change(archive, state, key.encode(), time_ms) - 1
-            rebuilt = rebuild(
-                archive, state, revision=to_revision, time_ms=None if key is not None else time_ms
-            )
-            with saved.open("w+b") as file:
-                export.write(state, file, CLUSTER_VERSION)
-        click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
+        yield state
+        with saved.open("w+b") as file, waiting("converting the state"):
+            export.write(state, file, CLUSTER_VERSION)
         make_member(saved, None, **member)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.interchange.load import Source, load
 from etcd_server.interchange.status import status_of
 from etcd_server.storage.bolt.layout import PAGE_SIZE_BYTES
@@ -37,6 +38,8 @@ class DatabaseFiles:
         for number in range(600):
             lab.put(b"%d" % (number % 200), bytes(number), lease=7)
         lab.delete(b"1", b"2")
+        for number in range(100):
+            lab.do(v2=V2Request(method=V2Request.PUT, path=f"/{number % 7}/{number}", value="x" * number))
         lab.machine.commit()
         with self._path.open("w+b") as file:
             export.write(lab.machine.database.path, file, "3.6.0")

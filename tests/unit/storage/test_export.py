@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.interchange import export
 from tests.etcd_programs import newest_utility
 from tests.unit.machine.machines import Lab
@@ -36,6 +37,7 @@ def fill(lab: Lab) -> None:
     lab.put(b"leased", b"1", lease=-5)
     lab.put(b"large", bytes(50_000))
     lab.delete(b"1", b"2")
+    lab.do(v2=V2Request(method=V2Request.PUT, path="/etcd/ignores/it", value="1"))
     lab.alarm(rpc_pb2.AlarmRequest.ACTIVATE, rpc_pb2.NOSPACE, 5)
 
 
