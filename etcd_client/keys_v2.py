@@ -16,7 +16,7 @@ from etcd_client.pages import Page, Pages
 NOT_FOUND, NOT_PERMITTED, ELECTION, OUTDATED = 100, 110, 301, 401
 """Codes of the API's errors."""
 _RAFT = 300
-_PASSING = ("timed out", "leader", "stopped")
+_PASSING = ("timed out", "leader", "stopped", "waiting watches")
 # A wait ends after 23 days, the longest time limit that a socket accepts.
 _FOREVER_S = 2_000_000.0
 
@@ -37,7 +37,7 @@ class NotPermitted(Refused, PermissionDenied):
 
 
 class RefusedNow(Refused, Unavailable):
-    """There is no leader, or it did not answer: the same request may succeed later."""
+    """No leader has answered, or the member has too many watches: the same request may succeed later."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import json
 import math
+import shutil
+import subprocess
 import sys
+import sysconfig
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
 from etcd_client.client import Client
-from etcd_client.ctl.commandline import FAILED, Failure
-from etcd_client.ctl.session_v2 import REFUSED, UNHEALTHY, Session
+from etcd_client.ctl.commandline import Failure
+from etcd_client.ctl.session_v2 import REFUSED, UNHEALTHY, Session, end_with, expected, reason_of
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.errors import EtcdError
 from etcd_client.pages import Page
@@ -107,10 +110,10 @@ def member() -> None:
 @click.pass_obj
 def list_(session: Session) -> None:
     """List the members."""
-    found = _members(_expected(session.fetch("GET", MEMBERS), 200))
+    found = _members(expected(session.fetch("GET", MEMBERS), 200))
     leader = session.fetch("GET", f"{MEMBERS}/leader")
     if leader.status != 200:
-        _end(f"Failed to get leader:  {_reason(leader)}")
+        end_with(f"Failed to get leader:  {reason_of(leader)}")
     leads = leader.document()["id"]
     for each in found:
         peers = ",".join(each["peerURLs"])
@@ -129,11 +132,11 @@ def list_(session: Session) -> None:
 @click.pass_obj
 def add(session: Session, name: str, peer_url: str) -> None:
     """Add a member: its NAME and PEER_URL. Prints the variables for its first start."""
-    added = _expected(session.fetch("POST", MEMBERS, {"peerURLs": [peer_url]}), 201).document()["id"]
+    added = expected(session.fetch("POST", MEMBERS, {"peerURLs": [peer_url]}), 201).document()["id"]
     click.echo(f"Added member named {name} with ID {added} to cluster\n")
     cluster = ",".join(
         f"{name if each['id'] == added else each['name']}={url}"
-        for each in _members(_expected(session.fetch("GET", MEMBERS), 200))
+        for each in _members(expected(session.fetch("GET", MEMBERS), 200))
         for url in each["peerURLs"]
     )
     click.echo(f'ETCD_NAME="{name}"\nETCD_INITIAL_CLUSTER="{cluster}"\nETCD_INITIAL_CLUSTER_STATE="existing"')
@@ -144,13 +147,13 @@ def add(session: Session, name: str, peer_url: str) -> None:
 @click.pass_obj
 def remove(session: Session, member_id: str) -> None:
     """Remove the member with this ID."""
-    known = _members(_expected(session.fetch("GET", MEMBERS), 200))
+    known = _members(expected(session.fetch("GET", MEMBERS), 200))
     for each in known:
         if each["name"] == member_id:
             click.echo(f"{member_id} is the name of a member: expected its ID, {each['id']}", err=True)
     if all(each["id"] != member_id for each in known):
-        _end(f"Couldn't find a member in the cluster with an ID of {member_id}.")
-    _expected(session.fetch("DELETE", f"{MEMBERS}/{member_id}"), 204, 410)
+        end_with(f"Couldn't find a member in the cluster with an ID of {member_id}.")
+    expected(session.fetch("DELETE", f"{MEMBERS}/{member_id}"), 204, 410)
     click.echo(f"Removed member {member_id} from cluster")
 
 
@@ -160,7 +163,7 @@ def remove(session: Session, member_id: str) -> None:
 @click.pass_obj
 def update(session: Session, member_id: str, peer_urls: str) -> None:
     """Change the PEER_URLS of a member, comma-separated."""
-    _expected(session.fetch("PUT", f"{MEMBERS}/{member_id}", {"peerURLs": peer_urls.split(",")}), 204)
+    expected(session.fetch("PUT", f"{MEMBERS}/{member_id}", {"peerURLs": peer_urls.split(",")}), 204)
     click.echo(f"Updated member with ID {member_id} in cluster")
 
 
@@ -173,22 +176,27 @@ def _members(page: Page) -> list[dict[str, Any]]:
         raise Failure(text, REFUSED) from None
 
 
-def _expected(page: Page, *statuses: int) -> Page:
-    """The answer, if it has one of these statuses; otherwise the program ends with its reason."""
-    if page.status not in statuses:
-        _end(_reason(page))
-    return page
+# --- backup -------------------------------------------------------------------------------------------------
+
+_UTILITY = "etcd-pyutl"
 
 
-def _reason(page: Page) -> str:
-    said = page.document()
-    return (isinstance(said, dict) and said.get("message")) or f"unexpected status code {page.status}"
+@click.command()
+@click.option("--data-dir", required=True, help="The data directory of a member of etcd-py.")
+@click.option("--wal-dir", help="Accepted: the data directory has a link to the log.")
+@click.option("--backup-dir", required=True, help="The directory to make.")
+@click.option("--backup-wal-dir", default="", help="The directory for its log, if it is another one.")
+@click.option("--with-v3", is_flag=True, help="Accepted: the keys of v3 are always included.")
+def backup(data_dir: str, wal_dir: str | None, backup_dir: str, backup_wal_dir: str, with_v3: bool) -> None:
+    """Copy the data of a member to a directory from which a new cluster can start.
 
-
-def _end(text: str) -> NoReturn:
-    """End as etcdctl does here: the text alone, and status 1."""
-    click.echo(text, err=True)
-    sys.exit(FAILED)
+    It runs `etcd-pyutl backup copy`, which is part of the server.
+    """
+    program = shutil.which(_UTILITY, path=sysconfig.get_path("scripts")) or shutil.which(_UTILITY)
+    if program is None:
+        raise Failure(f"{_UTILITY} is not installed: expected the machine of a member")
+    target = [f"--data-dir={backup_dir}", f"--wal-dir={backup_wal_dir}"]
+    sys.exit(subprocess.run([program, "backup", "copy", *target, "--", data_dir], check=False).returncode)
 
 
 # --- import -------------------------------------------------------------------------------------------------

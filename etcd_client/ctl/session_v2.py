@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+import sys
+from typing import Any, NoReturn
 
 import click
 
 from etcd_client.client import Client
-from etcd_client.ctl.commandline import Failure
+from etcd_client.ctl.commandline import FAILED, Failure
 from etcd_client.errors import EtcdError
 from etcd_client.keys_v2 import Event, Node, Refused
 from etcd_client.pages import Page
@@ -59,6 +60,25 @@ class Session:
 def unreachable(error: EtcdError) -> Failure:
     """The failure of a command that got no answer."""
     return Failure(f" client: etcd cluster is unavailable or misconfigured; {error}", UNREACHABLE)
+
+
+def expected(page: Page, *statuses: int) -> Page:
+    """The answer, if it has one of these statuses; otherwise the program ends with its reason."""
+    if page.status not in statuses:
+        end_with(reason_of(page))
+    return page
+
+
+def reason_of(page: Page) -> str:
+    """Why a request was refused."""
+    said = page.document()
+    return (isinstance(said, dict) and said.get("message")) or f"unexpected status code {page.status}"
+
+
+def end_with(text: str) -> NoReturn:
+    """End as etcdctl does here: the text alone, and status 1."""
+    click.echo(text, err=True)
+    sys.exit(FAILED)
 
 
 def _fields(node: Node | None) -> dict[str, object] | None:

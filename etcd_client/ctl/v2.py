@@ -13,11 +13,12 @@ from typing import Any
 
 import click
 
-from etcd_client.ctl.cluster_v2 import cluster_health, import_, member
+from etcd_client.ctl.cluster_v2 import backup, cluster_health, import_, member
 from etcd_client.ctl.commandline import FAILED, Failure
 from etcd_client.ctl.discovery import SIZE
 from etcd_client.ctl.session_v2 import Session
 from etcd_client.ctl.settings import Duration, Settings
+from etcd_client.ctl.users_v2 import auth, role, user
 from etcd_client.discovery import new_url
 from etcd_client.keys_v2 import Event
 
@@ -62,7 +63,7 @@ def commands(
     context.obj = Session(context.with_resource(settings.client(lasting=True)), output)
 
 
-for command in (cluster_health, import_, member):
+for command in (auth, backup, cluster_health, import_, member, role, user):
     commands.add_command(command)
 
 
@@ -255,6 +256,9 @@ def exec_watch(
         event = _next(session, key, after_index=after_index, recursive=recursive)
         node = event.node
         after_index = node.modified_index
+        if node.is_directory:
+            click.echo(f"Ignored dir {node.key} change", err=True)
+            continue
         variables = {"ACTION": event.action, "KEY": node.key, "VALUE": node.value}
         variables["MODIFIED_INDEX"] = str(after_index)
         told = {f"ETCD_WATCH_{name}": value for name, value in variables.items()}

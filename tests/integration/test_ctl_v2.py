@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from etcd_client.ctl import users_v2
 from tests.ctl import run_ctl
-from tests.servers import Server, start_server
+from tests.servers import EtcdPy, Server, start_server
 
 LIMIT_S = 60
 SESSION = """
@@ -83,6 +84,41 @@ member update 1 http://127.0.0.1:7
 member add m2
 member add m2 http://127.0.0.1:7
 """
+USERS = """
+user list
+auth enable
+user add root:secret
+user add ann:secret
+role add reader
+role add reader
+role grant reader --path /a/* --read
+role grant reader --path /a/* --read
+role grant reader --path /b --rw
+role revoke reader --path /b --read
+role grant reader --path b --read
+role grant reader --path /b
+role grant reader --read
+role grant nope --path /b --read
+role get reader
+role get nope
+role list
+user grant ann --roles reader
+user grant ann
+user get ann
+user list
+auth enable
+user list
+-u root:secret role remove guest
+set a/b 1
+-u root:secret set a/b 1
+-u ann:secret get a/b
+-u root:secret user revoke ann --roles reader
+-u ann:secret get a/b
+-u root:secret user remove ann
+-u root:secret user remove root
+-u root:secret auth disable
+user get ann
+"""
 SNAPSHOT = {
     "Root": {
         "Path": "/",
@@ -150,6 +186,25 @@ def test_the_commands_on_members_are_those_of_etcdctl(tmp_path: Path) -> None:
         assert "member add" in line and 'ETCD_NAME="m2"' in ours.stdout
 
 
+def test_the_commands_on_users_are_those_of_etcdctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    program, flags = shutil.which("etcdctl"), ["--bcrypt-cost=4"]
+    if program is None:
+        pytest.skip("etcdctl is not installed")
+    with EtcdPy(tmp_path, name="one", flags=flags) as one, EtcdPy(tmp_path, name="two", flags=flags) as two:
+        for line in USERS.split("\n")[1:-1]:
+            words = ["--timeout=60s", "--total-timeout=60s", *line.split()]
+            theirs = subprocess.run(
+                [program, *words],
+                env={**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": one.url},
+                capture_output=True, text=True, timeout=LIMIT_S, check=False,
+            )  # fmt: skip
+            ours = run_ctl(two.url, *words, ETCDCTL_API="2")
+            assert ours == (theirs.returncode, theirs.stdout, theirs.stderr), line
+        monkeypatch.setattr(users_v2, "ask_password", lambda name: "new")
+        for line in ("user passwd root", "auth enable", "-u root:new user list"):
+            assert run_ctl(two.url, "--timeout=60s", *line.split(), ETCDCTL_API="2").returncode == 0
+
+
 def test_health_without_a_variable(server: Server) -> None:
     told = run_ctl(server.url, "cluster-health")
     assert told.returncode == 0
@@ -174,14 +229,22 @@ def test_import(server: Server, tmp_path: Path) -> None:
     assert "expected the store of etcd 0.4 as JSON" in refused.stderr
 
 
-def test_each_change_runs_a_command(server: Server, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "program", [[sys.executable, "-c", "from etcd_client.ctl import main; main()"], ["etcdctl"]]
+)
+def test_each_change_runs_a_command(server: Server, program: list[str]) -> None:
     """`exec-watch` as a process, which the test ends."""
-    run_ctl(server.url, "set", "watched", "1", ETCDCTL_API="2")
-    command = "from etcd_client.ctl import main; main()"
+    if shutil.which(program[0]) is None:
+        pytest.skip("etcdctl is not installed")
+    first = json.loads(run_ctl(server.url, "-o", "json", "set", "watched", "1", ETCDCTL_API="2").stdout)
+    after = str(first["node"]["modifiedIndex"] - 1)
     script = 'echo "$ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"; sleep 0'
     environment = {**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": server.url}
+    command = ["--", "sh", "-c", script]
+    # Debian's etcdctl takes the last argument as the key, also with a real etcd.
+    words = [*command, "watched"] if program == ["etcdctl"] else ["watched", *command]
     with subprocess.Popen(
-        [sys.executable, "-c", command, "exec-watch", "--after-index", "1", "watched", "sh", "-c", script],
+        [*program, "exec-watch", "--after-index", after, *words],
         env=environment, stdout=subprocess.PIPE, text=True,
     ) as process:  # fmt: skip
         emergency = threading.Timer(LIMIT_S, process.kill)
@@ -206,6 +269,12 @@ def test_no_server_and_no_v2_api(tmp_path: Path) -> None:
     with start_server("etcd-py", tmp_path, flags=["--enable-v2=false"]) as closed:
         told = run_ctl(closed.url, "get", "site", ETCDCTL_API="2")
     assert "got status 404; a real etcd needs --enable-v2" in told.stderr
+
+
+def test_bodies_beyond_the_limit(server: Server) -> None:
+    told = run_ctl(server.url, "--timeout=60s", "set", "large", "x" * 1_600_000, ETCDCTL_API="2")
+    assert told.returncode == 4
+    assert "300: Raft Internal Error (etcdserver: request is too large)" in told.stderr
 
 
 def test_python_etcd(server: Server) -> None:

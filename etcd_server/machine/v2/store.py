@@ -94,6 +94,12 @@ class V2Store:
             return refusal.outcome(self.index)
         return self.index, _STATUS_FIELDS[status] + bytes_field(3, body)
 
+    def would_grow(self, request: V2Request) -> bool:
+        """Whether a change would add a node if it succeeds."""
+        if request.method == V2Request.PUT:
+            return self._tables.node(request.path) is None
+        return request.method == V2Request.POST
+
     @cached_property
     def users(self) -> V2Users:
         """Users and roles; another object after each change of them."""

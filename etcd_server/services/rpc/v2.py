@@ -38,6 +38,7 @@ KEYS = "/etcdpy.V2/Keys"
 WATCH = "/etcdpy.V2/Watch"
 
 MAX_NODES = 1_000_000
+MAX_WATCHERS = 10_000
 MAX_DEPTH = 128
 """Each part of a path can be a new directory."""
 MAX_SENT_BYTES = 8 << 20
@@ -109,7 +110,8 @@ class V2Keys(Service):
         """Which limit a change exceeds, or ""."""
         if request.path.count("/") > MAX_DEPTH:
             return f"a path has at most {MAX_DEPTH} parts"
-        if self._core.machine.v2.nodes >= MAX_NODES and request.method in _GROWS:
+        store = self._core.machine.v2
+        if store.nodes >= MAX_NODES and store.would_grow(request):
             return f"the v2 API has at most {MAX_NODES} nodes"
         return ""
 
@@ -166,6 +168,8 @@ class V2Keys(Service):
             if core.machine.auth.enabled:
                 watcher.caller = self._access.check(WATCH, request, watcher.caller)
             store.check_kept(watcher.seen_index + 1)
+            if len(self._watchers) >= MAX_WATCHERS:
+                raise V2Refusal(RAFT_INTERNAL_ERROR, f"a member has at most {MAX_WATCHERS} waiting watches")
         except V2Refusal as refusal:
             index, fields = refusal.outcome(store.index)
             self._send(watcher, core.header(index) + fields)

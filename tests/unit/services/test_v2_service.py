@@ -174,8 +174,19 @@ def test_limits(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(v2, "MAX_NODES", MAX_DEPTH)
     refused = put(member, "/b")
     assert (refused.status, json.loads(refused.body)["errorCode"]) == (500, 300)
+    assert put(member, "/a" * MAX_DEPTH, "a node that exists can be changed").status == 200
     assert answer(member, method=V2Request.DELETE, path="/a", recursive=True).status == 200
     assert put(member, "/b").status == 201
+
+
+def test_the_limit_of_watches(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(v2, "MAX_WATCHERS", 1)
+    first, second = (member.open(WATCH, V2Request(path="/a")) for _ in range(2))
+    assert b"at most 1 waiting watches" in member.delivered[second][0]
+    put(member, "/a")
+    third = member.open(WATCH, V2Request(path="/a"))
+    put(member, "/a")
+    assert heard(member, first) == heard(member, third) == ["/a"]
 
 
 def test_a_large_directory(member: Member) -> None:
