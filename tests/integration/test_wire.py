@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -342,6 +343,31 @@ def test_http1_requests_share_the_port_and_a_connection(served: Owner) -> None:
         local = connection.sock.getsockname()
         assert (listener, peer) == ("clients", f"{local[0]}:{local[1]}")
     connection.close()
+
+
+def test_each_answer_of_a_batch_has_its_own_headers(served: Owner) -> None:
+    """The wire reuses the headers that an answer has in common with the one before it."""
+    wanted = [
+        [("X-A", "1"), ("X-B", "2")],
+        [("x-a", "1"), ("X-B", "3")],
+        [("X-B", "3")],
+        [("X-B", "3"), ("X-B", "4"), ("X-C", "")],
+        [],
+    ]
+    with ExitStack() as stack:
+        connections, replies = [], []
+        for number, headers in enumerate(wanted):
+            connection = stack.enter_context(
+                closing(http.client.HTTPConnection(served.target, timeout=WAIT_S))
+            )
+            connection.request("GET", f"/hold/batch/{number}")
+            call_id = served.wait(lambda event: f"/hold/batch/{number}" in event)[1]  # noqa: B023
+            connections.append(connection)
+            replies.append((_wire.RESPOND, call_id, 200, headers, b""))
+        served.wire.send(replies)
+        for connection, headers in zip(connections, wanted, strict=True):
+            received = [pair for pair in connection.getresponse().getheaders() if pair[0].startswith("x-")]
+            assert received == [(name.lower(), value) for name, value in headers]
 
 
 def test_http1_head_has_no_body(served: Owner) -> None:

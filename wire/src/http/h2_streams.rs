@@ -21,7 +21,8 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 
 use crate::http::grpc::{self, Decoder, Encoding, Status, code};
-use crate::http::stream::{Incomplete, Role, Stream, http_request, http_response, response};
+use crate::http::head::Head;
+use crate::http::stream::{Incomplete, Role, Stream, http_response, response};
 use crate::hub::command::{Command, id_of};
 use crate::hub::counters::Counters;
 use crate::hub::event::{Event, Metadata, Origin};
@@ -401,8 +402,8 @@ impl Streams {
         match &mut stream.role {
             Role::Http { head, body, .. } => {
                 let Some(parts) = head.take() else { return StreamState::Open };
-                let request = Box::new(http_request(*parts, std::mem::take(body).freeze()));
-                self.events.push(Event::Http { id, request, origin: Arc::clone(&self.origin) });
+                let (head, body) = (Head::new(&parts), std::mem::take(body).freeze());
+                self.events.push(Event::Http { id, head, body, origin: Arc::clone(&self.origin) });
             }
             Role::Grpc { decoder, .. } if decoder.held_bytes() > 0 => {
                 return self.end_with(number, stream, &Status::new(code::INTERNAL, "unexpected EOF"));

@@ -25,7 +25,7 @@ use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use tokio::time::Sleep;
 
-use crate::http::stream::http_request;
+use crate::http::head::Head;
 use crate::http::websocket::{self, WebSocket};
 use crate::hub::command::{Command, id_of};
 use crate::hub::counters::Counters;
@@ -130,13 +130,12 @@ impl ExchangeState {
     }
 
     /// Emits the event for a complete request; None if all exchange numbers of the connection are used.
-    fn announce(self: &Arc<Self>, parts: RequestParts, body: Bytes) -> Option<ExchangeGuard> {
-        self.set_stage(Stage::Answer);
+    fn announce(self: &Arc<Self>, head: Head, body: Bytes) -> Option<ExchangeGuard> {
         let mut state = self.lock();
+        state.stage = Stage::Answer;
         let number = state.last_number.checked_add(1).filter(|number| *number < 1 << 31)?;
         state.last_number = number;
-        let request = Box::new(http_request(parts, body));
-        state.events.push(Event::Http { id: self.id(number), request, origin: Arc::clone(&self.origin) });
+        state.events.push(Event::Http { id: self.id(number), head, body, origin: Arc::clone(&self.origin) });
         state.exchange = Some(Exchange {
             number,
             answer: Answer::None,
@@ -296,11 +295,27 @@ impl Service<Request<Incoming>> for ExchangeService {
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let exchanges = Arc::clone(&self.0);
         exchanges.set_stage(Stage::Body);
-        Box::pin(async move { Ok(exchange(exchanges, request).await) })
+        let accepted = websocket::accept(&request);
+        let (mut parts, incoming) = request.into_parts();
+        // Not in the future: `hyper` reads again before it polls that, and can then use the same buffer.
+        let head = check(&parts).map(|()| {
+            if accepted.is_some() {
+                parts.method = Method::from_bytes(websocket::METHOD.as_bytes()).unwrap_or_default();
+            }
+            Head::new(&parts)
+        });
+        Box::pin(async move { Ok(exchange(exchanges, head, incoming, accepted).await) })
     }
 }
 
-async fn exchange(exchanges: Arc<ExchangeState>, request: Request<Incoming>) -> Response<Outgoing> {
+/// Passes a request to Python and waits for the answer. `head`: or the status that refuses the request. `accepted`:
+/// the headers that accept it as a WebSocket, if it asks for one.
+async fn exchange(
+    exchanges: Arc<ExchangeState>,
+    head: Result<Head, StatusCode>,
+    incoming: Incoming,
+    accepted: Option<HeaderMap>,
+) -> Response<Outgoing> {
     let refuse = |status| {
         Counters::add(&exchanges.shared.counters.requests_refused_total, 1);
         exchanges.set_stage(Stage::Idle);
@@ -308,19 +323,15 @@ async fn exchange(exchanges: Arc<ExchangeState>, request: Request<Incoming>) -> 
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
         respond(status, headers, Outgoing::Whole(None))
     };
-    let accepted = websocket::accept(&request);
-    let (mut parts, incoming) = request.into_parts();
-    if let Err(status) = check(&parts) {
-        return refuse(status);
-    }
+    let head = match head {
+        Ok(head) => head,
+        Err(status) => return refuse(status),
+    };
     let body = match read_body(&exchanges, incoming).await {
         Ok(body) => body,
         Err(status) => return refuse(status),
     };
-    if accepted.is_some() {
-        parts.method = Method::from_bytes(websocket::METHOD.as_bytes()).unwrap_or_default();
-    }
-    let Some(guard) = exchanges.announce(parts, body) else { return refuse(StatusCode::SERVICE_UNAVAILABLE) };
+    let Some(guard) = exchanges.announce(head, body) else { return refuse(StatusCode::SERVICE_UNAVAILABLE) };
     let answer = poll_fn(|_| match exchanges.take_answer() {
         Answer::None => Poll::Pending,
         answer => Poll::Ready(answer),
@@ -346,7 +357,7 @@ fn check(parts: &RequestParts) -> Result<(), StatusCode> {
     let mut hosts = parts.headers.get_all(HOST).iter();
     let is_right = match (hosts.next(), hosts.next()) {
         (None, _) => parts.version < Version::HTTP_11,
-        (Some(host), None) => host.as_bytes().iter().all(|byte| HOST_CHARACTERS.contains(byte)),
+        (Some(host), None) => host.as_bytes().iter().all(is_host_character),
         (Some(_), Some(_)) => false,
     };
     if !is_right {
@@ -364,8 +375,9 @@ fn check(parts: &RequestParts) -> Result<(), StatusCode> {
 }
 
 /// The characters allowed in `host` (RFC 3986, sections 3.2.2 and 3.2.3).
-const HOST_CHARACTERS: &[u8] =
-    b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~!$&'()*+,;=:[]%";
+fn is_host_character(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b".:-_~!$&'()*+,;=[]%".contains(byte)
+}
 
 /// Reads the whole body of a request.
 async fn read_body(exchanges: &ExchangeState, mut incoming: Incoming) -> Result<Bytes, StatusCode> {

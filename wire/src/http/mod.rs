@@ -4,6 +4,7 @@ pub mod authority;
 pub mod frames;
 pub mod grpc;
 pub mod h2_streams;
+pub mod head;
 pub mod http1;
 pub mod http2;
 pub mod stream;

@@ -7,12 +7,12 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::{Response, StatusCode};
 
 use crate::http::grpc::{self, Decoder, Framed, Status, code};
-use crate::hub::event::{HttpRequest, Metadata};
+use crate::hub::event::Metadata;
 use crate::hub::methods::{Kind, Method};
 use crate::net::limits::{Gauge, Payload};
 
@@ -207,17 +207,4 @@ pub fn response(status: StatusCode, headers: HeaderMap) -> Response<()> {
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     response
-}
-
-/// A request in the form that Python receives. HTTP/2's `:authority` becomes the header `host`.
-pub fn http_request(parts: Parts, body: Bytes) -> HttpRequest {
-    let Parts { method, uri, mut headers, .. } = parts;
-    if let Some(authority) = uri.authority()
-        && !headers.contains_key(HOST)
-        && let Ok(value) = HeaderValue::from_str(authority.as_str())
-    {
-        headers.insert(HOST, value);
-    }
-    let target = uri.path_and_query().map_or_else(|| uri.to_string(), |target| target.as_str().to_owned());
-    HttpRequest { method: method.as_str().to_owned(), target, headers, body }
 }

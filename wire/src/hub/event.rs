@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use http::HeaderMap;
 
+use crate::http::head::Head;
 use crate::hub::registry::Permit;
 
 /// A Python object that passes through the inbox unchanged.
@@ -32,14 +32,6 @@ pub type Headers = Vec<(String, String)>;
 /// Selected metadata of a call: (index in `Shared::metadata_keys`, value).
 pub type Metadata = Option<MetadataFields>;
 pub type MetadataFields = Box<[(usize, Box<str>)]>;
-
-/// A complete HTTP request that is not gRPC.
-pub struct HttpRequest {
-    pub method: String,
-    pub target: String,
-    pub headers: HeaderMap,
-    pub body: Bytes,
-}
 
 /// An event for Python; `_wire.pyi` documents each. `method` is an index in `Methods::paths`.
 pub enum Event {
@@ -70,7 +62,8 @@ pub enum Event {
     },
     Http {
         id: u64,
-        request: Box<HttpRequest>,
+        head: Head,
+        body: Bytes,
         origin: Arc<Origin>,
     },
     HandshakeRefused {
@@ -140,9 +133,7 @@ impl Event {
         match self {
             Event::Call { message, .. } | Event::Message { message, .. } => OVERHEAD_BYTES + message.len(),
             Event::FrameIn { frame, .. } => OVERHEAD_BYTES + frame.len(),
-            Event::Http { request, .. } => {
-                2 * OVERHEAD_BYTES + request.body.len() + request.target.len() + 64 * request.headers.len()
-            }
+            Event::Http { head, body, .. } => OVERHEAD_BYTES + head.size_bytes() + body.len(),
             Event::Posted(_) => 0,
             _ => OVERHEAD_BYTES,
         }

@@ -89,21 +89,14 @@ impl SharedObjects {
             }
             Event::HalfClose { id } => (kinds::HALF_CLOSE, id).into_pyobject(py),
             Event::Cancel { id } => (kinds::CANCEL, id).into_pyobject(py),
-            Event::Http { id, request, origin } => {
+            Event::Http { id, head, body, origin } => {
+                let (method, target, pairs) = head.fields();
                 let headers = PyList::empty(py);
-                for (name, value) in &request.headers {
-                    headers.append((name.as_str(), String::from_utf8_lossy(value.as_bytes())))?;
+                for pair in pairs {
+                    headers.append(pair)?;
                 }
-                let body = PyBytes::new(py, &request.body);
-                (
-                    kinds::HTTP,
-                    id,
-                    request.method,
-                    request.target,
-                    headers,
-                    body,
-                    self.connection(py, &origin)?,
-                )
+                let body = PyBytes::new(py, &body);
+                (kinds::HTTP, id, method, target, headers, body, self.connection(py, &origin)?)
                     .into_pyobject(py)
             }
             Event::Paused { id } => (kinds::PAUSED, id).into_pyobject(py),

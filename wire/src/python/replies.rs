@@ -6,7 +6,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
 use crate::http::grpc::Framed;
 use crate::hub::command::Command;
@@ -52,7 +52,11 @@ pub enum Reply {
 }
 
 /// Parses one tuple; the errors are Python exceptions.
-pub fn parse_reply(reply: &Bound<'_, PyAny>, max_frame_bytes: usize) -> PyResult<Reply> {
+pub fn parse_reply(
+    reply: &Bound<'_, PyAny>,
+    max_frame_bytes: usize,
+    latest: &mut LatestHeaders,
+) -> PyResult<Reply> {
     let tuple = reply.cast::<PyTuple>()?;
     let size = tuple.len();
     if size < 2 {
@@ -83,11 +87,11 @@ pub fn parse_reply(reply: &Bound<'_, PyAny>, max_frame_bytes: usize) -> PyResult
             text: tuple.get_borrowed_item(3)?.extract()?,
         },
         operations::RESPOND => {
-            let (status, headers) = status_and_headers(tuple, false)?;
+            let (status, headers) = status_and_headers(tuple, false, latest)?;
             Command::Respond { status, headers, body: body(tuple, 4)? }
         }
         operations::BEGIN => {
-            let (status, headers) = status_and_headers(tuple, true)?;
+            let (status, headers) = status_and_headers(tuple, true, latest)?;
             Command::Begin { status, headers }
         }
         operations::CHUNK => Command::Chunk { body: body(tuple, 2)? },
@@ -161,7 +165,11 @@ fn framed(tuple: &Bound<'_, PyTuple>) -> PyResult<Framed> {
 }
 
 /// `may_upgrade`: the status may be 101, which accepts a WebSocket.
-fn status_and_headers(tuple: &Bound<'_, PyTuple>, may_upgrade: bool) -> PyResult<(StatusCode, HeaderMap)> {
+fn status_and_headers(
+    tuple: &Bound<'_, PyTuple>,
+    may_upgrade: bool,
+    latest: &mut LatestHeaders,
+) -> PyResult<(StatusCode, HeaderMap)> {
     let number: u16 = tuple.get_borrowed_item(2)?.extract()?;
     let status = StatusCode::from_u16(number)
         .ok()
@@ -169,13 +177,40 @@ fn status_and_headers(tuple: &Bound<'_, PyTuple>, may_upgrade: bool) -> PyResult
             !status.is_informational() || (may_upgrade && *status == StatusCode::SWITCHING_PROTOCOLS)
         })
         .ok_or_else(|| PyValueError::new_err(format!("{number} is not a final HTTP status")))?;
-    let mut headers = HeaderMap::new();
-    for item in tuple.get_borrowed_item(3)?.cast::<PyList>()?.iter() {
-        let (name, value): (String, String) =
-            item.extract().map_err(|_| PyTypeError::new_err("headers are a list of (str, str)"))?;
-        let wrong = || PyValueError::new_err(format!("header {name:?}: {value:?} cannot be sent"));
-        let key = HeaderName::from_bytes(name.as_bytes()).map_err(|_| wrong())?;
-        headers.append(key, HeaderValue::from_str(&value).map_err(|_| wrong())?);
+    let pairs = tuple.get_borrowed_item(3)?;
+    Ok((status, latest.parse(&*pairs.cast::<PyList>()?)?))
+}
+
+/// The headers of the latest answer in a batch. The next answer usually has the same names, and most of the values,
+/// in the same order; these are shared, and not checked and copied again.
+#[derive(Default)]
+pub struct LatestHeaders(Vec<(HeaderName, HeaderValue)>);
+
+impl LatestHeaders {
+    fn parse(&mut self, pairs: &Bound<'_, PyList>) -> PyResult<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        for (position, pair) in pairs.iter().enumerate() {
+            let (name, value): (Bound<'_, PyString>, Bound<'_, PyString>) =
+                pair.extract().map_err(|_| PyTypeError::new_err("headers are a list of (str, str)"))?;
+            let (name, value) = (name.to_str()?, value.to_str()?);
+            let wrong = || PyValueError::new_err(format!("header {name:?}: {value:?} cannot be sent"));
+            let new_value = || HeaderValue::from_str(value).map_err(|_| wrong());
+            match self.0.get_mut(position) {
+                // Names are compared without regard to case.
+                Some((known_name, known_value)) if known_name == name => {
+                    if known_value != value {
+                        *known_value = new_value()?;
+                    }
+                }
+                _ => {
+                    self.0.truncate(position);
+                    self.0
+                        .push((HeaderName::from_bytes(name.as_bytes()).map_err(|_| wrong())?, new_value()?));
+                }
+            }
+            let (name, value) = self.0[position].clone();
+            headers.append(name, value);
+        }
+        Ok(headers)
     }
-    Ok((status, headers))
 }
