@@ -64,11 +64,11 @@ class Exchange:
 
     def relay(self, batch: Batch, path: str, request: Message, convert: Convert, caller: Caller) -> None:
         """Add the one call that this request needs, and respond with its converted answer."""
-        self.transport.call(batch, path, request, partial(self._relayed, convert), caller)
+        self.transport.call_for_parts(batch, path, request, partial(self._relayed, convert), caller)
 
-    def _relayed(self, convert: Convert, answer: bytes | EtcdError) -> None:
+    def _relayed(self, convert: Convert, answer: Response | EtcdError) -> None:
         try:
-            self.respond(convert(answer))
+            self.respond(convert(whole(answer)))
         except Exception as error:
             self.fail(error)
 
