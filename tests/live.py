@@ -114,7 +114,7 @@ class Calls:
     def stream(self, path: str, requests: Iterator[Message], timeout_s: float = 60.0) -> Any:
         response = METHODS[path].response.FromString
         make = self.channel.stream_stream(path, METHODS[path].request.SerializeToString, response)
-        return make(requests, timeout=timeout_s)
+        return make(requests, timeout=timeout_s, metadata=self.metadata)
 
     def put(self, key: bytes, value: bytes, timeout_s: float = CALL_S) -> Any:
         return self.call(PUT, rpc_pb2.PutRequest(key=key, value=value), timeout_s)

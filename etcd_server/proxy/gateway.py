@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import resource
 import signal
 import socket
 import ssl
@@ -41,7 +40,7 @@ FindMembers = Callable[[], Sequence[Endpoint]]
 
 def run(values: Values) -> int:
     """Run the command with the values of its flags; returns the exit status. Raises ConfigError."""
-    if values["retry-delay"] <= 0:
+    if not values["retry-delay"]:
         raise ConfigError("--retry-delay: expected a duration above 0")
     own = endpoints.listen_address(values, "listen-addr")
     return serve([own], partial(_find, values), values["retry-delay"])
@@ -52,9 +51,7 @@ def serve(addresses: Sequence[Endpoint], find: FindMembers, retry_delay_s: float
 
     `find` is called at the start, each `retry_delay_s`, and when no member is reachable.
     """
-    # Each client needs two descriptors, and the usual soft limit is 1,024.
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    endpoints.allow_many_connections()
     asyncio.run(_Gateway(find, retry_delay_s).serve(addresses))
     return 0
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from etcd_server.config.flag_values import is_tls
 from etcd_server.config.settings import Config, ConfigError
-from etcd_server.config.tls import TlsFiles
+from etcd_server.config.tls import TlsFiles, TlsProtocols
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.transport.grpc import Transport, WireError
 
@@ -86,11 +86,6 @@ def _state(path: str) -> tuple[int, int, int] | None:
 
 def uses(config: Config, transport: Transport) -> list[TlsUse]:
     """The configurations that a member needs."""
-    protocols: dict[str, Any] = {
-        "min_version": config.tls_protocols.min_version,
-        "max_version": config.tls_protocols.max_version,
-        "cipher_suites": list(config.tls_protocols.cipher_suites),
-    }
     found = []
     client_urls = (*config.listen_client_urls, *config.listen_client_http_urls, *config.listen_metrics_urls)
     for name, files, urls in (
@@ -98,18 +93,32 @@ def uses(config: Config, transport: Transport) -> list[TlsUse]:
         (PEER_TLS, config.peer_tls, config.listen_peer_urls),
     ):
         if any(map(is_tls, urls)):
-            arguments = {
-                **protocols,
-                "allowed_common_names": list(files.allowed_common_names),
-                "allowed_hostnames": list(files.allowed_hostnames),
-                "check_address": not files.skip_address_check,
-            }
-            configure = partial(transport.configure_tls, name, **arguments)
-            found.append(TlsUse(_listener_files(files), configure))
+            found.append(listener_use(transport, name, files, config.tls_protocols))
     if config.peer_tls.is_given or "https://" in config.initial_cluster:
-        configure = partial(transport.configure_client_tls, **protocols)
+        configure = partial(transport.configure_client_tls, **_arguments(config.tls_protocols))
         found.append(TlsUse(outgoing_files(config.peer_tls), configure))
     return found
+
+
+def listener_use(transport: Transport, name: str, files: TlsFiles, protocols: TlsProtocols) -> TlsUse:
+    """The configuration `name` of listeners."""
+    configure = partial(
+        transport.configure_tls,
+        name,
+        **_arguments(protocols),
+        allowed_common_names=list(files.allowed_common_names),
+        allowed_hostnames=list(files.allowed_hostnames),
+        check_address=not files.skip_address_check,
+    )
+    return TlsUse(_listener_files(files), configure)
+
+
+def _arguments(protocols: TlsProtocols) -> dict[str, Any]:
+    return {
+        "min_version": protocols.min_version,
+        "max_version": protocols.max_version,
+        "cipher_suites": list(protocols.cipher_suites),
+    }
 
 
 def _listener_files(files: TlsFiles) -> dict[str, str]:

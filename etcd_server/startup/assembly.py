@@ -26,6 +26,7 @@ from etcd_server.raft.state import Config as RaftConfig
 from etcd_server.runtime.backups import Backups
 from etcd_server.runtime.certificates import CLIENT_TLS, PEER_TLS, Certificates, uses
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
+from etcd_server.runtime.generated_certificates import with_generated
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
 from etcd_server.runtime.loop import Loop, allow_deep_messages, tune_interpreter
@@ -40,7 +41,6 @@ from etcd_server.services.member.engine import SERVED, Engine
 from etcd_server.services.turn.state import Settings
 from etcd_server.startup.archive import open_archive
 from etcd_server.startup.audit import open_audit
-from etcd_server.startup.generated_certificates import with_generated
 from etcd_server.startup.identify import identify
 from etcd_server.startup.metrics import build_collector, observe
 from etcd_server.startup.token_keys import signed_tokens

@@ -37,6 +37,7 @@ Usage:
   etcd-py verify [DATA-DIR]    check the files of a member that is not running; exit status 1: not sound
   etcd-py rekey DATA-DIR ...   encrypt the files of a member that is not running, or change their key
   etcd-py gateway start ...    pass TCP connections to the members; its flags: etcd-py gateway --help
+  etcd-py grpc-proxy start ... serve many clients with few watches; its flags: etcd-py grpc-proxy --help
   etcd-py version              print the version
   etcd-py --help               explain every flag
 
@@ -221,6 +222,16 @@ def _gateway(arguments: Sequence[str]) -> int:
     return gateway.run(_proxy_values("gateway", arguments))
 
 
+def _grpc_proxy(arguments: Sequence[str]) -> int:
+    from etcd_server.proxy import grpc_proxy
+
+    return grpc_proxy.run(_proxy_values("grpc-proxy", arguments))
+
+
 _COMMANDS: dict[str, Callable[[CommandLine, Sequence[str]], int]] = {"verify": _verify, "version": _version}
-_WITH_OWN_FLAGS: dict[str, Callable[[Sequence[str]], int]] = {"rekey": _rekey, "gateway": _gateway}
+_WITH_OWN_FLAGS: dict[str, Callable[[Sequence[str]], int]] = {
+    "rekey": _rekey,
+    "gateway": _gateway,
+    "grpc-proxy": _grpc_proxy,
+}
 """Commands that read their own flags, not those of a member. They get the arguments after their name."""

@@ -16,6 +16,7 @@ from etcd_server.api.methods import Kind, Rpc
 from etcd_server.services.turn.caller import Caller, CallerKind
 from etcd_server.services.turn.events import Batch, Response
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
+from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
 from etcd_server.transport.http import auth_v2, discovery, gateway, keys_v2, stats_v2, websocket
@@ -38,6 +39,11 @@ LEAST_TIME_S = 1e-4
 """A call with less time than this left has timed out: at least as much has passed since its arrival."""
 
 
+def rpc_routes(call_rpc: Handler | None, client: str) -> tuple[Route, ...]:
+    """The routes of the JSON gateway on the listeners with the name `client`."""
+    return tuple(Route((client,), ANY_METHOD, path, call_rpc) for path in ("/v3/*", "/v3beta/*"))
+
+
 def routes(
     call_rpc: Handler | None,
     use_keys: Handler | None,
@@ -51,8 +57,7 @@ def routes(
     A handler that is None is not served. client: the name of the listeners that serve clients over HTTP.
     """
     return (
-        Route((client,), ANY_METHOD, "/v3/*", call_rpc),
-        Route((client,), ANY_METHOD, "/v3beta/*", call_rpc),
+        *rpc_routes(call_rpc, client),
         Route((client,), keys_v2.METHODS, f"{keys_v2.PATH}/*", use_keys),
         Route((client,), keys_v2.METHODS, keys_v2.PATH, use_keys),
         Route((client,), ANY_METHOD, f"{auth_v2.PREFIX}users", use_auth),
@@ -82,44 +87,28 @@ def routes(
     )
 
 
-class HttpFront:
-    """Plain HTTP of one member."""
+class Front:
+    """Plain HTTP of a member or a proxy. Its owner sets `routes`."""
 
     def __init__(
         self,
         transport: Transport,
         served: Collection[str],
         max_message_bytes: int,
-        pages: Pages,
         access: AccessRules,
         beside: Beside,
-        *,
-        has_own_port: bool = False,
-        has_gateway: bool = True,
-        keys: Handler | None = None,
-        auth: Handler | None = None,
-        tokens: Handler | None = None,
-        guard: GuardV2 | None = None,
+        refuses_certificate: Callable[[Connection], bool] = lambda _: False,
     ) -> None:
         """served: the gRPC paths that the engine serves; other RPCs are answered as not implemented.
 
         beside: runs a function in another thread; the loop then calls the function that it returns.
-        has_own_port: clients have listeners for HTTP; those for gRPC serve only the pages for monitoring.
-        has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
-        discovery; None: it is not served. guard: continues requests whose password was checked.
+        refuses_certificate: whether a connection may not call RPCs as JSON.
         """
+        self.routes: tuple[Route, ...] = ()
         self._transport = transport
         self._served = frozenset(served)
         self._max_message_bytes = max_message_bytes
-        self._guard = guard
-        listeners = CLIENT_HTTP if has_own_port else CLIENT
-        use_keys, use_auth, use_tokens = (
-            None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
-        )
-        call_rpc = self._call_rpc if has_gateway else None
-        table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listeners)
-        self._routes = tuple(route for route in table if route.handler is not None)
-        self._pages = pages
+        self._refuses_certificate = refuses_certificate
         self._access = access
         self._beside = beside
         # ID of an open call or stream -> its deadline, and the function that ends it then.
@@ -148,14 +137,14 @@ class HttpFront:
             return
         path, _, query = target.partition("?")
         request = Request(method, unquote(path), query, headers, body, connection, now)
-        route = find(self._routes, connection.listener, method, request.path)
+        route = find(self.routes, connection.listener, method, request.path)
         if isinstance(route, HttpAnswer):
             exchange.respond(route)
         else:
             assert route.handler is not None
             route.handler(request, exchange, batch)
 
-    def _call_rpc(self, request: Request, exchange: Exchange, batch: Batch) -> None:
+    def call_rpc(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         """Handle a call of the JSON gateway, or hold it until the member serves."""
         if self._transport.is_serving:
             self._decode(request, exchange, batch, request.arrived_s)
@@ -175,7 +164,7 @@ class HttpFront:
             socket.accept(request)
             self._transport.read_messages(socket.exchange_id, partial(self._take_first, socket, request))
             return
-        if self._pages.refuses_certificate(request.connection):
+        if self._refuses_certificate(request.connection):
             exchange.respond(error_text(400, NAME_IS_IGNORED))
             return
         call = gateway.decode(request, self._max_message_bytes)
@@ -249,8 +238,6 @@ class HttpFront:
         for exchange_id in list(batch.cancelled) if self._calls else ():
             if exchange_id in self._calls:
                 self._transport.end_call(batch, self._calls.pop(exchange_id))
-        if self._guard is not None:
-            self._guard.resume(batch)
         if self._held and self._transport.is_serving:
             held, self._held = self._held, []
             cancelled = set(batch.cancelled)
@@ -270,6 +257,47 @@ class HttpFront:
             elif deadline_s <= now:
                 del self._deadlines[call_id]
                 time_out(batch)
+
+
+class HttpFront(Front):
+    """Plain HTTP of one member."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        served: Collection[str],
+        max_message_bytes: int,
+        pages: Pages,
+        access: AccessRules,
+        beside: Beside,
+        *,
+        has_own_port: bool = False,
+        has_gateway: bool = True,
+        keys: Handler | None = None,
+        auth: Handler | None = None,
+        tokens: Handler | None = None,
+        guard: GuardV2 | None = None,
+    ) -> None:
+        """The arguments of `Front`, and:
+
+        has_own_port: clients have listeners for HTTP; those for gRPC serve only the pages for monitoring.
+        has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
+        discovery; None: it is not served. guard: continues requests whose password was checked.
+        """
+        super().__init__(transport, served, max_message_bytes, access, beside, pages.refuses_certificate)
+        self._guard = guard
+        listeners = CLIENT_HTTP if has_own_port else CLIENT
+        use_keys, use_auth, use_tokens = (
+            None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
+        )
+        call_rpc = self.call_rpc if has_gateway else None
+        table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listeners)
+        self.routes = tuple(route for route in table if route.handler is not None)
+
+    def resume(self, batch: Batch, now: float) -> None:
+        if self._guard is not None:
+            self._guard.resume(batch)
+        super().resume(batch, now)
 
 
 class _Unary:

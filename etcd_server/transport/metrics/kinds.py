@@ -157,7 +157,7 @@ class PerRpcAndCode:
 
     def samples(self, value: Mapping[tuple[str, int], int]) -> Samples:
         for (path, code), number in value.items():
-            yield "", {"grpc_code": _GO_CODES[code], **_RPC_LABELS[path]}, float(number)
+            yield "", {"grpc_code": GO_CODES[code], **_RPC_LABELS[path]}, float(number)
 
 
 Kind = (
@@ -178,7 +178,7 @@ _RPC_LABELS: Mapping[str, dict[str, str]] = {
     for path, rpc in METHODS.items()
 }
 # The names of Go: "FailedPrecondition" for FAILED_PRECONDITION, with two exceptions.
-_GO_CODES: Mapping[int, str] = {
+GO_CODES: Mapping[int, str] = {
     **{code: code.name.title().replace("_", "") for code in Code},
     Code.OK: "OK",
     Code.CANCELLED: "Canceled",

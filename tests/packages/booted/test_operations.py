@@ -28,6 +28,8 @@ DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from
 """Their commands run in `test_first_cluster.py`."""
 ENCRYPTION = "Encrypting the data"
 """It needs a package that these machines cannot download; tests/encryption runs `rekey`."""
+PROXIES = "Proxies in a large fleet"
+"""Its commands run in tests/integration/test_proxies.py."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -275,7 +277,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
+        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS, PROXIES)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_server.config.settings import ConfigError
-from etcd_server.proxy import endpoints
+from etcd_server.proxy import endpoints, grpc_proxy
 from etcd_server.proxy.endpoints import Endpoint
 from etcd_server.proxy.flags import COMMANDS, parse
 from tests.markdown import read, section
@@ -50,6 +50,28 @@ def test_lists_are_joined_and_schemes_are_optional() -> None:
 def test_refusals(flags: str, text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         members(flags)
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        ("--experimental-leasing-prefix=a", "Refused: writes that ignore"),
+        ("--resolver-prefix=a", "expected both or none"),
+        ("--resolver-prefix=a --resolver-ttl=1 --advertise-client-url=", "needs --advertise-client-url"),
+        ("--max-send-bytes=0", "expected 1 to"),
+        ("--dial-keepalive-time=-1s", "expected 0 to 500h"),
+        ("--cert=a", "expected both or none"),
+        ("--cacert=/missing", "cannot load /missing"),
+        ("--trusted-ca-file=a", "must be provided"),
+        ("--client-crl-file=a", "needs --trusted-ca-file"),
+        ("--tls-min-version=TLS1.1", "unexpected TLS version"),
+        ("--metrics-addr=https://127.0.0.1:0", "with https needs --cert-file"),
+        ("--listen-addr=192.0.2.1:1", "192.0.2.1:1"),
+    ],
+)
+def test_refusals_of_the_grpc_proxy(flags: str, text: str) -> None:
+    with pytest.raises(ConfigError, match=text):
+        grpc_proxy.run(parse("grpc-proxy", ["start", *flags.split()])[0])
 
 
 @given(st.lists(st.sampled_from([*"a.:[]/-0@% é\0", "http://", "2379", "::1"])).map("".join))

@@ -29,27 +29,29 @@ DAYS_PER_YEAR = 365
 def with_generated(config: Config) -> Config:
     """The settings with the paths of generated certificates. Raises ConfigError."""
     client_urls = (*config.listen_client_urls, *config.listen_client_http_urls, *config.listen_metrics_urls)
+    data_dir, years = config.data_dir, config.self_signed_cert_validity
     return replace(
         config,
-        client_tls=_generated(config, config.client_tls, "client", client_urls),
-        peer_tls=_generated(config, config.peer_tls, "peer", config.listen_peer_urls),
+        client_tls=generated(config.client_tls, data_dir, "client", client_urls, years),
+        peer_tls=generated(config.peer_tls, data_dir, "peer", config.listen_peer_urls, years),
     )
 
 
-def _generated(config: Config, files: TlsFiles, kind: str, urls: Iterable[str]) -> TlsFiles:
+def generated(files: TlsFiles, data_dir: str, kind: str, urls: Iterable[str], years: int) -> TlsFiles:
+    """`files`, with a certificate for `urls` if they ask for one. kind: its folder. Raises ConfigError."""
     if not files.auto:
         return files
     if files.is_given:
         log.warning(f"ignoring {kind} auto TLS since certs given")
         return replace(files, auto=False)
-    folder = os.path.join(os.path.abspath(config.data_dir), "fixtures", kind)
+    folder = os.path.join(os.path.abspath(data_dir), "fixtures", kind)
     certificate, key = os.path.join(folder, "cert.pem"), os.path.join(folder, "key.pem")
     hosts = sorted({flag_values.host(url) for url in urls if not flag_values.is_socket_path(url)})
     try:
         if not _is_usable(certificate, key):
-            for path in (config.data_dir, os.path.dirname(folder), folder):
+            for path in (data_dir, os.path.dirname(folder), folder):
                 os.makedirs(path, mode=0o700, exist_ok=True)
-            _generate(certificate, key, hosts, config.self_signed_cert_validity * DAYS_PER_YEAR)
+            _generate(certificate, key, hosts, years * DAYS_PER_YEAR)
             log.warning("generated a TLS certificate", extra={"path": certificate, "hosts": hosts})
     except OSError as error:
         raise ConfigError(f"cannot create a TLS certificate in {folder}: {error.strerror}") from error
