@@ -22,6 +22,7 @@ from etcd_client.connection.transport import (
     Request,
     Response,
     TransportError,
+    expected_tls,
 )
 
 # A refused connection is tried once more for its reason, for at most so long.
@@ -169,6 +170,8 @@ def _translated(error: Exception) -> TransportError:
     if isinstance(error, requests.exceptions.InvalidURL | requests.exceptions.InvalidSchema):
         return ConnectFailed(text)
     for cause in causes:
+        if (refused := expected_tls(cause)) is not None:
+            return refused
         # NewConnectionError covers refusal, no route and name resolution.
         if isinstance(
             cause,

@@ -21,6 +21,7 @@ from etcd_client.connection.transport import (
     Request,
     Response,
     TransportError,
+    expected_tls,
 )
 
 
@@ -145,7 +146,7 @@ class _PlainResponse:
 def _lost(error: Exception) -> TransportError:
     if isinstance(error, TimeoutError):
         return IdleTimeout("no answer within the time allowed")
-    return ConnectionLost(_text(error))
+    return expected_tls(error) or ConnectionLost(_text(error))
 
 
 def _text(error: Exception) -> str:

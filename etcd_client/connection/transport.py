@@ -28,6 +28,13 @@ class IdleTimeout(ConnectionLost):
     """The peer sent nothing for `read_timeout_s`."""
 
 
+def expected_tls(error: BaseException) -> ConnectFailed | None:
+    """The error for an answer that `http.client` could not read because it is an alert of TLS, else None."""
+    if str(getattr(error, "line", "")).startswith("\x15\x03"):
+        return ConnectFailed("the server expects TLS; use an endpoint with https")
+    return None
+
+
 @dataclass(frozen=True, slots=True)
 class Request:
     """A request for `url`, a POST of `body` by default. An empty body is not sent with a GET.

@@ -15,6 +15,7 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.NotFound, "member not found", "`etcd-pyctl member list` shows the members"),
     (errors.PermissionDenied, "", "`etcd-pyctl auth can USER write KEY` shows what a user may do"),
     (errors.Unauthenticated, "user name is empty", "give --user NAME, or ETCDCTL_USER"),
+    (errors.Unauthenticated, "common name", ""),
     (errors.Unauthenticated, "", "check --user and --password"),
     (errors.FailedPrecondition, "root user does not exist", "`etcd-pyctl user add root`"),
     (errors.Unsupported, "", "the server's version has no such call"),

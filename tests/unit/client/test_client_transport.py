@@ -143,6 +143,15 @@ def test_a_broken_stream_is_a_lost_connection(make: Make) -> None:
         response.close()
 
 
+def test_a_port_that_expects_tls_is_named(make: Make) -> None:
+    alert = b"\x15\x03\x03\x00\x02\x02\x32"
+    with (
+        served(lambda connection: connection.sendall(alert)) as url,
+        pytest.raises(ConnectFailed, match="the server expects TLS"),
+    ):
+        make().send(request(url))
+
+
 def test_the_body_of_a_stream_has_its_own_time_limit(make: Make) -> None:
     def answer(connection: socket.socket) -> None:
         connection.sendall(CHUNKED + b"1\r\na\r\n")
