@@ -85,6 +85,16 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         calls.call(COMPACT, rpc_pb2.CompactionRequest(revision=3, physical=True))
         calls.call(HASH_KV, rpc_pb2.HashKVRequest())
         calls.call(HASH, rpc_pb2.HashRequest())
+        key_v2 = f"{server.url}/v2/keys/k"
+        index = requests.put(f"{key_v2}?value=1&ttl=1", timeout=60).json()["node"]["modifiedIndex"]
+        assert (
+            requests.get(f"{key_v2}?wait=true&waitIndex={index + 1}", timeout=60).json()["action"] == "expire"
+        )
+        assert (
+            requests.get(key_v2, timeout=60).status_code
+            == requests.delete(key_v2, timeout=60).status_code
+            == 404
+        )
 
         def read() -> str:
             """The first page has the keys counted, which the second one shows."""
@@ -134,6 +144,11 @@ def test_values(page: str) -> None:
     assert found["etcd_server_request_duration_seconds_count", "Put", "true"] == 2
     assert found["etcd_server_feature_enabled", "ALPHA", "InitialCorruptCheck"] == 1
     assert found["etcd_server_feature_enabled", "ALPHA", "CompactHashCheck"] == 0
+    assert found["etcd_debugging_store_reads_total", "get"] == 1
+    assert [found["etcd_debugging_store_writes_total", action] for action in ("set", "delete")] == [1, 1]
+    assert (
+        sums["etcd_debugging_store_expires_total"] == sums["etcd_debugging_store_watch_requests_total"] == 1
+    )
     assert found["etcd_server_apply_duration_seconds_count", "Txn", "true", "v3"] == 1
 
 

@@ -71,6 +71,7 @@ class V2Keys(Service):
         super().__init__(parts)
         self._access = parts.access
         self._callers: dict[int, Caller] = {}
+        self.watches_total = 0
         self._watchers: dict[int, Watcher] = {}
         self._by_path: dict[str, dict[int, Watcher]] = {}
         self._paths: list[str] = []
@@ -161,6 +162,7 @@ class V2Keys(Service):
     def watch(self, stream_id: int, request: V2Request) -> None:
         """Begin a watch. Its first message has no body, or is an error."""
         core = self._core
+        self.watches_total += 1
         watcher = Watcher(stream_id, request, self._callers[stream_id])
         store = core.machine.v2
         watcher.seen_index = request.wait_index - 1 if request.wait_index else store.index

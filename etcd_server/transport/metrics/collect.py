@@ -38,6 +38,7 @@ from etcd_server.transport.metrics.tables import (
     RpcMetrics,
     SnapshotMetrics,
     TlsMetrics,
+    V2Metrics,
     WatchMetrics,
 )
 
@@ -116,6 +117,7 @@ class Collector:
             ),
             audit=self.audit(),
             archive=self.archive(),
+            v2=self._v2(),
             absent=AbsentMetrics(**{each.name: 0 for each in fields(AbsentMetrics)}),
         )
 
@@ -237,6 +239,20 @@ class Collector:
             leases_revoked=lease.revoked_total,
             leases_expired=lease.expired_total,
             lease_ttls=HistogramValue(TTL_BUCKETS_S, tuple(lease.ttls), lease.ttls_sum_s),
+        )
+
+    def _v2(self) -> V2Metrics:
+        by_action = Counter[tuple[str, ...]]()
+        for outcome, count in self.engine.machine.v2.counts.items():
+            by_action[outcome.removesuffix(" failed"),] += count
+        return V2Metrics(
+            v2_expires=by_action["expire",],
+            v2_reads={labels: count for labels, count in by_action.items() if labels == ("get",)},
+            v2_writes={
+                labels: count for labels, count in by_action.items() if labels[0] not in ("get", "expire")
+            },
+            v2_watch_requests=self.engine.v2_keys.watches_total,
+            v2_watchers=self.engine.v2_keys.watchers,
         )
 
     def _rpcs(self, watches: WatchStatistics) -> RpcMetrics:

@@ -629,15 +629,28 @@ class ArchiveMetrics:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AbsentMetrics:
-    """What this server does not have, and so never happens: the old key store of the v2 API, and the proxy
-    for gRPC. etcd shows the same zeros while it does not use them."""
+class V2Metrics:
+    """The keys of the v2 API. Failed requests count, too."""
 
+    v2_reads: Annotated[
+        Mapping[tuple[str, ...], float],
+        Labelled("etcd_debugging_store_reads_total", "counter", ("action",), "Reads of the v2 API."),
+    ]
+    v2_writes: Annotated[
+        Mapping[tuple[str, ...], float],
+        Labelled("etcd_debugging_store_writes_total", "counter", ("action",), "Changes of the v2 API."),
+    ]
     v2_expires: Annotated[int, Counter("etcd_debugging_store_expires_total", "Expired keys of the v2 API.")]
     v2_watch_requests: Annotated[
         int, Counter("etcd_debugging_store_watch_requests_total", "Watch requests of the v2 API.")
     ]
     v2_watchers: Annotated[int, Gauge("etcd_debugging_store_watchers", "Open watches of the v2 API.")]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AbsentMetrics:
+    """Those of the proxy for gRPC. A member of etcd shows the same zeros."""
+
     proxy_cache_hits: Annotated[int, Gauge("etcd_grpc_proxy_cache_hits_total", "Cache hits of the proxy.")]
     proxy_cache_keys: Annotated[int, Gauge("etcd_grpc_proxy_cache_keys_total", "Keys that the proxy caches.")]
     proxy_cache_misses: Annotated[
@@ -670,4 +683,5 @@ class MetricsSnapshot:
     auth: AuthMetrics
     audit: AuditMetrics
     archive: ArchiveMetrics
+    v2: V2Metrics
     absent: AbsentMetrics
