@@ -15,7 +15,7 @@ from etcd_server.storage.directory import rekey_plan
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.encryption import DataKey, is_available
 from etcd_server.storage.errors import DiskFull, WrongKey
-from etcd_server.storage.rekey import rekey
+from etcd_server.storage.rekey import defragment, rekey
 from etcd_server.storage.verify import verify
 from tests.encryption.members import KEYS, legible, make
 
@@ -45,6 +45,8 @@ def test_from_and_to_no_encryption(tmp_path: Path) -> None:
     shutil.copy(data_dir / "state.db", data_dir / "snapshot" / "outgoing-1")
     assert rekey(str(data_dir), None, OLD, silent)
     assert_whole(data_dir, OLD)
+    assert not legible(data_dir)
+    defragment(str(data_dir), OLD)
     assert not legible(data_dir)
     assert rekey(str(data_dir), OLD, NEW, silent)
     assert_whole(data_dir, NEW)

@@ -159,7 +159,7 @@ def test_the_basic_page_has_no_durations_of_rpcs(tmp_path_factory: pytest.TempPa
 
 
 def test_the_variables(tmp_path_factory: pytest.TempPathFactory) -> None:
-    flags = ["--discovery-password=secret"]
+    flags = ["--discovery-user=name", "--discovery-password=secret"]
     with start_server("etcd-py", tmp_path_factory.mktemp("member"), flags=flags) as server:
         variables = requests.get(f"{server.url}/debug/vars", timeout=60).json()
     assert variables.keys() == {"cmdline", "file_descriptor_limit", "memstats", "raft.status"}
