@@ -16,7 +16,7 @@ import click
 
 from etcd_server.utl.backup import backup
 from etcd_server.utl.directory import defrag, migrate
-from etcd_server.utl.options import common_options, make_member, member_options, output_format
+from etcd_server.utl.options import check_bump, common_options, make_member, member_options, output_format
 from etcd_server.utl.output import Figure, write
 from etcd_server.utl.sql import sql
 
@@ -45,7 +45,7 @@ def commands() -> None:
     \b
     Exit status:
       0    done
-      1    the file or the directory cannot be used
+      1    the file or the directory cannot be used; a command or an option is unknown or missing
       4    the output format is not supported
       128  the arguments are wrong
       130  interrupted
@@ -133,6 +133,7 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
     """
     from etcd_server.interchange.status import check_checksum, has_checksum
 
+    check_bump(member["bump_revision"], member["mark_compacted"])
     if not skip_hash_check:
         if not Path(file).is_file():
             raise click.ClickException(f"{file}: No such file")
@@ -206,6 +207,16 @@ def _one_line() -> Iterator[None]:
         raise click.ClickException(str(error)) from error
 
 
+def _status_of(error: click.UsageError) -> int:
+    """The exit status of etcdutl for this mistake in a command line."""
+    parameter = getattr(error, "param", None)
+    if getattr(parameter, "name", "") == "write_out":
+        return FEATURE
+    is_missing = isinstance(error, click.MissingParameter) and isinstance(parameter, click.Option)
+    is_unknown = isinstance(error, click.NoSuchOption) or error.message.startswith("No such command")
+    return FAILED if is_missing or is_unknown else ARGUMENTS
+
+
 def main(arguments: list[str] | None = None) -> NoReturn:
     """The program: every failure is one line on standard error, and an exit status of `commands`' help."""
     text, status = "", 0
@@ -222,10 +233,9 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
     except click.UsageError as error:
-        of_format = isinstance(error, click.BadParameter) and getattr(error.param, "name", "") == "write_out"
         hint = f"; see {error.ctx.command_path} --help" if error.ctx else ""
         text = f"{error.format_message().rstrip('.')}{hint}"
-        status = FEATURE if of_format else ARGUMENTS
+        status = _status_of(error)
     except click.ClickException as error:
         text, status = error.format_message(), FAILED
     except (click.Abort, KeyboardInterrupt):

@@ -124,7 +124,7 @@ def test_what_cannot_be_used_is_one_line(tmp_path: Path) -> None:
     assert "missing hash" in run("snapshot", "restore", Path(__file__), *target, status=1)
     assert "not the data directory" in run("import", tmp_path, *target, status=1)
     assert "--mark-compacted" in run("import", tmp_path / "file", "--bump-revision", 5, *target, status=128)
-    assert "--help" in run("version", "--nonsense", status=128)
+    assert "--help" in run("version", "--nonsense", status=1)
     assert "not one of" in run("-w", "xml", "version", status=4)
 
 

@@ -60,6 +60,8 @@ def test_what_is_refused(run: Run, tmp_path: Path) -> None:
     assert "not a data directory" in run(*migrate, "3.6", status=1)
     assert "No such file" in run("defrag", "--data-dir", tmp_path / "none", status=1)
     assert "expected a duration" in run("defrag", "--data-dir", tmp_path, "--timeout", "soon", status=128)
+    assert "Missing option" in run("defrag", status=1) and "No such command" in run("frob", status=1)
+    assert "--mark-compacted" in run("snapshot", "restore", tmp_path, "--bump-revision=3", status=128)
     assert list(tmp_path.iterdir()) == []
     (tmp_path / "member").mkdir()
     assert "etcd-pyutl import" in run("defrag", "--data-dir", tmp_path, status=1)
