@@ -181,6 +181,15 @@ class Server:
             self.process.wait(STOP_LIMIT_S)
             self.process = None
 
+    def settle(self) -> None:
+        """Wait until the server has applied all committed changes, by a linearizable read.
+
+        etcd needs it between changes of the membership: it never answers one that directly follows another,
+        even a refused one (etcd issue 15528).
+        """
+        read = requests.post(f"{self.url}/v3/kv/range", json={"key": "YQ=="}, timeout=READY_LIMIT_S)
+        read.raise_for_status()
+
     def log_tail(self, lines: int = 30) -> str:
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
 

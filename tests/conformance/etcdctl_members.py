@@ -133,11 +133,9 @@ class Session:
 
     def settle(self) -> None:
         """Let each member apply all changes: a member answers when it has applied a change itself, the others
-        apply it later. And etcd 3.5.1 loses a change of the membership directly after another (issue 15528).
-        """
+        apply it later."""
         for server in self.members.servers:
-            read = requests.post(f"{server.url}/v3/kv/range", json={"key": "YQ=="}, timeout=LIMIT_S)
-            read.raise_for_status()
+            server.settle()
 
     @staticmethod
     def _status(url: str) -> dict[str, Any]:

@@ -51,7 +51,12 @@ class Programs:
     def words(self, command: str) -> list[str]:
         return [word.replace("{lease}", getattr(self, "lease", "")) for word in shlex.split(command)]
 
+    def _settle_before(self, case: Case) -> None:
+        if case.command.startswith("member"):
+            self._server.settle()
+
     def theirs(self, case: Case) -> Done:
+        self._settle_before(case)
         done = subprocess.run(
             [self._etcdctl, *self.words(case.command)],
             env=self._environment, input=case.stdin.encode(),
@@ -60,6 +65,7 @@ class Programs:
         return Done(done.returncode, _text(done.stdout), _text(done.stderr))
 
     def ours(self, case: Case) -> Done:
+        self._settle_before(case)
         # A machine that runs many tests can need longer than 5 s to hash a password.
         limit = f"{LIMIT_S}s"
         return run_ctl(

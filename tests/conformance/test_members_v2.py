@@ -64,6 +64,7 @@ class Talk:
 
     def __init__(self, server: Server, spare: list[int]) -> None:
         self._server = server
+        self.settle = server.settle
         self._session = requests.Session()
         self._session.trust_env = False
         self._names = {str(server.client_port): "CLIENT", str(server.peer_port): "PEER"}
@@ -98,11 +99,6 @@ class Talk:
 
         text = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda found: self._names.get(found[0], found[0]), text)
         return re.sub(r"\b(?:[0-9a-f]{12,16}|\d{16,20})\b", name, text)
-
-    def settle(self) -> None:
-        """Put a key, because etcd 3.5.1 loses a membership change directly after another (issue 15528)."""
-        body = json.dumps({"key": "aw==", "value": "dg=="})
-        self._session.post(f"{self._server.url}/v3/kv/put", data=body, timeout=LIMIT_S).raise_for_status()
 
     def close(self) -> None:
         self._session.close()
