@@ -204,7 +204,9 @@ class Connection(asyncio.Protocol):
             self.flush()
             self._timer = self._loop.call_later(options.ping_timeout_s, self._check_silence, now_s)
         else:
-            self._timer = self._loop.call_later(options.ping_interval_s, self._check_silence, 0.0)
+            left_s = self._heard_s + options.ping_interval_s - now_s
+            pause_s = left_s if left_s > 0 else options.ping_interval_s
+            self._timer = self._loop.call_later(pause_s, self._check_silence, 0.0)
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._timer is not None:

@@ -225,7 +225,8 @@ class _Proxy:
             listed = rpc_pb2.MemberListResponse.FromString(answer).members
             urls = [url for each in listed if not each.isLearner for url in each.clientURLs]
             found = [endpoints.endpoint(url) for url in urls if url.startswith("http")]
-        except (EtcdError, ValueError) as error:
+            endpoints.refuse_loop(endpoints.listen_address(self._values, "listen-addr"), found)
+        except (EtcdError, ValueError, ConfigError) as error:
             self._log.write(logging.WARNING, "the former endpoints stay in use", {"error": str(error)})
             return
         # Tokens must not travel without TLS because a member also advertises such a URL.

@@ -13,6 +13,7 @@ import grpc
 import pytest
 import requests
 
+from etcd_agent.config.agent_file import load
 from etcd_client import Client
 from etcd_client.certificates.issue import Use
 from etcd_client.errors import PermissionDenied
@@ -21,11 +22,13 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.proxy.pages import METRICS
 from tests import markdown, proxies, servers
 from tests.integration.secure_support import SecureEtcd, protect
+from tests.integration.test_agent_v2 import configuration
 from tests.live import Calls, WatchStream, assert_one_line, wait_until, watch_request
 from tests.live_cluster import LiveCluster
 from tests.name_server import DOMAIN, PLAIN, NameServer, needs_dnsmasq
 from tests.proxies import LIMIT_S, Proxy, etcdctl, needs_etcdctl, running_etcdctl, try_etcdctl
 from tests.tls import Issuer
+from tests.unit.agent.live import LiveAgent
 
 pytestmark = needs_etcdctl
 Pair = tuple[servers.Server, Proxy]
@@ -100,6 +103,20 @@ def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
     wait_until(lambda: metric(proxy, "etcdpy_proxy_member_calls") == 0, "the end of the feed")
 
 
+def test_an_agent_follows_through_the_proxy(pair: Pair, tmp_path: Path) -> None:
+    member, proxy = pair
+    out = tmp_path / "out"
+    with Client(member.url, timeout_s=LIMIT_S) as client:
+        client.put("n//site", "first")
+        agent = LiveAgent(load(str(configuration(tmp_path, proxy, extra=""))))  # type: ignore[arg-type]
+        try:
+            wait_until(lambda: out.exists() and out.read_text() == "first", "the first file")
+            client.put("n//web/a", "1")
+            wait_until(lambda: out.read_text() == "first /web/a=1", "the change")
+        finally:
+            agent.stop()
+
+
 def test_large_messages_and_a_slow_client(pair: Pair) -> None:
     proxy, value = pair[1], os.urandom(1_000_000)
     with Calls(proxy.address) as calls:
@@ -161,7 +178,7 @@ def test_no_user_gets_what_only_another_may_read(pair: Pair) -> None:
 
         allowed = [watch(*each) for each in [("root", b"secret")] * 2 + [("app", b"app/a")] * 2]
         refused = [watch("app", b"secret"), watch("", b"secret"), watch("", b"app/a")]
-        assert metric(proxy, "etcdpy_proxy_member_watches") == 2
+        wait_until(lambda: metric(proxy, "etcdpy_proxy_member_watches") == 2, "a feed for each user")
         root, app = (
             stack.enter_context(
                 Client(proxy.url, user=user, password=f"{user}'s password", timeout_s=LIMIT_S)

@@ -1,8 +1,8 @@
 """The cache of serializable reads.
 
 An answer is given only to the token that has received it from a member, for MAX_AGE_S, and while the proxy
-has seen no later revision. So a client reads its own writes and the changes that a watch has shown it, and a
-change that has bypassed the proxy, also of permissions, is missed for at most MAX_AGE_S.
+has seen no later revision. So it hides from a client neither its own writes nor the changes that a watch has
+shown it, and a change that has bypassed the proxy, also of permissions, for at most MAX_AGE_S.
 """
 
 from __future__ import annotations

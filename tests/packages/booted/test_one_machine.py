@@ -92,6 +92,17 @@ def test_start(computer: Computer) -> None:
     assert computer.shell("etcd-pyctl get --print-value-only /message").strip() == "hello"
 
 
+def test_the_proxies_run_as_services(computer: Computer) -> None:
+    """A gateway before a gRPC proxy before the member."""
+    start = "systemd-run --service-type=notify --unit"
+    computer.shell(f"{start} near etcd-py grpc-proxy start")
+    computer.shell(
+        f"{start} far etcd-py gateway start --listen-addr 127.0.0.1:23791 --endpoints 127.0.0.1:23790"
+    )
+    assert "true" in computer.wait_for("curl -fs http://127.0.0.1:23791/health")
+    computer.shell("systemctl stop far near")
+
+
 def test_agent_starts(computer: Computer) -> None:
     """With its installed configuration the agent follows the local member, and has no resources yet."""
     assert "there is no resource file" in computer.shell("! etcd-py-agent check-config 2>&1")
