@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
@@ -85,13 +84,27 @@ def etcdctl(endpoint: str, *words: str) -> str:
     return done.stdout
 
 
-@contextmanager
-def running_etcdctl(output: Path, endpoint: str, *words: str) -> Iterator[None]:
-    """A command that runs during the block, and writes to a file."""
-    with output.open("wb") as file:
-        process = subprocess.Popen(_etcdctl(endpoint, *words), stdin=subprocess.DEVNULL, stdout=file)
-    try:
-        yield
-    finally:
-        process.kill()
-        process.wait(LIMIT_S)
+class Watching:
+    """A context manager: `etcdctl watch` of a prefix, from the first revision."""
+
+    def __init__(self, output: Path, endpoint: str, prefix: str) -> None:
+        self._output = output
+        self._command = _etcdctl(endpoint, "watch", "--rev=1", "--prefix", prefix)
+
+    def __enter__(self) -> Watching:
+        with self._output.open("wb") as file:
+            self._process = subprocess.Popen(
+                self._command, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+            )
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.wait(LIMIT_S)
+
+    def text(self) -> str:
+        """Its output. etcdctl gives up when it resumes during an election; only then it is started again."""
+        if self._process.poll() is not None:
+            assert "no leader" in self._output.read_text(), self._output.read_text()
+            self.__enter__()
+        return self._output.read_text()

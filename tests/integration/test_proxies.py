@@ -26,7 +26,7 @@ from tests.integration.test_agent_v2 import configuration
 from tests.live import Calls, WatchStream, assert_one_line, wait_until, watch_request
 from tests.live_cluster import LiveCluster
 from tests.name_server import DOMAIN, PLAIN, NameServer, needs_dnsmasq
-from tests.proxies import LIMIT_S, Proxy, etcdctl, needs_etcdctl, running_etcdctl, try_etcdctl
+from tests.proxies import LIMIT_S, Proxy, Watching, etcdctl, needs_etcdctl, try_etcdctl
 from tests.tls import Issuer
 from tests.unit.agent.live import LiveAgent
 
@@ -255,22 +255,29 @@ def test_the_documented_fleet_survives_the_loss_of_each_member(tmp_path: Path) -
                 outputs.append(subprocess.run(line, shell=True, capture_output=True, text=True, check=True))
         assert all(each.stdout for each in outputs) and len(started) == 2
         key = f"/proxies/{started[0].address}"
-        wait_until(lambda: key in etcdctl(cluster.addresses, "get", key), "the registration")
-        files = [tmp_path / f"watch-{number}" for number in range(2)]
-        for proxy, file in zip(started, files, strict=True):
-            stack.enter_context(running_etcdctl(file, proxy.address, "watch", "--rev=1", "--prefix", "k"))
+        wait_until(lambda: key in try_etcdctl(cluster.addresses, "get", key).stdout, "the registration")
+        watches = [
+            stack.enter_context(Watching(tmp_path / each.address, each.address, "k")) for each in started
+        ]
+
+        def put(proxy: Proxy, key: str) -> None:
+            wait_until(
+                lambda: try_etcdctl(proxy.address, "put", key, "v").returncode == 0, "a put", 2 * LIMIT_S
+            )
+            wait_until(lambda: all(key in each.text() for each in watches), "its event")
+
+        def is_each_change_shown_once() -> bool:
+            """A put whose answer was lost is repeated; the versions count the changes."""
+            read = try_etcdctl(cluster.addresses, "get", "--prefix", "k", "-w", "json")
+            changes = sum(each["version"] for each in json.loads(read.stdout or "{}").get("kvs", ()))
+            return all(each.text().count("PUT\n") == changes for each in watches)
+
+        put(started[0], "key")
         for number, member in enumerate(cluster.members):
             member.kill()
             cluster.leader()
             for proxy in started:
-                put = (proxy.address, "put", f"k{number}-{proxy.address}", "v")
-                wait_until(lambda put=put: try_etcdctl(*put).returncode == 0, "a put")  # type: ignore[misc]
-            for file in files:
-                wait_until(lambda file=file, put=put: put[2] in file.read_text(), "the event")  # type: ignore[misc]
+                put(proxy, f"k{number}-{proxy.address}")
             if member is not cluster.members[-1]:
                 cluster.start(member)
-        # A put whose answer was lost is repeated; the versions count the changes.
-        stored = json.loads(etcdctl(cluster.addresses, "get", "--prefix", "k", "-w", "json"))["kvs"]
-        changes = sum(each["version"] for each in stored)
-        wait_until(lambda: all(file.read_text().count("PUT") >= changes for file in files), "all events")
-        assert [file.read_text().count("PUT") for file in files] == [changes] * 2
+        wait_until(is_each_change_shown_once, "all events")

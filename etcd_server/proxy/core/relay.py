@@ -76,7 +76,7 @@ class Relay:
         self.calls = calls = Calls(turn, settings.max_request_bytes)
         self.cache = Cache()
         fragment_bytes = settings.max_request_bytes + GRPC_OVERHEAD_BYTES
-        self.watches = Watches(turn, calls, settings.namespace, fragment_bytes, self.cache.saw)
+        self.watches = Watches(turn, calls, settings.namespace, fragment_bytes, self.cache)
         self.leases = Leases(turn, calls)
         prefix = settings.resolver_prefix and settings.namespace + settings.resolver_prefix + b"/"
         self.registry = Registry(

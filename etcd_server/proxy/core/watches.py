@@ -11,7 +11,7 @@ streams of its clients end with its error, and the clients resume as they do aft
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -21,6 +21,7 @@ from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.watch_events import fragments
 from etcd_server.machine.watchers import DUPLICATE_WATCH_ID, NO_WATCH_ID
 from etcd_server.proxy.core import namespace
+from etcd_server.proxy.core.cache import Cache
 from etcd_server.proxy.core.calls import Calls, Item, Send, Taken
 from etcd_server.services.rpc.watch import WATCH
 from etcd_server.services.turn.caller import Caller
@@ -81,15 +82,13 @@ class _Feed:
 class Watches:
     """The Watch streams of all clients."""
 
-    def __init__(
-        self, turn: Turn, calls: Calls, prefix: bytes, fragment_bytes: int, saw: Callable[[int], None]
-    ) -> None:
-        """prefix: the namespace, which requests already have. saw: gets the revision of each response."""
+    def __init__(self, turn: Turn, calls: Calls, prefix: bytes, fragment_bytes: int, cache: Cache) -> None:
+        """prefix: the namespace, which requests already have. cache: has the latest revision."""
         self._turn = turn
         self._calls = calls
         self._prefix = prefix
         self._fragment_bytes = fragment_bytes
-        self._saw = saw
+        self._cache = cache
         self.streams: dict[int, _Stream] = {}
         self._shared: dict[Hashable, _Feed] = {}
         self.feeds = self.watchers = 0
@@ -155,8 +154,8 @@ class Watches:
 
     def _create(self, stream: _Stream, request: rpc_pb2.WatchCreateRequest) -> None:
         if request.watch_id and request.watch_id in stream.watchers:
-            refusal = rpc_pb2.WatchResponse(created=True, canceled=True, cancel_reason=DUPLICATE_WATCH_ID)
-            refusal.header.CopyFrom(stream.header)
+            refusal = self._cancellation(stream)
+            refusal.created, refusal.cancel_reason = True, DUPLICATE_WATCH_ID
             self._send(stream, NO_WATCH_ID, refusal)
         else:
             stream.creating = _Watcher(stream, request, request.start_revision)
@@ -166,7 +165,12 @@ class Watches:
         if (watcher := stream.watchers.pop(watch_id, None)) is not None:
             self._leave(watcher)
             stream.progress_awaited.clear()
-            self._send(stream, watch_id, rpc_pb2.WatchResponse(header=stream.header, canceled=True))
+            self._send(stream, watch_id, self._cancellation(stream))
+
+    def _cancellation(self, stream: _Stream) -> rpc_pb2.WatchResponse:
+        """A response that no member has sent."""
+        stream.header.revision = self._cache.revision
+        return rpc_pb2.WatchResponse(header=stream.header, canceled=True)
 
     def _send(self, stream: _Stream, watch_id: int, response: rpc_pb2.WatchResponse) -> None:
         response.watch_id = watch_id
@@ -211,7 +215,7 @@ class Watches:
             return
         self._calls.commands.append(Taken(feed.number))
         response = rpc_pb2.WatchResponse.FromString(item)
-        self._saw(response.header.revision)
+        self._cache.saw(response.header.revision)
         streams = [watcher.stream for watcher in feed.watchers] if response.created else []
         if response.canceled or response.compact_revision:
             self._cancelled(feed, response)

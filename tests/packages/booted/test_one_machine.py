@@ -99,7 +99,7 @@ def test_the_proxies_run_as_services(computer: Computer) -> None:
     computer.shell(
         f"{start} far etcd-py gateway start --listen-addr 127.0.0.1:23791 --endpoints 127.0.0.1:23790"
     )
-    assert "true" in computer.wait_for("curl -fs http://127.0.0.1:23791/health")
+    assert computer.shell("etcdctl --endpoints 127.0.0.1:23791 get /message") == "/message\nhello\n"
     computer.shell("systemctl stop far near")
 
 

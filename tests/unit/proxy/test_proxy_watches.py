@@ -44,7 +44,7 @@ def test_equal_watches_share_a_feed_which_ends_with_the_last() -> None:
     stage.turn(Batch(cancelled=clients[:2]))
     assert list(stage.open) == [feed]
     stage.event(STREAM_MESSAGE, clients[2], rpc_pb2.WatchRequest(cancel_request={"watch_id": 0}))
-    assert stage.received[clients[2]][-1].canceled and not stage.open
+    assert stage.received[clients[2]][-1] == response(7, canceled=True) and not stage.open
 
 
 @pytest.mark.parametrize("other", [{"prev_kv": True}, {"range_end": b"l"}, {"filters": [1]}, {"token": "t"}])
