@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_client import compare, ops
 from etcd_client.client import Client
+from etcd_client.connection.srv import Srv
 from etcd_client.errors import (
     BadAnswer,
     Closed,
@@ -39,7 +40,6 @@ from etcd_client.errors import (
     Unreachable,
     Unsupported,
 )
-from etcd_client.srv import Srv
 from etcd_client.types import (
     DeleteResult,
     Event,

@@ -18,11 +18,11 @@ from etcd_client.arguments import check, check_given
 from etcd_client.compare import Compare
 from etcd_client.connection.auth import Credentials, GivenToken, Tokens
 from etcd_client.connection.session import Session, parse_endpoints, parsed
+from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import Transport
 from etcd_client.errors import NotFound
 from etcd_client.ops import Operation, RangeOptions, prefix_of
-from etcd_client.srv import Srv
 from etcd_client.types import (
     BytesLike,
     DeleteResult,
@@ -39,10 +39,10 @@ from etcd_client.types import (
 )
 
 if TYPE_CHECKING:
-    from etcd_client.keys_v2 import KeysV2
+    from etcd_client.connection.pages import Pages
     from etcd_client.lease import Lease
     from etcd_client.lock import Lock
-    from etcd_client.pages import Pages
+    from etcd_client.v2.keys import KeysV2
     from etcd_client.watch import Watch
 
 T = TypeVar("T")
@@ -336,13 +336,13 @@ class Client:
 
     def keys_v2(self) -> KeysV2:
         """The keys of the v2 API, for the same user (HTTP Basic)."""
-        from etcd_client.keys_v2 import KeysV2
+        from etcd_client.v2.keys import KeysV2
 
         return KeysV2(self.pages())
 
     def pages(self) -> Pages:
         """HTTP pages beside the v3 API: `/health`, and those of the v2 API."""
-        from etcd_client.pages import Pages
+        from etcd_client.connection.pages import Pages
 
         return Pages(self._session)
 

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from types import TracebackType
 
 from etcd_client.connection.auth import TOKEN_TEXTS
+from etcd_client.connection.history import Position
 from etcd_client.connection.session import Backoff, Session, decode, no_answer, parsed, result_of_frame
 from etcd_client.connection.transport import IdleTimeout, Response, TransportError
 from etcd_client.errors import (
@@ -33,7 +34,6 @@ from etcd_client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from etcd_client.history import Position
 from etcd_client.types import Event, Header, Json, WatchBatch
 
 logger = logging.getLogger(__name__)

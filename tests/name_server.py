@@ -13,7 +13,7 @@ import dns.message
 import dns.query
 import pytest
 
-from etcd_client.srv import DNS_SERVER
+from etcd_client.connection.srv import DNS_SERVER
 from tests.servers import free_ports
 
 DNSMASQ = shutil.which("dnsmasq") or "/usr/sbin/dnsmasq"

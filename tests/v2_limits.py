@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from etcd_server.services.rpc.v2 import MAX_NODES, MAX_WATCHERS
+from etcd_server.services.rpc.v2.keys import MAX_NODES, MAX_WATCHERS
 from tests.servers import EtcdPy
 
 LIMIT_S = 600

@@ -13,7 +13,7 @@ from etcd_agent.errors import printable
 from etcd_agent.fleet.permissions import needs
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import AgentConfig
-from etcd_client.permissions import Permission
+from etcd_client.admin.permissions import Permission
 
 
 @click.command()

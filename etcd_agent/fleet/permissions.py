@@ -14,8 +14,8 @@ from etcd_agent.fleet.rules import Paths, limits
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
 from etcd_agent.store.keyspace import in_subtree
+from etcd_client.admin.permissions import Permission, Span
 from etcd_client.ops import prefix_of
-from etcd_client.permissions import Permission, Span
 from etcd_client.types import to_bytes
 
 

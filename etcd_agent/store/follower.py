@@ -33,7 +33,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
-from etcd_client.keys_v2 import NotPermitted
+from etcd_client.v2.keys import NotPermitted
 
 if TYPE_CHECKING:
     from etcd_agent.store.tree_v2 import Tree

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_client import Client, Compacted, EtcdError, Event, EventKind, KeyValue, Unavailable, WatchBatch
-from etcd_client.keys_v2 import Event as Change
-from etcd_client.keys_v2 import Node
-from etcd_client.watch_v2 import WatchV2
+from etcd_client.v2.keys import Event as Change
+from etcd_client.v2.keys import Node
+from etcd_client.v2.watch import WatchV2
 
 _ATTEMPTS = 10
 _TREE_ID = 2 << 64

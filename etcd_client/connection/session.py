@@ -22,6 +22,7 @@ from urllib.parse import urlencode, urlsplit
 from etcd_client.arguments import all_of
 from etcd_client.connection.auth import Tokens, header_of, is_about_the_token
 from etcd_client.connection.endpoints import Endpoints, Find
+from etcd_client.connection.history import History
 from etcd_client.connection.transport import ConnectFailed, Request, Response, Transport, TransportError
 from etcd_client.errors import (
     UNKNOWN,
@@ -34,7 +35,6 @@ from etcd_client.errors import (
     Unreachable,
     from_status,
 )
-from etcd_client.history import History
 from etcd_client.types import Json
 
 T = TypeVar("T")

@@ -16,9 +16,9 @@ def complete_key(context: click.Context, parameter: click.Parameter, incomplete:
     from click.shell_completion import CompletionItem
 
     from etcd_client import ops
+    from etcd_client.admin.gateway import call
     from etcd_client.ctl.settings import taken
     from etcd_client.errors import EtcdError
-    from etcd_client.gateway import call
 
     settings = replace(taken(dict(context.params)), command_timeout_s=_LIMIT_S, dial_timeout_s=_LIMIT_S)
     request = ops.range_body(*ops.prefix_of(incomplete), keys_only=True, limit=_MOST_KEYS, serializable=True)

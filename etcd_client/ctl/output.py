@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from etcd_client.admin.gateway import call
 from etcd_client.ctl.formats import show, write
-from etcd_client.gateway import call
 
 if TYPE_CHECKING:
     from etcd_client.ctl.settings import Settings

@@ -16,13 +16,13 @@ import click
 
 from etcd_client.client import Client
 from etcd_client.connection.plain import PlainTransport
+from etcd_client.connection.srv import Srv
 from etcd_client.connection.transport import Transport
 from etcd_client.ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_client.ctl.formats import FORMATS
-from etcd_client.srv import Srv
 
 if TYPE_CHECKING:
-    from etcd_client.users import Users
+    from etcd_client.admin.users import Users
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -125,7 +125,7 @@ class Settings:
     @contextmanager
     def users(self) -> Iterator[Users]:
         """The administration of users and roles, for as long as it is used."""
-        from etcd_client.users import Users
+        from etcd_client.admin.users import Users
 
         with self.client() as client:
             yield Users(client)

@@ -21,11 +21,11 @@ from etcd_server.raft.messages import Entry, EntryKind
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.folder import Base, NotInArchive, shown
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
+from etcd_server.storage.checks.verify import problems_of_state
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
 from etcd_server.storage.errors import DamagedFile, StorageError
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.verify import problems_of_state
 
 ENTRIES_PER_COMMIT = 500
 

@@ -22,16 +22,16 @@ import apsw
 from etcd_server.api.proto import auth_pb2, lease_pb2, rpc_pb2
 from etcd_server.interchange import buckets, v2
 from etcd_server.machine.hashing import etcd_row
-from etcd_server.storage.auth_tables import AuthTables
 from etcd_server.storage.bolt import writer
 from etcd_server.storage.directory.files import abandon, connect
 from etcd_server.storage.encryption import DataKey, use_key
 from etcd_server.storage.errors import StorageError, translated
-from etcd_server.storage.fact_tables import FactTables, Meta
-from etcd_server.storage.key_tables import KeyTables
-from etcd_server.storage.limit import ReadLimit
 from etcd_server.storage.schema import last_of
-from etcd_server.storage.v2_tables import V2Tables
+from etcd_server.storage.tables.auth import AuthTables
+from etcd_server.storage.tables.facts import FactTables, Meta
+from etcd_server.storage.tables.keys import KeyTables
+from etcd_server.storage.tables.limit import ReadLimit
+from etcd_server.storage.tables.v2 import V2Tables
 
 Item = tuple[bytes, bytes]
 

@@ -18,14 +18,14 @@ from google.protobuf.message import DecodeError, Message
 from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
 from etcd_server.interchange import buckets, v2
 from etcd_server.machine.mvcc import serialize, tombstone
-from etcd_server.storage.auth_tables import AuthMeta, AuthTables, PermissionRow, UserRow
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bulk import Change, load_keys, new_state
 from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
-from etcd_server.storage.fact_tables import FactTables, MemberRow
-from etcd_server.storage.limit import ReadLimit
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
-from etcd_server.storage.v2_tables import V2Tables
+from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
+from etcd_server.storage.tables.facts import FactTables, MemberRow
+from etcd_server.storage.tables.limit import ReadLimit
+from etcd_server.storage.tables.v2 import V2Tables
 
 _Message = TypeVar("_Message", bound=Message)
 _EVERYTHING = (1 << 39) - 2

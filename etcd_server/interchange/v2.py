@@ -14,7 +14,7 @@ from typing import Any
 from etcd_server.interchange import buckets
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.errors import DamagedFile
-from etcd_server.storage.v2_tables import KEPT_EVENTS, EventRow, V2Tables
+from etcd_server.storage.tables.v2 import KEPT_EVENTS, EventRow, V2Tables
 
 _NODE = (str, str | None, int, int, int)
 _EVENT = (int, int, str, int, str)

@@ -14,7 +14,7 @@ from etcd_server.api import errors
 from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2, v2_pb2
 from etcd_server.machine.txn import contains_put
-from etcd_server.storage.fact_tables import FactTables
+from etcd_server.storage.tables.facts import FactTables
 
 _KINDS = frozenset(rpc_pb2.AlarmType.values())
 _GROWS = frozenset(("put", "lease_grant"))

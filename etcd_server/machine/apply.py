@@ -39,16 +39,16 @@ from etcd_server.machine.observer import Observer
 from etcd_server.machine.range_stream import Part, Rest
 from etcd_server.machine.reading import LongOutcome, LongRead
 from etcd_server.machine.v2.store import V2Store
-from etcd_server.storage.auth_tables import AuthTables
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError, StateRolledBack
-from etcd_server.storage.fact_tables import FactTables
-from etcd_server.storage.key_tables import KeyTables
-from etcd_server.storage.limit import Interrupted, ReadTooLong
-from etcd_server.storage.v2_tables import V2Tables
+from etcd_server.storage.tables.auth import AuthTables
+from etcd_server.storage.tables.facts import FactTables
+from etcd_server.storage.tables.keys import KeyTables
+from etcd_server.storage.tables.limit import Interrupted, ReadTooLong
+from etcd_server.storage.tables.v2 import V2Tables
 
 _HASHED_ROWS, _HASHED_BYTES = 10_000, 16 * 1024 * 1024
-# In the units of storage/limit.py: about 2 ms for one read, and 10 ms for all reads of a turn.
+# In the units of storage/tables/limit.py: about 2 ms for one read, and 10 ms for all reads of a turn.
 LONGEST_READ = 10
 LONGEST_READS = 50
 VALUES_BYTES = 8 * 1024 * 1024

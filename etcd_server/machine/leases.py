@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from etcd_server.api import errors
 from etcd_server.machine.mvcc import Store
-from etcd_server.storage.fact_tables import FactTables
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION
+from etcd_server.storage.tables.facts import FactTables
 
 MAX_TTL_S = 9_000_000_000
 

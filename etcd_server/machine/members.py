@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from etcd_server.api import errors
 from etcd_server.api.proto import command_pb2, rpc_pb2
-from etcd_server.storage.fact_tables import FactTables, MemberRow
+from etcd_server.storage.tables.facts import FactTables, MemberRow
 
 MAX_LEARNERS = 1
 """The limit for changes that do not contain one: etcd's default of --max-learners."""

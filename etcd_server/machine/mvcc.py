@@ -39,7 +39,6 @@ from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.changes import DELETE, PUT, Change, Event, HistoryRow
 from etcd_server.machine.key_count import KeyCount
-from etcd_server.storage.key_tables import Column, KeyTables, RevisionRow, Selection
 from etcd_server.storage.schema import (
     MAX_CHANGES_PER_REVISION,
     SUB_REVISION_BITS,
@@ -47,6 +46,7 @@ from etcd_server.storage.schema import (
     main_revision,
     pack,
 )
+from etcd_server.storage.tables.keys import Column, KeyTables, RevisionRow, Selection
 
 Outcome = tuple[int, bytes] | errors.EtcdError
 """The outcome of one command: the revision for the response's header and the other fields of the response,

@@ -16,7 +16,7 @@ from etcd_server.api.encoding import integer_field
 from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import MORE, Store
-from etcd_server.storage.key_tables import ChunkLimit
+from etcd_server.storage.tables.keys import ChunkLimit
 
 FIRST_ROWS = 10
 """Key-values in the first message."""

@@ -22,8 +22,8 @@ from etcd_server.api.encoding import integer_field, message_field, repeated_fiel
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.mvcc import Outcome, Store, Write, has_revision_filters
-from etcd_server.storage.key_tables import Column
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, main_revision
+from etcd_server.storage.tables.keys import Column
 
 LeaseExists = Callable[[int], bool]
 

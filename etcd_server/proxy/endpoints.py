@@ -11,7 +11,7 @@ from random import Random
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from etcd_client.srv import Srv
+from etcd_client.connection.srv import Srv
 from etcd_server.config import flag_values
 from etcd_server.config.settings import ConfigError
 from etcd_server.proxy.flags import Values

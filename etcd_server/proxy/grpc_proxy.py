@@ -1,7 +1,7 @@
 """`etcd-py grpc-proxy`: builds the proxy from its flags, and runs its main loop.
 
 Clients are served by the wire and the transport of a member, in gRPC and JSON. `core/` decides, and `pool.py`
-calls the members. See docs/adr/0010-proxies.md.
+calls the members. See docs/adr/0011-proxies.md.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from etcd_server.proxy.endpoints import CONNECT_LIMIT_S, Endpoint
 from etcd_server.proxy.flags import Values
 from etcd_server.proxy.pages import Pages
 from etcd_server.proxy.pool import Pool
-from etcd_server.runtime.certificates import CLIENT_TLS, Certificates
 from etcd_server.runtime.loop import tune_interpreter
 from etcd_server.runtime.reports import Failed
 from etcd_server.runtime.systemd import Systemd
+from etcd_server.runtime.tls.certificates import CLIENT_TLS, Certificates
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.events import STREAM_OPEN, Batch
 from etcd_server.transport.grpc import CLIENT, MESSAGE_OVERHEAD_BYTES, Transport, WireError

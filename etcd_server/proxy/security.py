@@ -11,8 +11,8 @@ from etcd_server.config.settings import ConfigError
 from etcd_server.proxy import endpoints
 from etcd_server.proxy.flags import Values
 from etcd_server.proxy.pool import Security
-from etcd_server.runtime.certificates import CLIENT_TLS, TlsUse, listener_use
-from etcd_server.runtime.generated_certificates import generated
+from etcd_server.runtime.tls.certificates import CLIENT_TLS, TlsUse, listener_use
+from etcd_server.runtime.tls.generated_certificates import generated
 from etcd_server.transport.grpc import Transport
 
 log = logging.getLogger("etcd_server")

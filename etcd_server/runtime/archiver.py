@@ -19,7 +19,7 @@ from contextlib import suppress
 
 from etcd_server.raft.messages import Entry
 from etcd_server.runtime.reports import Post, start_thread
-from etcd_server.runtime.snapshot_worker import SnapshotWorker
+from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.segments import TIME_ONLY, Record, Writer
 from etcd_server.storage.archive.source import LogReader

@@ -24,14 +24,14 @@ from google._upb import _message
 
 from etcd_server.config.settings import ConfigError
 from etcd_server.runtime.audit.trail import AuditTrail
-from etcd_server.runtime.backups import BackupRead
 from etcd_server.runtime.chronicle import Chronicle
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.passwords import PasswordDone, Passwords
 from etcd_server.runtime.readers import STACK_BYTES, Done, LongReadDone, Readers
 from etcd_server.runtime.reports import DiskState, Durable, Failed, Persisted
-from etcd_server.runtime.snapshot_exchange import SnapshotExchange
+from etcd_server.runtime.snapshots.backups import BackupRead
+from etcd_server.runtime.snapshots.exchange import SnapshotExchange
 from etcd_server.runtime.systemd import Systemd
 from etcd_server.services.member.engine import Engine
 from etcd_server.services.turn.events import Batch, Effects

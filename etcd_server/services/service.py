@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple
 
-from etcd_server.machine.watchers import WatchHub
+from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.node import Node
 from etcd_server.services.access.access import Access
 from etcd_server.services.access.logins import Logins

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 from etcd_server.config.settings import Config
 from etcd_server.runtime.archiver import Archiver, Times
-from etcd_server.runtime.snapshot_worker import SnapshotWorker
+from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.member.engine import Engine
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.raftlog import RaftLog

@@ -23,19 +23,19 @@ from etcd_server.config.settings import Config
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.node import Node
 from etcd_server.raft.state import Config as RaftConfig
-from etcd_server.runtime.backups import Backups
-from etcd_server.runtime.certificates import CLIENT_TLS, PEER_TLS, Certificates, uses
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
-from etcd_server.runtime.generated_certificates import with_generated
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
 from etcd_server.runtime.loop import Loop, allow_deep_messages, tune_interpreter
 from etcd_server.runtime.passwords import Passwords
 from etcd_server.runtime.readers import Readers
 from etcd_server.runtime.scrub import Scrubber
-from etcd_server.runtime.snapshot_exchange import SnapshotExchange
-from etcd_server.runtime.snapshot_worker import SnapshotWorker
+from etcd_server.runtime.snapshots.backups import Backups
+from etcd_server.runtime.snapshots.exchange import SnapshotExchange
+from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.runtime.systemd import Systemd
+from etcd_server.runtime.tls.certificates import CLIENT_TLS, PEER_TLS, Certificates, uses
+from etcd_server.runtime.tls.generated_certificates import with_generated
 from etcd_server.services.access.tokens import SignedTokens
 from etcd_server.services.member.engine import SERVED, Engine
 from etcd_server.services.turn.state import Settings
@@ -58,12 +58,12 @@ from etcd_server.storage.snapshots.install import Installation, recover
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, MESSAGE_OVERHEAD_BYTES, PEER, Transport
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.auth_v2 import AuthV2
-from etcd_server.transport.http.discovery import DiscoveryPages
 from etcd_server.transport.http.front import HttpFront
-from etcd_server.transport.http.guard_v2 import GuardV2
-from etcd_server.transport.http.keys_v2 import KeysV2
 from etcd_server.transport.http.pages import Pages
+from etcd_server.transport.http.v2.auth import AuthV2
+from etcd_server.transport.http.v2.discovery import DiscoveryPages
+from etcd_server.transport.http.v2.guard import GuardV2
+from etcd_server.transport.http.v2.keys import KeysV2
 from etcd_server.transport.metrics.collect import Collector
 from etcd_server.transport.metrics.measurements import Measurements
 from etcd_server.transport.peer.links import Handshake, Links

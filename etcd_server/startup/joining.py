@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import Config
 from etcd_server.config.tls import TlsFiles
-from etcd_server.runtime.certificates import outgoing_files
+from etcd_server.runtime.tls.certificates import outgoing_files
 from etcd_server.startup.bootstrap import BootstrapError, check_members, parse_initial_cluster
 from etcd_server.storage.directory.identity import Identity
 

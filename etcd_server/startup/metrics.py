@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from etcd_server.config.flags import BETA_FEATURES, FEATURE_GATES, SWITCHES_OF_GATES
 from etcd_server.config.settings import Config
-from etcd_server.runtime.certificates import Certificates
 from etcd_server.runtime.observer import MachineObserver
+from etcd_server.runtime.tls.certificates import Certificates
 from etcd_server.services.member.engine import Engine
 from etcd_server.transport.grpc import Transport
 from etcd_server.transport.metrics.collect import Collector

@@ -26,9 +26,9 @@ from etcd_server.startup.bootstrap import BootstrapError, first_entries
 from etcd_server.startup.identify import settle
 from etcd_server.storage.directory.datadir import HARMLESS, DataDirectory
 from etcd_server.storage.directory.identity import Identity
-from etcd_server.storage.fact_tables import MemberRow
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.snapshots.install import Installation, Plan
+from etcd_server.storage.tables.facts import MemberRow
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,8 +20,8 @@ import apsw
 from etcd_server.storage.database import APPLICATION_ID
 from etcd_server.storage.directory.files import abandon, connect, create_or_check
 from etcd_server.storage.errors import translated
-from etcd_server.storage.key_tables import KeyTables
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION, last_of, pack
+from etcd_server.storage.tables.keys import KeyTables
 
 _CACHE_BYTES = 64 << 20
 _STEP_ROWS = 1_000

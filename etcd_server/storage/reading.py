@@ -15,9 +15,9 @@ import apsw
 from etcd_server.api.encoding import read_varint, tag, varint
 from etcd_server.storage.directory.files import connect
 from etcd_server.storage.errors import translated
-from etcd_server.storage.fact_tables import FactTables, Meta
-from etcd_server.storage.key_tables import RANGE, RANGE_OPEN, Chunk, ChunkLimit, KeyTables, Selection
-from etcd_server.storage.v2_tables import V2Tables
+from etcd_server.storage.tables.facts import FactTables, Meta
+from etcd_server.storage.tables.keys import RANGE, RANGE_OPEN, Chunk, ChunkLimit, KeyTables, Selection
+from etcd_server.storage.tables.v2 import V2Tables
 
 _CACHE_SIZE_BYTES = 2 << 20
 

@@ -14,8 +14,8 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.store.follower import Follower, Store, changes
 from etcd_agent.store.keyspace import Mirror
 from etcd_client import Client, Compacted, WatchBatch
-from etcd_client.keys_v2 import KeysV2
-from etcd_client.watch_v2 import WatchV2
+from etcd_client.v2.keys import KeysV2
+from etcd_client.v2.watch import WatchV2
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports, start_server
 from tests.tls import Issuer
 from tests.unit.agent.live import LiveAgent, wait_for

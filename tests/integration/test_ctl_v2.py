@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_client.ctl import users_v2
+from etcd_client.ctl.v2 import users as users_v2
 from tests.ctl import run_ctl
 from tests.servers import EtcdPy, Server, start_server
 

@@ -15,10 +15,10 @@ import pytest
 import requests
 
 from etcd_client import Client, PermissionDenied
+from etcd_client.admin.discovery import REGISTRY, new_token, new_url
 from etcd_client.certificates.issue import Use
-from etcd_client.discovery import REGISTRY, new_token, new_url
 from etcd_server.machine.members import member_id
-from etcd_server.transport.http.discovery import MOST_REGISTRATIONS
+from etcd_server.transport.http.v2.discovery import MOST_REGISTRATIONS
 from tests.ctl import run_ctl
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.live import LiveServer, assert_no_traceback, assert_one_line, systemd_socket, wait_until
@@ -32,7 +32,7 @@ needs_etcd = pytest.mark.skipif("3.4" not in available_servers(), reason="etcd 3
 SERVICE = """
 import pathlib, sys, time
 from etcd_server.cli import main
-from etcd_server.transport.http import discovery
+from etcd_server.transport.http.v2 import discovery
 discovery.MOST_TOKENS = 12
 ahead, real_ns = pathlib.Path(sys.argv[1]), time.time_ns
 time.time_ns = lambda: real_ns() + ahead.stat().st_size * 10**9

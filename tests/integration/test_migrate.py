@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
-from etcd_client import Client, EtcdError, migrate
-from etcd_client.migrate import Migration, ToV2, ToV3
-from etcd_client.watch_v2 import FollowV2
+from etcd_client import Client, EtcdError
+from etcd_client.copies import migrate
+from etcd_client.copies.migrate import Migration, ToV2, ToV3
+from etcd_client.v2.watch import FollowV2
 from tests.ctl import run_ctl
 from tests.integration.test_mirror import LIMIT_S, until, values
 from tests.servers import Server, available_servers, start_server

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client, Compacted, ops
+from etcd_client.copies.mirror import Mirror
 from etcd_client.errors import InputError
-from etcd_client.mirror import Mirror
 from tests.servers import Server, available_servers, start_server
 
 LIMIT_S = 60.0

@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from etcd_client import Client
-from etcd_client.gateway import call
+from etcd_client.admin.gateway import call
 from etcd_server.api.proto import lease_pb2, rpc_pb2
 from tests.etcd_programs import releases
 from tests.integration.test_snapshot_rpc import add_users

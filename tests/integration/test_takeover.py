@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client, ops
+from etcd_client.copies.takeover import Takeover
 from etcd_client.errors import Corrupt, InputError
-from etcd_client.takeover import Takeover
 from etcd_server.api.proto import rpc_pb2
 from tests.ctl import run_ctl
 from tests.etcd_programs import newest_utility

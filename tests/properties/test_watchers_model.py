@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from etcd_server.api.keys import interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.changes import Change
-from etcd_server.machine.watchers import GRPC_OVERHEAD_BYTES
+from etcd_server.machine.watch.hub import GRPC_OVERHEAD_BYTES
 from tests.unit.machine.watchers_world import PUT, World
 
 KEYS = [b"a", b"a\0", b"ab", b"abc", b"a\xff", b"b", b"\xff"]

@@ -27,26 +27,26 @@ from etcd_server.machine.apply import Machine
 from etcd_server.machine.members import Members
 from etcd_server.machine.mvcc import Store
 from etcd_server.machine.v2.store import V2Store
-from etcd_server.machine.watcher_groups import HELD, LAGGING, SYNCED, WatcherGroups
-from etcd_server.machine.watchers import NO_WATCH_ID, WatchHub
+from etcd_server.machine.watch.groups import HELD, LAGGING, SYNCED, WatcherGroups
+from etcd_server.machine.watch.hub import NO_WATCH_ID, WatchHub
 from etcd_server.raft import election, replication, requests
 from etcd_server.raft.log import Log
 from etcd_server.raft.node import HANDLERS, Node
 from etcd_server.raft.state import Raft
 from etcd_server.services.rpc.cluster import Cluster
+from etcd_server.services.rpc.concurrency.queues import Place
 from etcd_server.services.rpc.kv import KV
 from etcd_server.services.rpc.lease import Lease, Lessor
-from etcd_server.services.rpc.queues import Place
-from etcd_server.services.rpc.v2 import V2Keys
+from etcd_server.services.rpc.v2.keys import V2Keys
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.reads import Group, Reads
 from etcd_server.services.turn.state import MemberState
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import SyncFailed
-from etcd_server.storage.fact_tables import FactTables
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import last_of, pack
 from etcd_server.storage.snapshots.install import Installation, Plan
+from etcd_server.storage.tables.facts import FactTables
 
 Plant = Callable[[], Any]
 

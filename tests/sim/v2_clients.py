@@ -1,6 +1,6 @@
 """Clients of the v2 API: writers with conditions and TTLs, readers, and watchers.
 
-A request gets its times from the clock of the member that receives it, as in `transport/http/keys_v2.py`.
+A request gets its times from the clock of the member that receives it, as in `transport/http/v2/keys.py`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
-from etcd_server.services.rpc.v2 import KEYS, WATCH
+from etcd_server.services.rpc.v2.keys import KEYS, WATCH
 from tests.properties.v2_model import FIRST_INDEX, SECOND_NS, Change
 from tests.sim.client import Client
 from tests.sim.history import Operation

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any, Protocol
 
+from etcd_client.admin.gateway import Message
 from etcd_client.ctl.commandline import Failure
-from etcd_client.gateway import Message
 
 # The format is the name of its module.
 FORMATS = {

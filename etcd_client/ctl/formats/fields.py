@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
+from etcd_client.admin.gateway import Message
 from etcd_client.ctl.formats import Response, Unsupported
 from etcd_client.ctl.formats.go import quoted
-from etcd_client.gateway import Message
 
 Number: TypeAlias = Callable[[int], str]
 """How an ID is written: in decimal, or in hexadecimal with `--hex`."""

@@ -11,8 +11,8 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any
 
+from etcd_client.admin.gateway import Message, fields, methods
 from etcd_client.ctl.formats import Response
-from etcd_client.gateway import Message, fields, methods
 
 # Go writes these characters so that JSON can stand in HTML.
 _ESCAPED = {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from etcd_client.admin.gateway import Field, Message, fields, methods
 from etcd_client.ctl.formats import Response, Unsupported
-from etcd_client.gateway import Field, Message, fields, methods
 
 
 def text(response: Response, hexadecimal: bool) -> bytes:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeAlias
 
+from etcd_client.admin.gateway import Message
 from etcd_client.ctl.formats import Response, Unsupported, as_text
-from etcd_client.gateway import Message
 from etcd_client.types import prefix_range_end
 
 Lines: TypeAlias = Iterable[str]

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
+from etcd_client.admin.gateway import Message
 from etcd_client.ctl.formats import Response, Unsupported
 from etcd_client.ctl.formats.go import size
-from etcd_client.gateway import Message
 
 
 class Columns(NamedTuple):
@@ -118,7 +118,7 @@ def _keys(message: Message) -> Iterable[Sequence[str]]:
 
 
 def _permissions(message: Message) -> Iterable[Sequence[str]]:
-    from etcd_client.permissions import Span
+    from etcd_client.admin.permissions import Span
 
     return [(each["permType"].lower(), str(Span(each["key"], each["range_end"]))) for each in message["perm"]]
 

@@ -23,7 +23,7 @@ from etcd_server.api.encoding import bytes_field
 from etcd_server.api.keys import ALL_KEYS, NO_KEYS, IntervalSet
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
 from etcd_server.machine.auth.permissions import Permissions, is_valid_range
-from etcd_server.storage.auth_tables import AuthMeta, AuthTables, PermissionRow, UserRow
+from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
 
 ROOT = "root"
 """The user that must exist, and the role that may do everything."""

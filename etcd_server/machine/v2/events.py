@@ -14,7 +14,7 @@ from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Final
 
-from etcd_server.storage.v2_tables import EventRow, NodeRow, TreeRow
+from etcd_server.storage.tables.v2 import EventRow, NodeRow, TreeRow
 
 CHANGED: Final = 0
 REFRESHED: Final = 1

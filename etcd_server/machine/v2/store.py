@@ -23,7 +23,7 @@ from etcd_server.machine.v2 import errors, events
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.machine.v2.read_cache import ReadCache
 from etcd_server.machine.v2.users import USERS_ROOT, V2Users
-from etcd_server.storage.v2_tables import KEPT_BYTES, KEPT_EVENTS, EventRow, NodeRow, V2Tables
+from etcd_server.storage.tables.v2 import KEPT_BYTES, KEPT_EVENTS, EventRow, NodeRow, V2Tables
 
 FIRST_INDEX: Final = 3
 """The index of an empty store. It is that of a new etcd, which has stored three facts about itself."""

@@ -2,7 +2,7 @@
 
 They are separate from those of the RPCs, as in etcd. Each is a file below USERS_ROOT, in the format of etcd,
 so that they are replicated, copied and verified like all nodes. No request of a client reaches these files:
-`transport/http/keys_v2.py` refuses their paths, and the name begins with "_", which hides them from
+`transport/http/v2/keys.py` refuses their paths, and the name begins with "_", which hides them from
 directories and watches.
 
 A list can be None, which differs from an empty one: etcd answers with `null`.
@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from etcd_server.machine.v2.events import quoted
-from etcd_server.storage.v2_tables import V2Tables
+from etcd_server.storage.tables.v2 import V2Tables
 
 USERS_ROOT: Final = "/_etcd-py-auth"
 USERS, ROLES, ENABLED = "users", "roles", "enabled"

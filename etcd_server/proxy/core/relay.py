@@ -16,7 +16,7 @@ from etcd_server.api import errors
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.machine.watchers import GRPC_OVERHEAD_BYTES
+from etcd_server.machine.watch.hub import GRPC_OVERHEAD_BYTES
 from etcd_server.proxy.core import namespace
 from etcd_server.proxy.core.cache import Cache
 from etcd_server.proxy.core.calls import Calls, Command, Item, News, Taken

@@ -18,8 +18,8 @@ from functools import partial
 from etcd_server.api import errors
 from etcd_server.api.encoding import bytes_field, integer_field
 from etcd_server.api.proto import kv_pb2, rpc_pb2
-from etcd_server.machine.watch_events import fragments
-from etcd_server.machine.watchers import DUPLICATE_WATCH_ID, NO_WATCH_ID
+from etcd_server.machine.watch.events import fragments
+from etcd_server.machine.watch.hub import DUPLICATE_WATCH_ID, NO_WATCH_ID
 from etcd_server.proxy.core import namespace
 from etcd_server.proxy.core.cache import Cache
 from etcd_server.proxy.core.calls import Calls, Item, Send, Taken

@@ -1,6 +1,6 @@
 """Passwords of one member that another thread hashes or checks, and the limits for failed logins.
 
-Both stores of users need them: that of the RPCs (`rpc/auth.py`) and that of the v2 API (`rpc/v2_auth.py`).
+Both stores of users need them: that of the RPCs (`rpc/auth.py`) and that of the v2 API (`rpc/v2/auth.py`).
 """
 
 from __future__ import annotations

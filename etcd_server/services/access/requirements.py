@@ -257,7 +257,7 @@ REQUIREMENTS: Mapping[str, Requirement] = {
     "/v3electionpb.Election/Observe": _READ_QUEUE,
     "/v3electionpb.Election/Resign": _by_steps("reading and writing the key"),
     # The permissions are for keys of v3, which are others than those of v2. While the v2 API has users of its
-    # own, they are checked instead (`transport/http/guard_v2.py`).
+    # own, they are checked instead (`transport/http/v2/guard.py`).
     "/etcdpy.V2/Keys": Requirement("the role root", _root, is_read=_is_v2_read, is_local=_is_v2_local),
     "/etcdpy.V2/Watch": ROOT,
     "/etcdpy.V2/AuthGet": OF_THIS_MEMBER,

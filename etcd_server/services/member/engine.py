@@ -32,7 +32,7 @@ from typing import TypeVar
 
 from etcd_server.api import errors
 from etcd_server.machine.apply import Machine
-from etcd_server.machine.watchers import WatchHub
+from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.errors import Implausible, ProposalDropped
 from etcd_server.raft.log import LogStorage
 from etcd_server.raft.messages import InstallSnapshot
@@ -50,17 +50,17 @@ from etcd_server.services.member.upkeep import Upkeep
 from etcd_server.services.rpc.auth import Auth
 from etcd_server.services.rpc.backups import Backups
 from etcd_server.services.rpc.cluster import Cluster
+from etcd_server.services.rpc.concurrency.election import Election
+from etcd_server.services.rpc.concurrency.lock import Lock
 from etcd_server.services.rpc.downgrade import Downgrade
-from etcd_server.services.rpc.election import Election
 from etcd_server.services.rpc.hashes import Hashes
 from etcd_server.services.rpc.health import Health
 from etcd_server.services.rpc.kv import KV
 from etcd_server.services.rpc.lease import Lease
-from etcd_server.services.rpc.lock import Lock
 from etcd_server.services.rpc.maintenance import Maintenance
 from etcd_server.services.rpc.range_stream import RangeStreams
-from etcd_server.services.rpc.v2 import V2Keys
-from etcd_server.services.rpc.v2_auth import V2Auth
+from etcd_server.services.rpc.v2.auth import V2Auth
+from etcd_server.services.rpc.v2.keys import V2Keys
 from etcd_server.services.rpc.watch import Watch
 from etcd_server.services.service import Calls, Handler, Parts, Service, StreamHandler, overriding
 from etcd_server.services.turn.caller import Call, CallerKind

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from etcd_server.machine.watchers import WatchHub
+from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.confchange import Configuration
 from etcd_server.raft.errors import Implausible
 from etcd_server.raft.messages import InstallSnapshot, Message, Snapshot

@@ -7,7 +7,7 @@ follower may need.
 
 from __future__ import annotations
 
-from etcd_server.machine.watchers import WatchHub
+from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.snapshots import Snapshots
 from etcd_server.services.rpc.kv import KV

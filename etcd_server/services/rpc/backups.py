@@ -1,8 +1,8 @@
 """etcdserverpb.Maintenance: Snapshot, which sends the state to a client as a database file of etcd.
 
-The file is written and read beside the loop (`Effects.backups`, `runtime/backups.py`). Here a stream requests
-one part after the other, and none while its client reads too slowly, so a client determines neither how long
-the state is read nor how much memory is used.
+The file is written and read beside the loop (`Effects.backups`, `runtime/snapshots/backups.py`). Here a
+stream requests one part after the other, and none while its client reads too slowly, so a client determines
+neither how long the state is read nor how much memory is used.
 
 The role root is needed until the last part is sent.
 

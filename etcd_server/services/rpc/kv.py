@@ -30,7 +30,7 @@ from etcd_server.machine.txn import (
 )
 from etcd_server.services.service import Calls, Handler, Parts, Service
 from etcd_server.services.turn.proposals import COMPACTION, DELETE_RANGE, PUT, TXN, Waiter
-from etcd_server.storage.limit import ReadTooLong
+from etcd_server.storage.tables.limit import ReadTooLong
 
 
 class KV(Service):

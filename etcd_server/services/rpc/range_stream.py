@@ -23,7 +23,7 @@ from etcd_server.machine.reading import LongOutcome, LongRange
 from etcd_server.machine.txn import check_range_stream
 from etcd_server.services.service import Parts, Service, StreamHandler
 from etcd_server.services.turn.caller import Caller
-from etcd_server.storage.limit import ReadTooLong
+from etcd_server.storage.tables.limit import ReadTooLong
 
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 

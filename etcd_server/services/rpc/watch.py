@@ -1,4 +1,4 @@
-"""etcdserverpb.Watch: passes the requests of streams to the hub (`machine/watchers.py`), and the hub's
+"""etcdserverpb.Watch: passes the requests of streams to the hub (`machine/watch/hub.py`), and the hub's
 messages to the streams.
 
 The end of the client's half of a stream does not end its watches (etcd: server/etcdserver/api/v3rpc/watch.go:

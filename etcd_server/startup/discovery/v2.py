@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 from etcd_client.connection.over_requests import RequestsTransport
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import IdleTimeout, Request, Response, TransportError
-from etcd_client.keys_v2 import Node
+from etcd_client.v2.keys import Node
 from etcd_server.config.discovery import Discovery
 from etcd_server.startup.discovery.rendezvous import Listing, Outage, Refusal, Registration
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from etcd_client import Client, compare, ops
-from etcd_client.discovery import members_prefix, size_key
+from etcd_client.admin.discovery import members_prefix, size_key
 from etcd_client.errors import ClusterChanged, Compacted, EtcdError, NotFound, RequestError, Unsupported
 from etcd_server.config.discovery import Discovery
 from etcd_server.startup.discovery.rendezvous import Listing, Outage, Refusal, Registration

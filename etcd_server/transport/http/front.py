@@ -19,13 +19,17 @@ from etcd_server.transport.answers import HttpAnswer, Request, error_text
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
-from etcd_server.transport.http import auth_v2, discovery, gateway, keys_v2, stats_v2, websocket
+from etcd_server.transport.http import gateway, websocket
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.guard_v2 import GuardV2
 from etcd_server.transport.http.health import CHECK_PAGES
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.peer_changes import PROMOTE_PREFIX
 from etcd_server.transport.http.routes import ANY_METHOD, ANY_PORT, Handler, Route, find
+from etcd_server.transport.http.v2 import auth as auth_v2
+from etcd_server.transport.http.v2 import discovery
+from etcd_server.transport.http.v2 import keys as keys_v2
+from etcd_server.transport.http.v2 import stats as stats_v2
+from etcd_server.transport.http.v2.guard import GuardV2
 from etcd_server.transport.http.websocket import WebSocketExchange
 
 LARGE_ANSWER_BYTES = 64 * 1024

@@ -1,6 +1,6 @@
 """The handlers of all pages: they read the state of the engine and perform the calls that a page needs.
 
-`health.py` and `members_v2.py` make the answers from it. The routes are in `front.py`.
+`health.py` and `v2/members.py` make the answers from it. The routes are in `front.py`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,14 @@ from etcd_server.transport.answers import HttpAnswer, Request
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import Transport
-from etcd_server.transport.http import gateway, health, members_v2, revisions, stats_v2
+from etcd_server.transport.http import gateway, health, revisions
 from etcd_server.transport.http.debug import debug_variables
-from etcd_server.transport.http.guard_v2 import Entrance, GuardV2, is_root
 from etcd_server.transport.http.health import HealthSnapshot, Read, Versions
 from etcd_server.transport.http.peer_changes import PeerChanges
 from etcd_server.transport.http.peer_pages import PeerPages
+from etcd_server.transport.http.v2 import members as members_v2
+from etcd_server.transport.http.v2 import stats as stats_v2
+from etcd_server.transport.http.v2.guard import Entrance, GuardV2, is_root
 from etcd_server.transport.metrics.collect import Collector
 from etcd_server.transport.metrics.tables import MetricsSnapshot
 from etcd_server.transport.peer.traffic import Traffic

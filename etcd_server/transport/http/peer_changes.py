@@ -24,9 +24,9 @@ from etcd_server.services.turn.caller import CallerKind
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import JSON, HttpAnswer, Request, error_text
 from etcd_server.transport.exchanges import Exchange
-from etcd_server.transport.http.members_v2 import CLUSTER_ID_HEADER, Membership, peer_members
 from etcd_server.transport.http.peer_pages import OTHER_CLUSTER, is_of_other_cluster
 from etcd_server.transport.http.protojson import dump
+from etcd_server.transport.http.v2.members import CLUSTER_ID_HEADER, Membership, peer_members
 
 PROMOTE_PREFIX = "/members/promote/"
 LARGEST_BODY_BYTES = 64 * 1024

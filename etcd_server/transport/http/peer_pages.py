@@ -17,8 +17,8 @@ from etcd_server.services.member.engine import Engine
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import JSON, HttpAnswer, Request, error_text
 from etcd_server.transport.exchanges import Exchange
-from etcd_server.transport.http.members_v2 import CLUSTER_ID_HEADER
 from etcd_server.transport.http.protojson import dump
+from etcd_server.transport.http.v2.members import CLUSTER_ID_HEADER
 
 RANGE = "/etcdserverpb.KV/Range"
 OTHER_CLUSTER = error_text(412, "cluster ID mismatch")

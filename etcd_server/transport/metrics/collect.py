@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, fields
 from typing import Protocol
 
 from etcd_server.machine.alarms import name_of
-from etcd_server.machine.watchers import WatchStatistics
+from etcd_server.machine.watch.hub import WatchStatistics
 from etcd_server.services.member.engine import Engine
 from etcd_server.transport.connections import ClientVersions
 from etcd_server.transport.guard import Guard

@@ -62,7 +62,7 @@ class Port(Protocol):
 
 
 class SnapshotWorker(Protocol):
-    """The thread that copies and checks files (`runtime/snapshot_worker.py`). Posts Copied and Inspected."""
+    """The thread that copies and checks files (`runtime/snapshots/worker.py`). Posts Copied and Inspected."""
 
     def copy(self, request: SnapshotRequest, encrypted: bool) -> None: ...
 

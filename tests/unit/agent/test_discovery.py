@@ -12,7 +12,7 @@ from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Srv as Records
 from etcd_agent.store.follower import connect
 from etcd_client import Client
-from etcd_client.srv import Srv
+from etcd_client.connection.srv import Srv
 from tests.name_server import DOMAIN, PLAIN, TLS
 from tests.unit.agent.support import configure
 

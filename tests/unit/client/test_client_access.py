@@ -9,9 +9,9 @@ import tomli_w
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_client.access import Access, User, parse, plan, written
+from etcd_client.admin.access import Access, User, parse, plan, written
+from etcd_client.admin.permissions import OPEN_END, AccessError, Permission, Span, grants, listed
 from etcd_client.ops import prefix_of
-from etcd_client.permissions import OPEN_END, AccessError, Permission, Span, grants, listed
 
 KEYS = [bytes(each) for size in (1, 2) for each in itertools.product(b"abc", repeat=size)]
 spans = st.one_of(

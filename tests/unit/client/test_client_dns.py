@@ -10,8 +10,8 @@ import pytest
 
 from etcd_client import Watch, errors
 from etcd_client.connection.session import Session
+from etcd_client.connection.srv import DNS_SERVER, Srv, Target, look_up
 from etcd_client.connection.transport import ConnectFailed
-from etcd_client.srv import DNS_SERVER, Srv, Target, look_up
 from tests.name_server import DOMAIN, PLAIN, TLS, NameServer, needs_dnsmasq
 from tests.unit.client.fakes import A, B, C, Clock, FakeTransport, Stream, created, ok, put_events
 

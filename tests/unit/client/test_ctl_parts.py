@@ -14,21 +14,21 @@ import click
 import pytest
 
 from etcd_client import Client, Event, EventKind, KeyValue, ops
+from etcd_client.copies.mirror import by_revision, portions
 from etcd_client.ctl import commands, main
-from etcd_client.ctl.audit import authors_of
-from etcd_client.ctl.check import written
+from etcd_client.ctl.cluster.check import written
+from etcd_client.ctl.cluster.metrics import parsed
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.completion import steps
-from etcd_client.ctl.edit import edited
-from etcd_client.ctl.files import parse_env, parse_json, parse_yaml
+from etcd_client.ctl.data.edit import edited
+from etcd_client.ctl.data.files import parse_env, parse_json, parse_yaml
+from etcd_client.ctl.data.transfer import read
+from etcd_client.ctl.data.txn import comparison, operation, words_of
 from etcd_client.ctl.formats.go import duration, quoted, size, unquoted
-from etcd_client.ctl.metrics import parsed
 from etcd_client.ctl.moments import parse_moment
+from etcd_client.ctl.security.audit import authors_of
 from etcd_client.ctl.settings import Duration
-from etcd_client.ctl.transfer import read
-from etcd_client.ctl.txn import comparison, operation, words_of
 from etcd_client.errors import InputError
-from etcd_client.mirror import by_revision, portions
 
 
 @pytest.mark.parametrize(
@@ -261,7 +261,7 @@ def test_a_signal_interrupts_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
     def end(number: int, frame: object) -> None:
         """Instead of ending the tests."""
 
-    monkeypatch.setattr("etcd_client.ctl.mirror.Takeover", Moving)
+    monkeypatch.setattr("etcd_client.ctl.data.mirror.Takeover", Moving)
     usual = signal.signal(signal.SIGTERM, end)
     try:
         with pytest.raises(SystemExit) as ended:

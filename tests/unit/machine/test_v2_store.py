@@ -11,8 +11,8 @@ from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.machine.v2.events import SECOND_NS, concerns, timestamp
 from etcd_server.machine.v2.read_cache import CACHE_BYTES, LARGEST_BYTES, ReadCache
-from etcd_server.storage.limit import ReadTooLong
-from etcd_server.storage.v2_tables import KEPT_BYTES, EventRow
+from etcd_server.storage.tables.limit import ReadTooLong
+from etcd_server.storage.tables.v2 import KEPT_BYTES, EventRow
 from tests.unit.machine.machines import Lab
 
 NOW_S = 1_800_000_000

@@ -10,7 +10,7 @@ import gc
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.machine.watcher_groups import Stream
+from etcd_server.machine.watch.groups import Stream
 from tests.unit.machine.watchers_world import DELETE, PUT, World, seen
 
 FROM_KEY = b"\0"

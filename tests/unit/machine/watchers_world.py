@@ -5,7 +5,7 @@ from __future__ import annotations
 from etcd_server.api.encoding import message_field, varint
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.changes import Change, Event, HistoryRow
-from etcd_server.machine.watchers import WatchHub
+from etcd_server.machine.watch.hub import WatchHub
 
 PUT = kv_pb2.Event.PUT
 DELETE = kv_pb2.Event.DELETE

@@ -19,8 +19,8 @@ from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.runtime.audit.records import MAX_KEYS, READS, Record, is_change, line
 from etcd_server.runtime.audit.trail import AuditTrail, Level, is_refusal
 from etcd_server.runtime.audit.writer import AuditWriter, FileOutput, JournalOutput
-from etcd_server.services.rpc.v2 import KEYS, WATCH
-from etcd_server.services.rpc.v2_auth import V2Auth
+from etcd_server.services.rpc.v2.auth import V2Auth
+from etcd_server.services.rpc.v2.keys import KEYS, WATCH
 from etcd_server.services.turn.caller import SELF, Caller, CallerKind
 from etcd_server.services.turn.events import STREAM_MESSAGE, STREAM_OPEN, Batch, Effects
 from tests.live import wait_until
@@ -225,7 +225,7 @@ def test_a_file_that_cannot_be_opened(tmp_path: Path) -> None:
 
 
 def test_a_read_of_the_log_finds_keys_in_ranges() -> None:
-    from etcd_client.ctl.audit import concerns
+    from etcd_client.ctl.security.audit import concerns
 
     spans: Sequence[tuple[str | list[str], bool]] = [
         ("/app/db", True), ("/other", False), (["/app/", "/app0"], True), (["/", "\0"], True),

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_server.api.errors import Internal
-from etcd_server.runtime.backups import BackupRead, Backups
+from etcd_server.runtime.snapshots.backups import BackupRead, Backups
 from etcd_server.services.turn.events import Effects
 from etcd_server.storage.directory.datadir import DataDirectory
 from tests.unit.machine.machines import Lab

@@ -7,8 +7,8 @@ import sys
 from unittest.mock import Mock
 
 from etcd_server.interchange import pacing
-from etcd_server.runtime import backups
 from etcd_server.runtime.loop import Loop
+from etcd_server.runtime.snapshots import backups
 from etcd_server.services.turn.events import Effects
 from tests.markdown import ROOT
 

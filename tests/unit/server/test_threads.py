@@ -9,9 +9,9 @@ from typing import cast
 
 from etcd_server.runtime.audit.records import Record
 from etcd_server.runtime.audit.writer import AuditWriter
-from etcd_server.runtime.certificates import Certificates, TlsUse
 from etcd_server.runtime.passwords import Passwords
 from etcd_server.runtime.reports import Failed
+from etcd_server.runtime.tls.certificates import Certificates, TlsUse
 from etcd_server.services.turn.events import PasswordWork
 from tests.markdown import ROOT
 

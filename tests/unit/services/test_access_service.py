@@ -16,8 +16,8 @@ from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import auth_pb2, rpc_pb2
 from etcd_server.services.access.passwords import FREE_FAILURES
 from etcd_server.services.access.requirements import REQUIREMENTS
-from etcd_server.services.rpc.v2 import V2Keys
-from etcd_server.services.rpc.v2_auth import V2Auth
+from etcd_server.services.rpc.v2.auth import V2Auth
+from etcd_server.services.rpc.v2.keys import V2Keys
 from etcd_server.services.turn.caller import SELF, Caller, CallerKind
 from etcd_server.services.turn.events import Batch
 from tests.live import GRANT, LEASES, PUT, RANGE, REVOKE, STATUS, TXN, WATCH

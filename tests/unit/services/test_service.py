@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcd_server.api.methods import METHODS, Kind
 from etcd_server.services.member.engine import HANDLERS, SERVED, SERVICES
-from etcd_server.services.rpc.v2 import V2Keys
+from etcd_server.services.rpc.v2.keys import V2Keys
 
 
 def test_each_rpc_is_in_one_table() -> None:

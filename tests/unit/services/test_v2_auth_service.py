@@ -11,8 +11,8 @@ from etcd_server.api.errors import AuthenticationFailed, EtcdError, PermissionDe
 from etcd_server.api.proto.v2_pb2 import V2AuthRequest, V2LoginRequest, V2Request, V2Response
 from etcd_server.machine.v2.users import USERS_ROOT, Permissions, Role
 from etcd_server.services.access.passwords import FREE_FAILURES
-from etcd_server.services.rpc.v2 import WATCH
-from etcd_server.services.rpc.v2_auth import DELETE, GET, LOGIN, PUT
+from etcd_server.services.rpc.v2.auth import DELETE, GET, LOGIN, PUT
+from etcd_server.services.rpc.v2.keys import WATCH
 from etcd_server.services.turn.caller import BY_MEMBER, Caller, CallerKind
 from tests.member import Member
 

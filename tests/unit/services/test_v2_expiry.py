@@ -7,7 +7,7 @@ import pytest
 
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2.events import SECOND_NS
-from etcd_server.services.rpc.v2 import KEYS, WATCH
+from etcd_server.services.rpc.v2.keys import KEYS, WATCH
 from tests.cluster import Cluster, ClusterMember
 
 TTL_S = 100

@@ -11,10 +11,10 @@ from etcd_server.api.errors import EtcdError, PermissionDenied, UserNameEmpty
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
 from etcd_server.machine.v2.events import SECOND_NS
-from etcd_server.services.rpc import v2
-from etcd_server.services.rpc.v2 import KEYS, MAX_DEPTH, WATCH
+from etcd_server.services.rpc.v2 import keys as v2
+from etcd_server.services.rpc.v2.keys import KEYS, MAX_DEPTH, WATCH
 from etcd_server.services.turn.events import STREAM_MESSAGE, STREAM_OPEN, STREAM_PAUSED, STREAM_RESUMED, Batch
-from etcd_server.storage.v2_tables import KEPT_EVENTS
+from etcd_server.storage.tables.v2 import KEPT_EVENTS
 from tests.member import CALLER, MEMBER_ID, Member
 from tests.unit.services.secured import AUTH, Secured
 

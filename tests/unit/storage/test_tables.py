@@ -9,8 +9,6 @@ import pytest
 
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError
-from etcd_server.storage.fact_tables import FactTables, MemberRow
-from etcd_server.storage.key_tables import Column, KeyTables, Selection
 from etcd_server.storage.schema import (
     STATE_SCHEMA,
     STATE_SCHEMA_VERSION,
@@ -18,6 +16,8 @@ from etcd_server.storage.schema import (
     main_revision,
     pack,
 )
+from etcd_server.storage.tables.facts import FactTables, MemberRow
+from etcd_server.storage.tables.keys import Column, KeyTables, Selection
 
 
 @pytest.fixture

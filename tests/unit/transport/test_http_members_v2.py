@@ -10,7 +10,7 @@ from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.transport.answers import HttpAnswer, Request
 from etcd_server.transport.connections import Connection
-from etcd_server.transport.http.members_v2 import (
+from etcd_server.transport.http.v2.members import (
     ADD,
     REMOVE,
     UPDATE,

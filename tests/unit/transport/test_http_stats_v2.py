@@ -5,7 +5,7 @@ import json
 import pytest
 
 from etcd_server.raft.state import Role
-from etcd_server.transport.http.stats_v2 import Own, go_duration, of_leader, of_member
+from etcd_server.transport.http.v2.stats import Own, go_duration, of_leader, of_member
 from etcd_server.transport.peer.links import Exchanged
 from etcd_server.transport.peer.traffic import Latency, Traffic
 

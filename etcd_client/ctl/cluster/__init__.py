@@ -1,0 +1,1 @@
+"""The commands on members: their state, their maintenance, and changes of the membership."""

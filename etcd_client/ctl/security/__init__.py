@@ -1,0 +1,1 @@
+"""The commands on users, roles, certificates and the audit log."""

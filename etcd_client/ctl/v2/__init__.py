@@ -1,0 +1,1 @@
+"""The commands of etcdctl's v2 mode (`ETCDCTL_API=2`)."""

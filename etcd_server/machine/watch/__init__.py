@@ -1,0 +1,1 @@
+"""Watches: which streams get which changes, and when."""

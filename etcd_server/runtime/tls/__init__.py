@@ -1,0 +1,1 @@
+"""The files of TLS: loading, reloading and generating them."""

@@ -1,0 +1,1 @@
+"""The services of the v2 API: keys, and users."""

@@ -1,0 +1,1 @@
+"""The search for damage: in the files of a stopped member, and in those of a running one."""

@@ -1,0 +1,1 @@
+"""The SQL statements on the tables of state.db, and the limit for the work of a read."""

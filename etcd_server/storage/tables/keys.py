@@ -1,0 +1,485 @@
+"""The SQL statements on keys and their revisions: the tables `revisions`, `current` and `history`.
+
+Knows the schema and nothing of etcd: no request, no response, no rule about what may be changed. All
+statements run on the one connection of state.db, inside its open transaction. The text of each statement is
+one constant or cached object, so that apsw finds the prepared statement; hot statements have cursors of
+their own.
+
+Errors of SQLite pass through as `StatementError`; `StateDatabase.failed` translates them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from functools import cache
+from typing import Any
+
+import apsw
+
+from etcd_server.api.encoding import repeated_field
+from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
+from etcd_server.storage.tables.limit import ReadLimit
+
+Execute = Callable[..., Any]
+"""A cursor's `execute`. The types of its rows follow from the schema, which the type
+checker does not know."""
+
+CurrentRow = tuple[int, int, int, int]
+"""(packed revision, create_revision, version, lease) of a live key."""
+
+RevisionRow = tuple[int, int, int | None, bytes]
+"""(packed revision, previous packed revision, value size or None for a tombstone, serialised key-value)."""
+
+_LARGEST_MAIN_REVISION = (1 << 39) - 2
+
+# Statements that run for each request.
+_CURRENT = "SELECT revision, create_revision, version, lease FROM current WHERE key = ?"
+_GROUP_KEYS = 32
+_CURRENT_OF_GROUP = (
+    "SELECT key, revision, create_revision, version, lease"
+    f" FROM (VALUES {', '.join(['(?)'] * _GROUP_KEYS)}) CROSS JOIN current ON key = column1"
+)
+_LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
+_AT = "SELECT kv FROM revisions WHERE revision = ?"
+RANGE = (
+    "SELECT r.kv FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
+    " WHERE c.key >= ?1 AND c.key < ?2 ORDER BY c.key"
+)
+RANGE_OPEN = (
+    "SELECT r.kv FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
+    " WHERE c.key >= ?1 ORDER BY c.key"
+)
+_INSERT_REVISION = "INSERT INTO revisions (revision, previous, value_size, kv) VALUES (?, ?, ?, ?)"
+_INSERT_CURRENT = "INSERT INTO current VALUES (?, ?, ?, ?, ?)"
+_UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
+_DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
+_INSERT_HISTORY = "INSERT INTO history VALUES (?, ?, ?, ?, ?)"
+
+
+class Column(Enum):
+    """The SQL expressions by which keys are sorted or compared. LEASE only for
+    comparing: it has no history."""
+
+    KEY = "c.key"
+    VERSION = "c.version"
+    CREATE = "c.create_revision"
+    LEASE = "c.lease"
+    # The main revision, so that changes of one request are equal.
+    MOD = f"c.revision >> {SUB_REVISION_BITS}"
+    # For an empty value `substr` starts after the end and returns the empty string.
+    VALUE = "substr(r.kv, length(r.kv) - r.value_size + 1)"
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The options of a range besides its interval.
+
+    at: main revision to read at; None: the current one.
+    min_mod, max_mod, min_create, max_create: inclusive bounds of main revisions; 0: no bound.
+    order: equal rows are in the order of keys.
+    limit: maximum number of rows; 0: no limit.
+    keys_only: omit the values.
+    limit_before_sort: select the first `limit` rows in the order of keys, then sort them.
+    """
+
+    at: int | None = None
+    min_mod: int = 0
+    max_mod: int = 0
+    min_create: int = 0
+    max_create: int = 0
+    order: Column = Column.KEY
+    descending: bool = False
+    limit: int = 0
+    keys_only: bool = False
+    limit_before_sort: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChunkLimit:
+    """A chunk has at most `rows` keys, and ends after the key with which it reaches `size_bytes`."""
+
+    rows: int
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """The first part of an interval. fields: its key-values as elements of a repeated field. end: the first
+    key after it; None if it is the whole interval."""
+
+    count: int
+    fields: bytes
+    end: bytes | None
+
+
+# The value is the last field: a tag, a length of one to five bytes, and the bytes of the value.
+_WITHOUT_VALUE = (
+    "CASE WHEN r.value_size = 0 THEN r.kv ELSE substr(r.kv, 1, length(r.kv) - r.value_size - CASE"
+    " WHEN r.value_size < 128 THEN 2 WHEN r.value_size < 16384 THEN 3 WHEN r.value_size < 2097152 THEN 4"
+    " WHEN r.value_size < 268435456 THEN 5 ELSE 6 END) END"
+)
+
+
+@cache
+def _select(
+    open_ended: bool,
+    at: bool,
+    filters: tuple[str, ...],
+    order: Column,
+    descending: bool,
+    keys_only: bool,
+    limit_before_sort: bool,
+) -> str:
+    """The statement for a selection: rows of (sort key, key, kv), with LIMIT :limit.
+
+    A read in the past combines rows of `current` and `history`. Both parts are in the order of keys, so that
+    SQLite can merge them and stop at the limit.
+    """
+    kv = _WITHOUT_VALUE if keys_only else "r.kv"
+
+    def half(table: str, conditions: tuple[str, ...]) -> str:
+        bounds = ("c.key >= :low", *(() if open_ended else ("c.key < :high",)))
+        where = " AND ".join((*bounds, *conditions, *filters))
+        return (
+            f"SELECT {order.value} AS sort_key, c.key AS key, {kv} AS kv"
+            f" FROM {table} c CROSS JOIN revisions r ON r.revision = c.revision WHERE {where}"
+        )
+
+    halves = half("current", ("c.revision <= :at",) if at else ())
+    if at:
+        halves += " UNION ALL " + half("history", ("c.revision <= :at", "c.superseded > :at"))
+    direction = "DESC" if descending else "ASC"
+    if order is Column.KEY:
+        return f"{halves} ORDER BY key {direction} LIMIT :limit"
+    if limit_before_sort:
+        halves = f"SELECT * FROM ({halves} ORDER BY key LIMIT :limit)"
+    return f"{halves} ORDER BY sort_key {direction}, key LIMIT :limit"
+
+
+@cache
+def _chunk_end(open_ended: bool, at: bool, keys_only: bool) -> str:
+    """The statement for the first key after a chunk. The running total lets SQLite stop at that key, and
+    `length` does not load the values."""
+    size = "length(r.kv) - ifnull(r.value_size, 0)" if keys_only else "length(r.kv)"
+    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
+
+    def half(table: str, conditions: str) -> str:
+        return (
+            f"SELECT c.key AS key, {size} AS size FROM {table} c"
+            f" CROSS JOIN revisions r ON r.revision = c.revision WHERE {bounds}{conditions}"
+        )
+
+    halves = half("current", " AND c.revision <= :at" if at else "")
+    if at:
+        halves += " UNION ALL " + half("history", " AND c.revision <= :at AND c.superseded > :at")
+    return (
+        "SELECT key FROM (SELECT key, row_number() OVER (ORDER BY key) AS number,"
+        " sum(size) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) - size AS size_before"
+        f" FROM ({halves} ORDER BY key LIMIT :limit_rows + 1))"
+        " WHERE number > :limit_rows OR (number > 1 AND size_before >= :limit_bytes) LIMIT 1"
+    )
+
+
+@cache
+def _key_after(open_ended: bool, at: bool) -> str:
+    """The statement for the key after the first :rows keys."""
+    bounds = "key >= :low" if open_ended else "key >= :low AND key < :high"
+    if not at:
+        return f"SELECT key FROM current WHERE {bounds} ORDER BY key LIMIT 1 OFFSET :rows"
+    return (
+        f"SELECT key FROM current WHERE {bounds} AND revision <= :at UNION ALL"
+        f" SELECT key FROM history WHERE {bounds} AND revision <= :at AND superseded > :at"
+        " ORDER BY key LIMIT 1 OFFSET :rows"
+    )
+
+
+@cache
+def _count(open_ended: bool, at: bool) -> str:
+    bounds = "key >= :low" if open_ended else "key >= :low AND key < :high"
+    if not at:
+        return f"SELECT count(*) FROM current WHERE {bounds}"
+    return (
+        f"SELECT (SELECT count(*) FROM current WHERE {bounds} AND revision <= :at)"
+        f" + (SELECT count(*) FROM history WHERE {bounds} AND revision <= :at AND superseded > :at)"
+    )
+
+
+@cache
+def _compare(open_ended: bool, column: Column, sign: str) -> str:
+    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
+    join = " CROSS JOIN revisions r ON r.revision = c.revision" if column is Column.VALUE else ""
+    return (
+        f"SELECT EXISTS (SELECT 1 FROM current c WHERE {bounds}),"
+        f" EXISTS (SELECT 1 FROM current c{join} WHERE {bounds} AND NOT {column.value} {sign} :wanted)"
+    )
+
+
+_FILTERS = (
+    ("min_mod", "c.revision >= :min_mod", lambda main: pack(_clamped(main))),
+    ("max_mod", "c.revision <= :max_mod", lambda main: last_of(_clamped(main))),
+    ("min_create", "c.create_revision >= :min_create", int),
+    ("max_create", "c.create_revision <= :max_create", int),
+)
+
+
+def _clamped(main: int) -> int:
+    """Clamp a main revision from a request to the range that can be packed."""
+    return max(-1, min(main, _LARGEST_MAIN_REVISION))
+
+
+class KeyTables:
+    """Reads and writes `revisions`, `current` and `history`."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self.limit = ReadLimit(connection)
+        """The limit of the reads; there is none until it is set."""
+        self._execute: Execute = connection.cursor().execute
+        self._executemany = connection.cursor().executemany
+        # The hot statements have cursors of their own.
+        self._find_current: Execute = connection.cursor().execute
+        self._find_latest: Execute = connection.cursor().execute
+
+    # --- reading ----------------------------------------------------------------------------------
+
+    def current(self, key: bytes) -> CurrentRow | None:
+        """The live key's row."""
+        row: CurrentRow | None = self._find_current(_CURRENT, (key,)).get
+        return row
+
+    def current_of(self, keys: Sequence[bytes]) -> dict[bytes, CurrentRow]:
+        """The rows of those keys that are live. One statement finds a group of keys, because starting a
+        statement takes longer than finding a key."""
+        find, found = self._find_current, {}
+        grouped = len(keys) - len(keys) % _GROUP_KEYS
+        for start in range(0, grouped, _GROUP_KEYS):
+            for row in find(_CURRENT_OF_GROUP, keys[start : start + _GROUP_KEYS]):
+                found[row[0]] = row[1:]
+        for key in keys[grouped:]:
+            if (row := find(_CURRENT, (key,)).get) is not None:
+                found[key] = row
+        return found
+
+    def latest(self, key: bytes) -> bytes | None:
+        """The live key's serialised key-value."""
+        kv: bytes | None = self._find_latest(_LATEST, (key,)).get
+        return kv
+
+    def at(self, packed: int) -> bytes | None:
+        """The serialised key-value of one revision; None if it does not exist or has been compacted."""
+        kv: bytes | None = self._execute(_AT, (packed,)).get
+        return kv
+
+    def range(self, low: bytes, high: bytes | None) -> list[bytes]:
+        """All live key-values of the interval in the order of keys, serialised."""
+        if high is None:
+            return self.limit.values(self._execute, RANGE_OPEN, (low,))
+        return self.limit.values(self._execute, RANGE, (low, high))
+
+    def range_fields(self, number: int, low: bytes, high: bytes | None) -> tuple[int, bytes]:
+        """The number of key-values in the interval, and the key-values as elements of the repeated field
+        `number`."""
+        kvs = self.range(low, high)
+        return len(kvs), repeated_field(number, kvs)
+
+    def select(self, low: bytes, high: bytes | None, selection: Selection) -> list[bytes]:
+        """The selected key-values, serialised, in the selection's order."""
+        return [row[2] for row in self._execute(*self._selecting(low, high, selection))]
+
+    def select_fields(
+        self, number: int, low: bytes, high: bytes | None, selection: Selection
+    ) -> tuple[int, bytes]:
+        """As `range_fields`, for a selection."""
+        kvs = self.select(low, high, selection)
+        return len(kvs), repeated_field(number, kvs)
+
+    @staticmethod
+    def _selecting(low: bytes, high: bytes | None, selection: Selection) -> tuple[str, dict[str, Any]]:
+        """The statement for a selection, and its bindings."""
+        bindings: dict[str, Any] = {"low": low, "high": high, "limit": selection.limit or -1}
+        if selection.at is not None:
+            bindings["at"] = last_of(selection.at)
+        filters = []
+        for name, condition, bound in _FILTERS:
+            main: int = getattr(selection, name)
+            if main:
+                filters.append(condition)
+                bindings[name] = bound(main)
+        statement = _select(
+            high is None,
+            selection.at is not None,
+            tuple(filters),
+            selection.order,
+            selection.descending,
+            selection.keys_only,
+            selection.limit_before_sort,
+        )
+        return statement, bindings
+
+    def chunk_fields(
+        self, number: int, low: bytes, high: bytes | None, at: int | None, keys_only: bool, limit: ChunkLimit
+    ) -> Chunk:
+        """The first chunk of an interval, as elements of the repeated field `number`.
+
+        at: main revision; None: the current one. keys_only: omit the values.
+        """
+        bindings = self._bindings(low, high, at) | {"limit_rows": limit.rows, "limit_bytes": limit.size_bytes}
+        end = self._execute(_chunk_end(high is None, at is not None, keys_only), bindings).get
+        return self._chunk(number, low, high, at, keys_only, end)
+
+    def _chunk(
+        self, number: int, low: bytes, high: bytes | None, at: int | None, keys_only: bool, end: bytes | None
+    ) -> Chunk:
+        """The chunk from `low` to `end`, or to `high` if `end` is None."""
+        until = high if end is None else end
+        if at is None and not keys_only:
+            count, fields = self.range_fields(number, low, until)
+        else:
+            count, fields = self.select_fields(number, low, until, Selection(at=at, keys_only=keys_only))
+        return Chunk(count, fields, end)
+
+    def key_after(self, low: bytes, high: bytes | None, at: int | None, rows: int) -> bytes | None:
+        """The key that follows the first `rows` keys of an interval; None if there is none."""
+        bindings = self._bindings(low, high, at) | {"rows": rows}
+        key: bytes | None = self._execute(_key_after(high is None, at is not None), bindings).get
+        return key
+
+    @staticmethod
+    def _bindings(low: bytes, high: bytes | None, at: int | None) -> dict[str, Any]:
+        return {"low": low, "high": high, "at": None if at is None else last_of(at)}
+
+    def count(self, low: bytes, high: bytes | None, at: int | None = None) -> int:
+        """The number of keys in the interval, now or at main revision `at`."""
+        number: int = self._execute(_count(high is None, at is not None), self._bindings(low, high, at)).get
+        return number
+
+    def current_rows(self, low: bytes, high: bytes | None) -> list[tuple[bytes, int, int, int, int]]:
+        """(key, packed revision, create_revision, version, lease) of the live keys, in their order."""
+        bound = "key >= ?" if high is None else "key >= ? AND key < ?"
+        rows: list[tuple[bytes, int, int, int, int]] = self._execute(
+            f"SELECT key, revision, create_revision, version, lease FROM current WHERE {bound} ORDER BY key",
+            (low,) if high is None else (low, high),
+        ).fetchall()
+        return rows
+
+    def compare(
+        self, low: bytes, high: bytes | None, column: Column, sign: str, wanted: int | bytes
+    ) -> tuple[bool, bool]:
+        """Whether the interval has a live key, and whether `column sign wanted` holds for all of them.
+
+        sign: an operator of SQL. Stops at the first key that decides the result.
+        """
+        bindings = {"low": low, "high": high, "wanted": wanted}
+        some, violated = self._execute(_compare(high is None, column, sign), bindings).get
+        return bool(some), not violated
+
+    def keys_of_lease(self, lease_id: int) -> list[bytes]:
+        """The live keys attached to a lease, sorted; through the partial index."""
+        rows = self._execute(
+            "SELECT key FROM current WHERE lease = ? AND lease <> 0 ORDER BY key", (lease_id,)
+        )
+        return [key for (key,) in rows]
+
+    def revisions(self, first: int, last: int, limit: int) -> list[RevisionRow]:
+        """Up to `limit` rows with first <= packed revision <= last, in order."""
+        rows: list[RevisionRow] = self._execute(
+            "SELECT revision, previous, value_size, kv FROM revisions WHERE revision BETWEEN ? AND ?"
+            " ORDER BY revision LIMIT ?",
+            (first, last, limit),
+        ).fetchall()
+        return rows
+
+    def some_revisions(
+        self, first: int, last: int, limit_rows: int, limit_bytes: int
+    ) -> list[tuple[int, bool, bytes]]:
+        """(packed revision, is tombstone, serialised key-value) from `first` to `last`, in order.
+
+        Stops after `limit_rows` rows, or when the rows have reached `limit_bytes`.
+        """
+        rows: list[tuple[int, bool, bytes]] = []
+        size_bytes = 0
+        cursor = self._connection.cursor()
+        cursor.execute(
+            "SELECT revision, value_size IS NULL, kv FROM revisions WHERE revision BETWEEN ? AND ?"
+            " ORDER BY revision LIMIT ?",
+            (first, last, limit_rows),
+        )
+        for packed, is_tombstone, kv in cursor:
+            rows.append((packed, bool(is_tombstone), kv))
+            size_bytes += len(kv)
+            if size_bytes >= limit_bytes:
+                break
+        cursor.close()  # an unfinished statement would prevent the reset of the journal
+        return rows
+
+    def superseded_by(self, key: bytes, packed: int) -> int | None:
+        """The packed revision that superseded the key's row of `packed`; None while that is current."""
+        superseded: int | None = self._execute(
+            "SELECT superseded FROM history WHERE key = ? AND revision = ?", (key, packed)
+        ).get
+        return superseded
+
+    def is_any_live_at(self, main: int) -> bool:
+        """Whether any key exists at this main revision, which must not be below the compacted one."""
+        at = last_of(main)
+        found = self._execute(
+            "SELECT EXISTS (SELECT 1 FROM current WHERE revision <= ?1)"
+            " OR EXISTS (SELECT 1 FROM history WHERE revision <= ?1 AND superseded > ?1)",
+            (at,),
+        ).get
+        return bool(found)
+
+    # --- writing ----------------------------------------------------------------------------------
+
+    def insert_revisions(self, rows: Iterable[RevisionRow]) -> None:
+        self._executemany(_INSERT_REVISION, rows)
+
+    def insert_current(self, rows: Iterable[tuple[bytes, int, int, int, int]]) -> None:
+        """New live keys: (key, packed revision, create_revision, version, lease)."""
+        self._executemany(_INSERT_CURRENT, rows)
+
+    def update_current(self, rows: Iterable[tuple[int, int, int, bytes]]) -> None:
+        """Overwritten keys: (packed revision, version, lease, key)."""
+        self._executemany(_UPDATE_CURRENT, rows)
+
+    def put(self, row: RevisionRow, key: bytes, create_revision: int, version: int, lease: int) -> None:
+        """Write one put to `revisions`, `current` and `history`."""
+        execute = self._execute
+        packed, previous, _, _ = row
+        execute(_INSERT_REVISION, row)
+        if previous:
+            execute(_INSERT_HISTORY, (key, previous, packed, create_revision, version - 1))
+            execute(_UPDATE_CURRENT, (packed, version, lease, key))
+        else:
+            execute(_INSERT_CURRENT, (key, packed, create_revision, version, lease))
+
+    def delete_current(self, keys: Iterable[tuple[bytes]]) -> None:
+        self._executemany(_DELETE_CURRENT, keys)
+
+    def insert_history(self, rows: Iterable[tuple[bytes, int, int, int, int]]) -> None:
+        """Superseded rows of `current`: (key, packed revision, superseded by, create_revision, version)."""
+        self._executemany(_INSERT_HISTORY, rows)
+
+    # --- compaction -------------------------------------------------------------------------------
+
+    def superseding(self, first: int, last: int, limit: int) -> list[tuple[int, int, int, bytes | None]]:
+        """Rows of the packed revisions first..last: (revision, previous, is tombstone, serialised key or
+        None).
+
+        The last column is the key-value without its value; None if the row supersedes nothing.
+        """
+        rows: list[tuple[int, int, int, bytes | None]] = self._execute(
+            "SELECT revision, previous, value_size IS NULL, CASE WHEN previous <> 0"
+            " THEN substr(kv, 1, length(kv) - ifnull(value_size, 0)) END"
+            " FROM revisions WHERE revision BETWEEN ? AND ? ORDER BY revision LIMIT ?",
+            (first, last, limit),
+        ).fetchall()
+        return rows
+
+    def delete_revisions(self, revisions: Iterable[tuple[int]]) -> None:
+        self._executemany("DELETE FROM revisions WHERE revision = ?", revisions)
+
+    def delete_history(self, rows: Iterable[tuple[bytes, int]]) -> None:
+        self._executemany("DELETE FROM history WHERE key = ? AND revision = ?", rows)

@@ -1,0 +1,1 @@
+"""The pages of etcd's v2 API, and its discovery service."""
