@@ -11,6 +11,7 @@ import os
 import re
 import subprocess
 import tomllib
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -22,6 +23,7 @@ from etcd_client.ctl.formats import FORMATS
 
 ROOT = Path(__file__).resolve().parent.parent
 MAX_LINES, LONG_LINES, MAX_FUNCTION_LINES = 700, 450, 80
+MAX_FILES = 15
 # Only code has a limit: the length of a document depends on what it lists.
 CODE = (".py", ".pyi", ".rs", ".sh", ".proto")
 PACKAGES = ("etcd_server", "etcd_client", "etcd_agent", "plugins", "benchmarks", "scripts", "tools")
@@ -105,6 +107,15 @@ def test_no_file_is_too_long() -> None:
     assert_none(
         [f"{show(path)}: {lines} lines" for path, lines in lengths.items() if lines > MAX_LINES],
         f"files of more than {MAX_LINES} lines",
+    )
+
+
+def test_no_folder_has_too_many_source_files() -> None:
+    sources = [path for path in tracked() if path.suffix in (".py", ".rs") and text_of(path)]
+    counts = Counter(path.parent for path in sources if "tests" not in path.relative_to(ROOT).parts)
+    assert_none(
+        [f"{show(folder)}: {count} files" for folder, count in counts.items() if count > MAX_FILES],
+        f"folders with more than {MAX_FILES} source files",
     )
 
 
