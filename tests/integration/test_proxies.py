@@ -71,6 +71,8 @@ def test_every_unary_rpc_ends_as_at_the_member(pair: Pair) -> None:
     def outcome(calls: Calls, path: str) -> object:
         rpc = METHODS[path]
         request = rpc.request(lease=9) if rpc.method in ("Lock", "Campaign") else rpc.request()
+        if rpc.method.startswith("Member"):
+            pair[0].settle()
         try:
             calls.call(path, request, LIMIT_S)
         except grpc.RpcError as error:
