@@ -17,9 +17,10 @@ import math
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Generic, TypeVar
 
 from etcd_client import compare, ops
@@ -27,6 +28,7 @@ from etcd_client.client import Client
 from etcd_client.copies.mirror import portions, until_answered
 from etcd_client.errors import EtcdError, NotFound, NotNow, PermissionDenied
 from etcd_client.follow import Follow, Listing
+from etcd_client.lease import Lease
 from etcd_client.ops import Operation
 from etcd_client.types import EventKind, KeyValue, WatchBatch
 from etcd_client.v2.keys import NOT_FOUND, Event, Node, Refused
@@ -61,6 +63,11 @@ class Deadlines:
         if len(self._heap) > 2 * len(self._due_s):
             self._heap = sorted((due_s, each) for each, due_s in self._due_s.items())
 
+    def clear_below(self, directory: str) -> None:
+        """The keys below a directory are never due."""
+        for key in [key for key in self._due_s if key.startswith(f"{directory}/")]:
+            del self._due_s[key]
+
     def first_s(self, keys: Iterable[str]) -> float:
         """When the first of these keys is due; infinite if none is."""
         return min(self._due_s.get(key, math.inf) for key in keys)
@@ -73,6 +80,28 @@ class Deadlines:
             if self._due_s.get(key) == due_s:
                 del self._due_s[key]
                 yield key
+
+
+class Attachments:
+    """The leases of the copies. Several copies can share one."""
+
+    def __init__(self) -> None:
+        self._leases: dict[str, Lease] = {}
+        self._counts = Counter[Lease]()
+
+    def set(self, key: str, lease: Lease | None) -> Lease | None:
+        """Note the lease of a key. Returns its former lease if that has no key now."""
+        former = self._leases.pop(key, None)
+        if lease is not None:
+            self._leases[key] = lease
+            self._counts[lease] += 1
+        if former is None:
+            return None
+        self._counts[former] -= 1
+        if self._counts[former]:
+            return None
+        del self._counts[former]
+        return former
 
 
 class Migration(Generic[Item]):
@@ -171,6 +200,10 @@ class Migration(Generic[Item]):
 class ToV3(Migration[Event]):
     """Files become keys, with a lease if they or a directory above them have a TTL."""
 
+    @cached_property
+    def _attachments(self) -> Attachments:
+        return Attachments()
+
     def _follow(self) -> FollowV2:
         return FollowV2(self._source.pages(), self._top)
 
@@ -191,6 +224,7 @@ class ToV3(Migration[Event]):
         key = self._new_key(node.key) if len(node.key) > len(self._top) else self._new_top
         if event.removes_directory:
             self._delete({each for each in self._known if f"{each}/".startswith(f"{key}/")})
+            self._deadlines.clear_below(node.key)
         elif event.removes or node.is_directory:  # A directory may have replaced a file.
             self._delete(self._known & {key})
         if event.removes:
@@ -230,13 +264,15 @@ class ToV3(Migration[Event]):
 
     def _put(self, files: list[Node], keeps_values: bool) -> bool:
         """False if it has to be repeated with new leases."""
-        leases, puts, now_s = {0: 0}, [], time.monotonic()
+        leases: dict[int, Lease | None] = {0: None}
+        attached, puts, now_s = {}, [], time.monotonic()
         for file in files:
             left_s = self._deadlines.first_s(_with_parents(file.key)) - now_s
             ttl_s = 0 if left_s == math.inf else min(max(math.ceil(left_s), 0) + GRACE_S, _LONGEST_LEASE_S)
             if ttl_s not in leases:
-                leases[ttl_s] = self._tried(partial(self._destination.lease, ttl_s)).lease_id
-            key, lease_id = _encoded(self._new_key(file.key)), leases[ttl_s]
+                leases[ttl_s] = self._tried(partial(self._destination.lease, ttl_s))
+            lease = attached[self._new_key(file.key)] = leases[ttl_s]
+            key, lease_id = _encoded(self._new_key(file.key)), lease.lease_id if lease else 0
             put = ops.put(key, _encoded(file.value), lease=lease_id)
             if keeps_values:
                 put = ops.txn([compare.exists(key)], [ops.put(key, lease=lease_id, ignore_value=True)], [put])
@@ -245,12 +281,21 @@ class ToV3(Migration[Event]):
             self._commit(puts)
         except NotFound:
             return False
+        self._note_leases(attached)
         return True
 
     def _delete(self, keys: set[str]) -> None:
         self._commit([ops.delete(_encoded(key)) for key in sorted(keys)])
         self._known -= keys
         self.deleted += len(keys)
+        self._note_leases(dict.fromkeys(keys))
+
+    def _note_leases(self, leases: Mapping[str, Lease | None]) -> None:
+        """Revoke the leases that these copies leave empty: otherwise each change would add one for a TTL."""
+        for key, lease in leases.items():
+            if unused := self._attachments.set(key, lease):
+                with suppress(NotFound):  # It has expired.
+                    self._tried(unused.revoke)
 
     def _commit(self, operations: list[Operation]) -> None:
         for portion in portions(operations, _MOST_OPERATIONS):

@@ -16,7 +16,7 @@ from etcd_client.errors import BadAnswer, PermissionDenied, RequestError, Unavai
 NOT_FOUND, NOT_PERMITTED, ELECTION, OUTDATED = 100, 110, 301, 401
 """Codes of the API's errors."""
 _RAFT = 300
-_PASSING = ("timed out", "leader", "stopped", "waiting watches")
+_PASSING = ("timed out", "leader", "stopped", "waiting watches", "too many requests", "space")
 # A wait ends after 23 days, the longest time limit that a socket accepts.
 _FOREVER_S = 2_000_000.0
 
@@ -37,7 +37,7 @@ class NotPermitted(Refused, PermissionDenied):
 
 
 class RefusedNow(Refused, Unavailable):
-    """No leader has answered, or the member has too many watches: the same request may succeed later."""
+    """The member has no leader or no space, or is overloaded: the same request may succeed later."""
 
 
 @dataclass(frozen=True, slots=True)

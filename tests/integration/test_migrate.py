@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +16,12 @@ import pytest
 from etcd_client import Client, EtcdError
 from etcd_client.copies import migrate
 from etcd_client.copies.migrate import Migration, ToV2, ToV3
+from etcd_client.errors import NotFound
 from etcd_client.v2.watch import FollowV2
+from etcd_server.api.proto import rpc_pb2
 from tests.ctl import run_ctl
 from tests.integration.test_mirror import LIMIT_S, until, values
+from tests.live import Calls
 from tests.servers import Server, available_servers, start_server
 
 KINDS = [kind for kind in ("3.4", "etcd-py") if kind in available_servers()]
@@ -58,7 +62,10 @@ def files(client: Client, top: str) -> dict[str, str]:
 def left_s(client: Client, key: str) -> int:
     """The remaining time of the lease of a key; 0 if there is no such key or lease."""
     kv = client.get(key)
-    return client.existing_lease(kv.lease).time_to_live().ttl_s if kv and kv.lease else 0
+    try:
+        return client.existing_lease(kv.lease).time_to_live().ttl_s if kv and kv.lease else 0
+    except NotFound:
+        return left_s(client, key)  # The migration has replaced the lease meanwhile.
 
 
 def test_keys_follow_a_tree(client: Client) -> None:
@@ -88,6 +95,31 @@ def test_keys_follow_a_tree(client: Client) -> None:
         until(lambda: values(client, "/copy") == {b"/copy/timed": b"1", b"/copy/d/foreign": b"stays"})
         ask("DELETE", "/tree", recursive=True)
         until(lambda: values(client, "/copy") == {b"/copy/d/foreign": b"stays"})
+
+
+def test_the_ttl_of_a_removed_directory_is_forgotten(client: Client) -> None:
+    ask = client.keys_v2().request
+    ask("PUT", "/again/a/b", dir=True, ttl=1000)
+    with running(ToV3(client, client, prefix="/again")):
+        ask("DELETE", "/again/a", recursive=True)
+        ask("PUT", "/again/a/b/lasting", value="1")
+        until(lambda: client.get("/again/a/b/lasting") is not None)
+    assert left_s(client, "/again/a/b/lasting") == 0
+
+
+def test_a_lease_is_revoked_with_its_last_copy(client: Client) -> None:
+    ask, before = client.keys_v2().request, set(client.leases())
+    ask("PUT", "/shared", dir=True, ttl=1000)
+    for name in ("stays", "changes", "goes"):
+        ask("PUT", f"/shared/{name}", value="first")
+    with running(ToV3(client, client, prefix="/shared")):
+        for key, value in (("changes", "second"), ("goes", "second"), ("changes", "third")):
+            ask("PUT", f"/shared/{key}", value=value)
+        ask("DELETE", "/shared/goes")
+        until(
+            lambda: values(client, "/shared/") == {b"/shared/stays": b"first", b"/shared/changes": b"third"}
+        )
+    assert set(client.leases()) - before == {kv.lease for kv in client.get_prefix("/shared/").kvs}
 
 
 def test_a_tree_follows_keys(client: Client) -> None:
@@ -144,15 +176,14 @@ def test_a_lost_history_is_read_again(client: Client, monkeypatch: pytest.Monkey
 def test_the_command(server: Server, client: Client) -> None:
     client.keys_v2().request("PUT", "/once/a", value="1")
     client.put("/once/old", "1")
-    done = run_ctl(server.url, "migrate", "--once", "--prune", "--prefix", "/once")
+    once = (f"--command-timeout={LIMIT_S}s", "migrate", "--once")
+    done = run_ctl(server.url, *once, "--prune", "--prefix", "/once")
     assert done.returncode == 0
     assert re.search(r"copied up to index \d+: 1 written, 1 deleted, 0 skipped\n$", done.stdout)
     assert values(client, "/once") == {b"/once/a": b"1"}
     for key in (b"/once/a/b", b"/once//c", b"/once/\xff"):
         client.put(key, "1")
-    done = run_ctl(
-        server.url, "migrate", "--once", "--from-v3", "--prefix=/once", "--dest-prefix=/back", server.url
-    )
+    done = run_ctl(server.url, *once, "--from-v3", "--prefix=/once", "--dest-prefix=/back", server.url)
     assert done.returncode == 1
     assert [line.partition(":")[0] for line in done.stderr.splitlines()] == [
         "skipped /once//c",
@@ -161,6 +192,29 @@ def test_the_command(server: Server, client: Client) -> None:
         "Error",
     ]
     assert files(client, "/back") == {"/back/a": "1"}
+
+
+def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
+    troubles: list[EtcdError] = []
+    with (
+        start_server("etcd-py", tmp_path) as server,
+        Client(server.url, timeout_s=30.0) as client,
+        Calls(server.address) as calls,
+    ):
+
+        def alarm(action: str) -> None:
+            request = rpc_pb2.AlarmRequest(action=action, memberID=1, alarm="NOSPACE")
+            calls.call("/etcdserverpb.Maintenance/Alarm", request, LIMIT_S)
+
+        client.put("/full/a", "1")
+        alarm("ACTIVATE")
+        migration = ToV2(client, client, prefix="/full", on_trouble=troubles.append)
+        thread = threading.Thread(target=partial(migration.run, once=True), daemon=True)
+        thread.start()
+        until(lambda: bool(troubles or migration.skipped))
+        alarm("DEACTIVATE")
+        thread.join(LIMIT_S)
+        assert files(client, "/full") == {"/full/a": "1"}
 
 
 def test_the_server_is_away_and_back(tmp_path: Path) -> None:
