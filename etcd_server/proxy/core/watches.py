@@ -2,7 +2,8 @@
 
 Each watch begins as a feed of its own, with its client's token and start revision. So a member decides on
 permission and history, never the proxy. The feed is merged into the shared one as soon as that has not yet
-passed its position. Invariant: a watch gets each event from its start on exactly once, in order.
+passed its position, and has shown that its member is alive. Invariant: a watch gets each event from its start
+on exactly once, in order.
 
 The watches of a slow client leave their feeds, and later begin again where they were. When a feed fails, the
 streams of its clients end with its error, and the clients resume as they do after the loss of a member.
@@ -70,13 +71,16 @@ class _Watcher:
 @dataclass(slots=True, eq=False)
 class _Feed:
     """topic: equal for feeds that may be merged. next_revision: all earlier events have been passed on.
-    created_revision: of the member when it confirmed the feed; None until then."""
+    created_revision: of the member when it confirmed the feed; None until then. revision: of its latest
+    response. joining: the feeds that are merged into it with its next response."""
 
     topic: Hashable
     next_revision: int
     number: int = 0
     created_revision: int | None = None
+    revision: int = 0
     watchers: dict[_Watcher, None] = field(default_factory=dict)
+    joining: dict[_Feed, None] = field(default_factory=dict)
 
 
 class Watches:
@@ -205,8 +209,10 @@ class Watches:
         if not feed.watchers:
             self.feeds -= 1
             self._calls.cancel(feed.number)
-            if self._shared.get(feed.topic) is feed:
+            if (shared := self._shared.get(feed.topic)) is feed:
                 del self._shared[feed.topic]
+            elif shared is not None:
+                shared.joining.pop(feed, None)
 
     def _take(self, feed: _Feed, item: Item) -> None:
         if not isinstance(item, bytes):
@@ -215,7 +221,11 @@ class Watches:
             return
         self._calls.commands.append(Taken(feed.number))
         response = rpc_pb2.WatchResponse.FromString(item)
-        self._cache.saw(response.header.revision)
+        feed.revision = response.header.revision
+        self._cache.saw(feed.revision)
+        if not response.canceled:
+            for each in list(feed.joining):
+                self._move(each, feed)
         streams = [watcher.stream for watcher in feed.watchers] if response.created else []
         if response.canceled or response.compact_revision:
             self._cancelled(feed, response)
@@ -228,7 +238,7 @@ class Watches:
         else:
             self._notify_progress(feed, response)
         if feed.watchers:
-            self._merge(feed, response.header.revision)
+            self._merge(feed)
         for stream in streams:
             self._advance(stream)
 
@@ -265,23 +275,32 @@ class Watches:
                 stream.creating = None
             self._send(stream, watcher.watch_id, response)
 
-    def _merge(self, feed: _Feed, revision: int) -> None:
-        """Merge a feed into the shared one, or share it. revision: that of its member."""
+    def _merge(self, feed: _Feed) -> None:
+        """Merge a feed into the shared one, or share it."""
         shared = self._shared.get(feed.topic)
         if shared is None:
             # Others would have to wait for a feed that still reads history, and cannot join a future one.
             if (
                 feed.created_revision is not None
-                and feed.created_revision < feed.next_revision <= revision + 1
+                and feed.created_revision < feed.next_revision <= feed.revision + 1
             ):
                 self._shared[feed.topic] = feed
         elif shared is not feed and shared.next_revision <= feed.next_revision:
-            for watcher in list(feed.watchers):
-                self._leave(watcher)
-                watcher.feed, shared.watchers[watcher] = shared, None
-                self.watchers += 1
-                if watcher in watcher.stream.progress_awaited:
-                    self._calls.commands.append(Send(shared.number, _PROGRESS))
+            if shared.revision >= feed.revision:
+                self._move(feed, shared)
+                return
+            # Either its keys have not changed, or its member hangs.
+            if not shared.joining:
+                self._calls.commands.append(Send(shared.number, _PROGRESS))
+            shared.joining[feed] = None
+
+    def _move(self, feed: _Feed, shared: _Feed) -> None:
+        for watcher in list(feed.watchers):
+            self._leave(watcher)
+            watcher.feed, shared.watchers[watcher] = shared, None
+            self.watchers += 1
+            if watcher in watcher.stream.progress_awaited:
+                self._calls.commands.append(Send(shared.number, _PROGRESS))
 
     # --- events and progress ----------------------------------------------------------------------------
 

@@ -37,8 +37,9 @@ def revisions(stage: Stage, client: int) -> list[int]:
 def test_equal_watches_share_a_feed_which_ends_with_the_last() -> None:
     stage = Stage()
     clients = [watch(stage, 5), watch(stage, 5, watch_id=9), watch(stage, 6, start_revision=7, fragment=True)]
-    (feed,) = stage.open
+    feed = min(stage.open)
     stage.send(feed, response(7, 6, 7))
+    assert list(stage.open) == [feed]
     assert [revisions(stage, each) for each in clients] == [[6, 7], [6, 7], [7]]
     assert [stage.received[each][-1].watch_id for each in clients] == [0, 9, 0]
     stage.turn(Batch(cancelled=clients[:2]))
@@ -85,6 +86,7 @@ def test_history_is_read_alone_and_then_merged() -> None:
 def test_a_compaction_ends_only_the_watches_that_need_its_history() -> None:
     stage = Stage()
     behind, ahead = watch(stage, 5), watch(stage, 20)
+    stage.send(min(stage.open), response(20, watch_id=-1))
     stage.send(stage.latest, response(20, canceled=True, compact_revision=15))
     assert stage.received[behind][-1].compact_revision == 15
     assert len(stage.received[ahead]) == 1 and stage.request().create_request.start_revision == 21
@@ -117,6 +119,23 @@ def test_progress_is_that_of_the_slowest_feed() -> None:
         stage.send(feed, response(revision, watch_id=-1))
     assert [(each.watch_id, each.header.revision) for each in stage.received[client][2:]] == [(-1, 8)]
     assert len(stage.received[other]) == 1
+
+
+def test_a_watch_does_not_join_the_feed_of_a_member_that_hangs() -> None:
+    """Else a client that has given up the silent feed would return to it, whichever member confirms it."""
+    stage = Stage()
+    watch(stage, 5)
+    first, second = watch(stage, 7, start_revision=6), watch(stage, 7)
+    shared, own, other = stage.open
+    stage.send(own, response(7, 6))
+    assert revisions(stage, first) == [6]
+    assert [each.number for each in stage.commands if isinstance(each, Send)] == [shared]
+    stage.turn(Batch(cancelled=[second]))
+    assert other not in stage.open
+    stage.send(shared, response(5, watch_id=-1))
+    assert list(stage.open) == [shared]
+    stage.send(shared, response(8, 6, 8))
+    assert revisions(stage, first) == [6, 8] and not stage.caught
 
 
 def test_only_watches_that_ask_get_fragments() -> None:
