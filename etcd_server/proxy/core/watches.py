@@ -5,8 +5,8 @@ permission and history, never the proxy. The feed is merged into the shared one 
 passed its position, and has shown that its member is alive. Invariant: a watch gets each event from its start
 on exactly once, in order.
 
-The watches of a slow client leave their feeds, and later begin again where they were. When a feed fails, the
-streams of its clients end with its error, and the clients resume as they do after the loss of a member.
+A watch of a slow client leaves its feed at the first event for it, and later begins again there. When a feed
+fails, the streams of its clients end with its error, and the clients resume as after the loss of a member.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _Stream:
 
 @dataclass(slots=True, eq=False)
 class _Watcher:
-    """first_revision: earlier events are not for it. feed: None while it is paused, and after its end."""
+    """first_revision: earlier events are not for it. feed: None while it is held back, and after its end."""
 
     stream: _Stream
     request: rpc_pb2.WatchCreateRequest
@@ -133,8 +133,6 @@ class Watches:
         stream = self.streams[stream_id]
         stream.is_paused = True
         stream.progress_awaited.clear()
-        for watcher in stream.watchers.values():
-            self._leave(watcher)
 
     def resume(self, stream_id: int) -> None:
         stream = self.streams[stream_id]
@@ -257,8 +255,6 @@ class Watches:
         stream.creating = None
         stream.header.CopyFrom(response.header)
         self._send(stream, watcher.watch_id, response)
-        if stream.is_paused:
-            self._leave(watcher)
 
     def _cancelled(self, feed: _Feed, response: rpc_pb2.WatchResponse) -> None:
         """The member has refused or ended the feed. The IDs of its watches stay taken, as at a member."""
@@ -309,6 +305,11 @@ class Watches:
             namespace.leave(self._prefix, response)
         events, deliveries = response.events, self._turn.effects.deliveries
         first, last = events[0].kv.mod_revision, events[-1].kv.mod_revision
+        for watcher in [each for each in feed.watchers if each.stream.is_paused]:
+            watcher.first_revision = max(watcher.first_revision, first)
+            self._leave(watcher)
+        if not feed.watchers:
+            return
         feed.next_revision = max(feed.next_revision, last + 1)
         whole = response.SerializeToString()  # without a watch_id, which is 0 on a feed
         is_large = len(whole) >= self._fragment_bytes
@@ -338,7 +339,7 @@ class Watches:
     def _notify_progress(self, feed: _Feed, response: rpc_pb2.WatchResponse) -> None:
         feed.next_revision = max(feed.next_revision, response.header.revision + 1)
         for watcher in feed.watchers:
-            if watcher.first_revision <= response.header.revision + 1:
+            if watcher.first_revision <= response.header.revision + 1 and not watcher.stream.is_paused:
                 self._send(watcher.stream, watcher.watch_id, response)
 
     def _ask_progress(self, stream: _Stream) -> None:

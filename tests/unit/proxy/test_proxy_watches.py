@@ -138,6 +138,23 @@ def test_a_watch_does_not_join_the_feed_of_a_member_that_hangs() -> None:
     assert revisions(stage, first) == [6, 8] and not stage.caught
 
 
+def test_a_slow_client_leaves_only_the_feeds_that_have_events() -> None:
+    """The last event of a quiet key can be long before the latest compaction."""
+    stage = Stage()
+    client = watch(stage, 5)
+    (feed,) = stage.open
+    stage.event(STREAM_PAUSED, client)
+    stage.event(STREAM_RESUMED, client)
+    assert list(stage.open) == [feed]
+    stage.event(STREAM_PAUSED, client)
+    stage.send(feed, response(50))
+    stage.send(feed, response(91, 90, 91))
+    assert len(stage.received[client]) == 1 and not stage.open
+    stage.event(STREAM_RESUMED, client)
+    assert stage.request().create_request.start_revision == 90
+    assert stage.relay.watches.coalesced_events_total == 0
+
+
 def test_only_watches_that_ask_get_fragments() -> None:
     stage = Stage(max_request_bytes=1000)
     whole, split = watch(stage, 5), watch(stage, 5, fragment=True)
