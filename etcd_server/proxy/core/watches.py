@@ -111,6 +111,7 @@ class Watches:
             for watcher in (*stream.watchers.values(), stream.creating):
                 if watcher is not None:
                     self._leave(watcher)
+            stream.waiting.clear()
             # The garbage collector, which would break these cycles, runs rarely.
             stream.creating = None
             stream.watchers.clear()
@@ -264,6 +265,10 @@ class Watches:
             stream.progress_awaited.clear()
             if response.compact_revision and watcher.first_revision >= response.compact_revision:
                 self._begin(watcher)  # it needs nothing that was compacted
+                continue
+            if response.created and stream.creating is not watcher:
+                # It was permitted before, so its token may have expired. The client resumes with a new one.
+                self._end(stream, errors.TimedOutConnectionLost())
                 continue
             watcher.has_ended = True
             response.created = stream.creating is watcher

@@ -155,6 +155,21 @@ def test_a_slow_client_leaves_only_the_feeds_that_have_events() -> None:
     assert stage.relay.watches.coalesced_events_total == 0
 
 
+def test_a_slow_client_whose_token_has_expired_is_told_to_resume() -> None:
+    """A member does not end a watch for that, so clients take a cancellation as final."""
+    stage = Stage()
+    client = watch(stage, 5, "token")
+    stage.event(STREAM_PAUSED, client)
+    stage.send(stage.latest, response(6, 6))
+    stage.event(STREAM_RESUMED, client)
+    feed = stage.latest
+    stage.event(STREAM_MESSAGE, client, watch_request(b"l"))
+    stage.event(STREAM_MESSAGE, client, watch_request(b"m"))
+    stage.send(feed, response(6, created=True, canceled=True, watch_id=-1, cancel_reason="token"))
+    assert isinstance(stage.ended[client], errors.TimedOutConnectionLost)
+    assert len(stage.received[client]) == 1 and not stage.open
+
+
 def test_only_watches_that_ask_get_fragments() -> None:
     stage = Stage(max_request_bytes=1000)
     whole, split = watch(stage, 5), watch(stage, 5, fragment=True)
