@@ -256,6 +256,8 @@ class Watches:
         stream.creating = None
         stream.header.CopyFrom(response.header)
         self._send(stream, watcher.watch_id, response)
+        if stream.progress_awaited:  # the answer will count for this watch too
+            self._ask_progress(stream)
 
     def _cancelled(self, feed: _Feed, response: rpc_pb2.WatchResponse) -> None:
         """The member has refused or ended the feed. The IDs of its watches stay taken, as at a member."""

@@ -170,6 +170,20 @@ def test_a_slow_client_whose_token_has_expired_is_told_to_resume() -> None:
     assert len(stage.received[client]) == 1 and not stage.open
 
 
+def test_progress_also_waits_for_a_watch_that_has_begun_since_the_request() -> None:
+    """A client resumes all watches of the stream after the revision of the answer."""
+    stage = Stage()
+    client = watch(stage, 9)
+    stage.event(STREAM_MESSAGE, client, PROGRESS)
+    stage.event(STREAM_MESSAGE, client, watch_request(b"l", start_revision=3))
+    old, new = stage.open
+    stage.send(new, response(9, created=True))
+    stage.send(old, response(9, watch_id=-1))
+    stage.send(new, response(9, 3))
+    stage.send(new, response(9, watch_id=-1))
+    assert [(each.watch_id, len(each.events)) for each in stage.received[client][2:]] == [(1, 1), (-1, 0)]
+
+
 def test_only_watches_that_ask_get_fragments() -> None:
     stage = Stage(max_request_bytes=1000)
     whole, split = watch(stage, 5), watch(stage, 5, fragment=True)
