@@ -7,6 +7,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Iterator
+from socket import SHUT_WR
 from typing import Any
 
 import requests
@@ -152,6 +153,10 @@ class _RequestsResponse:
     def abort(self) -> None:
         try:
             self._response.raw.shutdown()
+            # That ends only the reading, which the server does not notice.
+            sock = getattr(self._response.raw.connection, "sock", None)
+            if sock is not None:
+                sock.shutdown(SHUT_WR)
         except (RuntimeError, ValueError, OSError):
             # The body has already ended and its connection gone back to the pool: nothing is left to abort.
             return

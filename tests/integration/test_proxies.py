@@ -97,7 +97,6 @@ def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
             assert [(each.kv.key, each.kv.value) for each in next(in_json).events] == [(b"w", b"1")]
             wait_until(lambda: metric(proxy, "etcdpy_proxy_member_watches") == 1, "one feed")
             assert metric(proxy, "etcd_grpc_proxy_watchers_coalescing_total") == 3
-        assert not list(in_json)  # which closes its connection
         for stream in streams:
             stream.wait(lambda each: each.events)
             stream.close()

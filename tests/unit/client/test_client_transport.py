@@ -188,6 +188,22 @@ def test_abort_from_another_thread_ends_a_blocked_read(make: Make) -> None:
         response.abort()
 
 
+def test_the_server_sees_an_abort_without_a_further_read(make: Make) -> None:
+    ended = threading.Event()
+
+    def answer(connection: socket.socket) -> None:
+        connection.sendall(CHUNKED)
+        connection.recv(1)
+        ended.set()
+
+    with served(answer) as url:
+        response = make().send(request(url, read_timeout_s=LIMIT_S))
+        response.abort()
+        was_seen = ended.wait(LIMIT_S)
+        response.close()
+    assert was_seen
+
+
 def test_the_client_reports_both_failures() -> None:
     with served(lambda connection: None) as url, Client(url) as client, pytest.raises(OutcomeUnknown):
         client.put("k", "v")
