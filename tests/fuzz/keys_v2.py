@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import random
-from urllib.parse import quote_from_bytes
+from urllib.parse import quote, quote_from_bytes
+
+import requests
 
 from tests.fuzz import http1
-from tests.fuzz.client_port import ClientPort
+from tests.fuzz.client_port import TIDY_INTERVAL, ClientPort
+from tests.fuzz.member import PATIENCE_S
 
 NAMES = (
     b"a", b"b", b"_c", b"", b".", b"..", b"%2F", b"\xff", b"\0", b"\xe2\x80", b"<&>", b"a b", b"a" * 5000,
@@ -44,10 +47,21 @@ def request(draw: random.Random) -> bytes:
     return http1.damaged(draw, text) if draw.random() < 0.1 else text
 
 
+def empty_tree(url: str) -> None:
+    """Delete the nodes, so that the answers to recursive reads do not grow, and growing memory is a fault."""
+    with requests.Session() as session:
+        root = session.get(f"{url}/v2/keys/", timeout=PATIENCE_S).json()["node"]
+        for path in ("/_c", *(node["key"] for node in root.get("nodes", ()))):
+            session.delete(f"{url}/v2/keys{quote(path)}?recursive=true", timeout=PATIENCE_S)
+
+
 class V2Port(ClientPort):
     """Requests of the v2 API, several on some connections. Watches end when their clients disconnect."""
 
     def feed(self, draw: random.Random) -> tuple[str, object]:
+        self._given += 1
+        if self._given % TIDY_INTERVAL == 0:
+            empty_tree(self.server.url)
         text = b"".join(request(draw) for _ in range(draw.choice((1, 1, 3))))
         self._connections.give(text)
         return "requests", text

@@ -132,11 +132,11 @@ def test_v2_discovery(computers: list[Computer], service: Computer) -> None:
     create, *start = commands(DISCOVERY)[:3]
     url = first.shell(create)
     script = " && ".join(start).replace("URL", url)
-    first.write("/etc/systemd/system/etcd-py.service.d/quick.conf", "[Service]\nTimeoutStartSec=4s\n")
+    first.write("/etc/systemd/system/etcd-py.service.d/quick.conf", "[Service]\nTimeoutStartSec=8s\n")
     first.shell(f"systemctl daemon-reload && {script}")
     first.wait_for("systemctl status etcd-py | grep 'waiting for discovery 1/3: m1'")
     waiting = first.shell("systemctl show -p MainPID etcd-py")
-    assert first.shell("sleep 4 && systemctl show -p MainPID etcd-py") == waiting
+    assert first.shell("sleep 8 && systemctl show -p MainPID etcd-py") == waiting
     first.shell("rm -r /etc/systemd/system/etcd-py.service.d && systemctl daemon-reload")
     on_all(others, lambda computer: computer.shell(script))
     assert_cluster(three)
