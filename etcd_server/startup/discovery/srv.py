@@ -92,6 +92,6 @@ def _address(url: str, resolve: Resolve) -> tuple[str, int | None]:
 
 def look_up_srv(name: str) -> list[tuple[str, int]]:
     """The SRV records of a name, by the resolver of this host."""
-    from etcd_client import srv  # imported here, because it is slow and rarely needed
+    from etcd_client.connection import srv  # imported here, because it is slow and rarely needed
 
     return [(target.host, target.port) for target in srv.look_up(name, LOOK_UP_LIMIT_S)]
