@@ -20,6 +20,7 @@ from etcd_client.connection.session import Backoff
 from etcd_server.config.settings import Config
 from etcd_server.machine.members import member_id
 from etcd_server.runtime import logs
+from etcd_server.runtime.reports import start_thread
 from etcd_server.runtime.systemd import Systemd
 from etcd_server.startup.bootstrap import BootstrapError
 from etcd_server.startup.discovery.rendezvous import Registration, Rendezvous
@@ -87,6 +88,11 @@ class _ReceiptFile:
             OPERATING_SYSTEM.sync_directory(str(Path(self._path).parent))
 
 
+def _log_failure(failed: object) -> None:
+    """There is no main loop yet to take the report. systemd ends the start when its time is up."""
+    log.error("cannot ask systemd for more time", extra={"error": str(failed)})
+
+
 class _Status:
     """Shows the state in the log and in systemd, and keeps systemd from ending the start."""
 
@@ -95,7 +101,7 @@ class _Status:
         self._text = ""
         self._is_closed = threading.Event()
         self._systemd.status("waiting for the discovery service")
-        threading.Thread(target=self._ask_for_time, name="discovery", daemon=True).start()
+        start_thread("discovery", self._ask_for_time, _log_failure)
 
     def tell(self, text: str) -> None:
         if text != self._text:
