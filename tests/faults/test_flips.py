@@ -61,6 +61,7 @@ class Member(NamedTuple):
         if machine.applied_index < log.last_index():
             for entry in log.entries(machine.applied_index + 1, log.last_index() + 1, 1 << 30):
                 member.apply(entry)
+            machine.commit()
         return member
 
     def append(self, data: command_pb2.Batch | command_pb2.ConfChange) -> None:

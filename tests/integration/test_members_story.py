@@ -138,10 +138,14 @@ def test_the_sequence_of_the_documentation(folder: Path) -> None:
             assert {each.name for each in listed.members} == {"first", "second", "third"}
 
     # Remove one: its process ends by itself, and reports the reason.
+    statuses: list[int] = []
+
     def removed() -> bool:
+        """500 is a refusal, or an unknown outcome; in the second case the next answer can be 410."""
         answer = first.remove(third_id)
-        assert answer.status_code in (204, 500), answer.text
-        return answer.status_code == 204
+        statuses.append(answer.status_code)
+        assert answer.status_code in ((204, 500, 410) if 500 in statuses else (204, 500)), answer.text
+        return answer.status_code != 500
 
     wait_until(removed, "the third removed", LIMIT_S)
     assert third.wait_for_exit(LIMIT_S) == 0
