@@ -43,7 +43,7 @@ def check_run(folder: Path, machines: Sequence[Machine], history: History, ended
     ledger = replayed(StateMachine(database), entries, ended_s)
     rows = {name: _rows(database.connection, name) for name in TABLES}
     database.close()
-    check_equal(machines, rows)
+    check_equal(machines, rows, entries)
     replay = replay_ledger(ledger)
     if replay.model.leases:
         raise Violation(
@@ -146,10 +146,17 @@ def replayed(machine: StateMachine, entries: Sequence[Entry], ended_s: float) ->
     return ledger
 
 
-def check_equal(machines: Sequence[Machine], rows: dict[str, list[Any]]) -> None:
-    """All members have exactly these rows."""
+def check_equal(machines: Sequence[Machine], final: dict[str, list[Any]], log: Sequence[Entry]) -> None:
+    """All members have exactly the rows `final`, which the whole log leads to.
+
+    A leader that stops hands the leadership over, and its successor appends an empty entry. A member that
+    stops at the same time need not have applied that one.
+    """
     for machine in machines:
-        found = state_of(machine)
+        found, rows, applied_index = state_of(machine), final, _applied_index(machine)
+        if not any(entry.data for entry in log[applied_index:]):
+            [(row_id, _, _, *others)] = final["meta"]
+            rows = final | {"meta": [(row_id, applied_index, log[applied_index - 1].term, *others)]}
         for name in TABLES:
             if found[name] != rows[name]:
                 unlike = [pair for pair in zip(found[name], rows[name], strict=False) if pair[0] != pair[1]]
