@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.render import FUNCTIONS, Renderer
+from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.store.keyspace import Mirror, View, path_match, watch_groups
+from etcd_agent.templates.functions import FUNCTIONS
 from tests.unit.agent.support import snapshot
 
 KEYS = {
