@@ -96,6 +96,7 @@ def load_resource(path: str, defaults: ResourceDefaults | None = None) -> Resour
     requires: tuple[str, ...] = head.take("requires", tables.strings, ())
     drift = head.take("drift", tables.choice("report", "repair", "ignore"), "repair")
     wait = wait_settings(head.table("wait"), defaults.wait)
+    interval_s = head.take("interval", converters.positive_duration, None)
     head.finish()
     templates = tuple(_template(table) for table in root.tables("template"))
     if not templates:
@@ -115,6 +116,7 @@ def load_resource(path: str, defaults: ResourceDefaults | None = None) -> Resour
         rollback=_rollback(root.table("rollback"), defaults),
         rollout=rollout_settings(root.table("rollout"), defaults.rollout, None),
         plugins=_attached(root.table("plugins"), defaults),
+        interval_s=interval_s,
     )
     root.finish()
     _check_destinations(root, resource)
@@ -138,6 +140,7 @@ def _confd_resource(root: Table, stem: str, path: str, defaults: ResourceDefault
         timeout_s=table.take("reload_cmd_timeout", tables.duration, defaults.reload_timeout_s),
         min_interval_s=table.take("min_reload_interval", tables.duration, 0.0),
     )
+    interval_s = table.take("interval", converters.positive_duration, None)
     template = _template(table)
     root.finish()
     resource = Resource(
@@ -151,6 +154,7 @@ def _confd_resource(root: Table, stem: str, path: str, defaults: ResourceDefault
         reload=reload,
         rollback=Rollback(enabled=defaults.rollback),
         rollout=defaults.rollout,
+        interval_s=interval_s,
     )
     _check_destinations(root, resource)
     return resource

@@ -124,6 +124,9 @@ class Pacer:
             due = min(due, self.reload_at())
         if self.passed_at is not None and self.failures == 0:
             due = min(due, self.passed_at + self.interval_s)
+        if self.passed_at is not None and self.resource.interval_s and self.first_change_at is None:
+            # Also after a failure, because its cause may be outside the keys. Never before a change settles.
+            due = min(due, self.passed_at + self.resource.interval_s)
         return due
 
     def settled_at(self) -> float:

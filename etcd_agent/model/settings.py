@@ -133,7 +133,7 @@ class Resource:
 
     ``prefix`` is the agent's prefix and the resource's own, joined; ``keys`` are relative to it and each
     means the key itself and everything below it. ``plugins`` maps the name of an attached plugin to its
-    settings.
+    settings. ``interval_s``: the resource is also rendered this long after each pass; None: not set.
     """
 
     name: str
@@ -150,6 +150,7 @@ class Resource:
     rollback: Rollback = Rollback()
     rollout: Rollout = Rollout()
     plugins: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    interval_s: float | None = None
 
     @property
     def sensitive(self) -> bool:

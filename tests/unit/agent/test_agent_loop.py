@@ -70,6 +70,17 @@ def test_backoff_doubles_to_its_limit_and_ends_after_a_success() -> None:
     assert each.due_at() == now + 600.0
 
 
+def test_a_resource_with_an_interval_is_rendered_again_even_after_a_failure() -> None:
+    each = pacer(replace(RESOURCE, interval_s=1.0), on_error="hold")
+    applied(each, 100.0)
+    assert each.due_at() == 101.0
+    each.started(101.0)
+    each.failed(101.5)
+    assert each.due_at() == 102.5
+    each.changed(102.0)
+    assert each.due_at() == 104.0, "the interval does not shorten the settling time"
+
+
 def test_backoff_jitter_stays_in_the_upper_half() -> None:
     retry = replace(RETRY, jitter=True)
     assert backoff_s(retry, 3, lambda: 0.0) == 2.0
