@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -26,7 +26,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import pidfile
+from .. import extra_lines, pidfile
 from ..key_reader import listen
 from . import model, query
 
@@ -34,6 +34,7 @@ AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _CONF = f"{NAME}:dnsmasq.conf.j2"
 _HOSTS = f"{NAME}:hosts.j2"
+_LEVELS = ("/hosts", "/dnsmasq")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,8 @@ class Settings:
     reload: tuple[str, ...] | str | None
     restart: tuple[str, ...] | str | None
     server: str
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -62,6 +65,8 @@ def settings_of(resource: Resource) -> Settings | None:
         reload=reload,
         restart=restart,
         server=table.take("server", tables.optional(_server), ""),
+        extra=table.take("extra", extra_lines.setting(_LEVELS), {}),
+        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
     )
     table.finish()
     return settings
@@ -85,6 +90,7 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
     if settings is not None:
         register("zone", model.build)
         register("hosts_with_localhost", lambda view: settings.localhost)
+        register("hosts_extra", lambda view, place: extra_lines.Extra(view, NAME, _LEVELS).at(place))
 
 
 @hookimpl

@@ -66,6 +66,16 @@ def test_a_hosts_file() -> None:
     assert "localhost" not in text_of(KEYS, localhost=False)
 
 
+def test_extra_lines() -> None:
+    extra = {"/hosts": "127.0.1.1 this-host", "/dnsmasq": ["cache-size=1000"]}
+    assert text_of(KEYS, extra=extra).endswith("db1.example\n127.0.1.1 this-host\n")
+    keys = {**KEYS, "/extra/dnsmasq": "no-resolv"}
+    text = text_of(keys, "dnsmasq.conf.j2", extra=extra, extra_from_keys=True)
+    assert text.endswith("\ncache-size=1000\nno-resolv\n")
+    with pytest.raises(RenderError, match="need extra_from_keys"):
+        text_of(keys, "dnsmasq.conf.j2", extra=extra)
+
+
 def test_a_configuration_for_dnsmasq() -> None:
     assert text_of(KEYS, "dnsmasq.conf.j2").splitlines()[1:] == [
         "host-record=web1,web,www.example,10.0.0.6",

@@ -51,3 +51,20 @@ def test_the_scope_of_an_address_is_the_name_of_an_interface(text: str) -> None:
 
 def test_addresses_keep_their_scope() -> None:
     assert str(syntax.ip_address("fe80::1%eth0.100")) == "fe80::1%eth0.100"
+
+
+def test_quoted_text_is_escaped_by_the_syntax() -> None:
+    text = syntax.Quoted("""a "b" 'c'; \\d""")
+    assert syntax.NGINX.check(text) == '''"a \\"b\\" 'c'; \\\\d"'''
+    assert syntax.HAPROXY.check(text) == """'a "b" '\\''c'\\''; \\d'"""
+    assert syntax.NGINX.check(syntax.Quoted("")) == '""'
+    for each, value in ((syntax.HOSTS, text), (syntax.NGINX, syntax.Quoted("a\nb"))):
+        with pytest.raises(RenderError):
+            each.check(value)
+
+
+def test_text_that_is_derived_from_a_verbatim_line_is_checked() -> None:
+    line = syntax.Verbatim("a b;")
+    assert syntax.NGINX.check(line) == "a b;"
+    with pytest.raises(RenderError):
+        syntax.NGINX.check(line + "c")

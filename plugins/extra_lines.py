@@ -1,0 +1,83 @@
+"""Lines that a plugin writes unchanged: from the setting ``extra``, and with ``extra_from_keys`` from keys.
+
+A place is the key of the block that gets the lines ("/servers/web"), or "/" for the file. A plugin's levels
+are the patterns of its places ("/servers/*"). Only this module creates ``syntax.Verbatim``, and it does so
+for a key only if the resource allows it (docs/adr/0015-extra-lines.md). Pure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from etcd_agent import View, syntax, tables
+
+from .key_reader import Reader
+
+TOP = "/extra"
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
+
+Lines = tuple[syntax.Verbatim, ...]
+
+
+def setting(levels: Sequence[str]) -> Callable[[Any], dict[str, Lines]]:
+    """The converter of the setting ``extra``: a table from places to a text or a list of lines."""
+
+    def convert(value: Any) -> dict[str, Lines]:
+        if not isinstance(value, Mapping):
+            raise ValueError(f'expected a table such as {{"{levels[0]}" = ["LINE"]}}')
+        for place in value:
+            _check_place(place, levels)
+        return {
+            place: _lines(text if isinstance(text, str) else "\n".join(tables.strings(text)))
+            for place, text in value.items()
+        }
+
+    return convert
+
+
+class Extra:
+    """The extra lines of one resource. RenderError for a key that is not allowed or is at no level."""
+
+    def __init__(self, view: View, plugin: str, levels: Sequence[str]) -> None:
+        settings = view.resource.settings(plugin) or {}
+        self._lines = list(setting(levels)(settings.get("extra", {})).items())
+        reader = Reader(view)
+        allowed = settings.get("extra_from_keys") is True
+        if allowed and not view.resource.covers(TOP):
+            reader.fail(TOP, f"is not watched; with extra_from_keys the resource's keys must have {TOP!r}")
+        for key in view.keys():  # noqa: SIM118 - a View is not a mapping
+            if key != TOP and not key.startswith(f"{TOP}/"):
+                continue
+            if not allowed:
+                reader.fail(key, f"extra lines from keys need extra_from_keys = true in [plugins.{plugin}]")
+            place = key.removeprefix(TOP) or "/"
+            try:
+                _check_place(place, levels)
+                self._lines.append((place, _lines(view.getv(key))))
+            except ValueError as error:
+                reader.fail(key, str(error))
+
+    def at(self, place: str) -> Lines:
+        """The lines for one block: those of the settings in their order, then those of keys."""
+        return tuple(line for pattern, lines in self._lines if _matches(place, pattern) for line in lines)
+
+
+def _matches(place: str, pattern: str) -> bool:
+    names, wanted = place.split("/"), pattern.split("/")
+    return len(names) == len(wanted) and all(
+        want == name or (want == "*" and name) for name, want in zip(names, wanted, strict=True)
+    )
+
+
+def _check_place(place: str, levels: Sequence[str]) -> None:
+    if not any(_matches(place, level) for level in levels):
+        raise ValueError(f"{place!r} is no place for extra lines; expected one of {', '.join(levels)}")
+
+
+def _lines(text: str) -> Lines:
+    text = text.replace("\r\n", "\n")
+    if _CONTROL.search(text):
+        raise ValueError("expected lines without control characters")
+    return tuple(syntax.Verbatim(line.strip()) for line in text.split("\n") if line.strip())
