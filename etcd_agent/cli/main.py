@@ -20,9 +20,11 @@ import click
 
 from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.cli import new as skeleton
-from etcd_agent.cli.change import accept_cluster, apply, history, plan, put, rollback
+from etcd_agent.cli.change import accept_cluster, apply, history, rollback
 from etcd_agent.cli.config_check import problems
 from etcd_agent.cli.fleet import fleet, rollout
+from etcd_agent.cli.init import init
+from etcd_agent.cli.preview import plan, put
 from etcd_agent.cli.roles import roles
 from etcd_agent.cli.support import (
     CHANGES,
@@ -260,7 +262,7 @@ def plugin_new(name: str, directory: str | None) -> None:
         click.echo(path)
 
 
-for command in (plan, put, apply, rollback, history, accept_cluster, fleet, rollout, roles):
+for command in (init, plan, put, apply, rollback, history, accept_cluster, fleet, rollout, roles):
     cli.add_command(command)
 
 

@@ -13,13 +13,16 @@ from typing import Any
 import click
 
 from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.cli.terminal import progress
 from etcd_agent.config.agent_file import DEFAULT_PATH, srv_of
+from etcd_agent.config.toml_table import nearest
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Gate, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
+from etcd_agent.store.keyspace import in_subtree
 from etcd_agent.store.schema import schemas_of
 
 LoadConfig = Callable[[], AgentConfig]
@@ -123,7 +126,8 @@ def store_of(config: AgentConfig) -> Iterator[Store]:
 
 def read(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
     """The keys of a resource, and the schemas of their values. Raises StoreError."""
-    snapshot = store.read(resource.ranges)
+    with progress(f"reading the keys of {resource.name} from the store"):
+        snapshot = store.read(resource.ranges)
     if not config.schema_prefix:
         return snapshot
     schemas = schemas_of(config.schema_prefix, store.read([config.schema_prefix]).entries)
@@ -137,6 +141,20 @@ def selected(config: AgentConfig, names: Sequence[str]) -> list[Resource]:
         if name not in known:
             raise ConfigError(f"there is no resource {name!r}; known: {', '.join(known) or 'none'}")
     return [known[name] for name in names] if names else list(config.resources)
+
+
+def readers(config: AgentConfig, key: str) -> list[Resource]:
+    """The resources whose ``keys`` include this absolute key."""
+    return [each for each in config.resources if any(in_subtree(key, top) for top in each.ranges)]
+
+
+def unread(config: AgentConfig, key: str) -> str:
+    """The message for a key without readers; it suggests a key that differs by a typing error."""
+    parts = key.split("/")
+    tops = {top for resource in config.resources for top in resource.ranges}
+    near = nearest(key, ["/".join([top, *parts[top.count("/") + 1 :]]) for top in tops], cutoff=0.85)
+    hint = f"; did you mean {near}?" if near else ""
+    return printable(f"{key}: no resource reads this key on this host{hint}")
 
 
 def in_order(resources: Sequence[Resource]) -> list[Resource]:

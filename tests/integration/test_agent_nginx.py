@@ -490,7 +490,7 @@ def test_once_plan_render_and_exit_statuses(world: World) -> None:
         and f"+    server {world.two.address} " in changed.stdout
     )
     refused = world.agent("plan", "--set", f"{key}=evil; }}")
-    assert (refused.returncode, refused.stdout) == (3, "")
+    assert (refused.returncode, refused.stdout) == (3, "Plan: 1 of 1 resource would fail.\n")
     assert refused.stderr.count("\n") == 1 and "address: expected host:port" in refused.stderr
     only_backup = json.dumps({"address": world.one.address, "backup": True})
     held = world.agent("plan", "--set", f"{key}={only_backup}")

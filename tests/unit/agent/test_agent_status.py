@@ -9,19 +9,17 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import cast
 
-import click
 import pytest
-from click.testing import CliRunner
 
 from etcd_agent.cli import main as cli
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.status import AgentStatus, read_status, report, summary, write_status
 from etcd_agent.daemon.systemd import Notifier, watchdog_interval_s
 from etcd_agent.disk.locks import is_locked, state_lock
-from etcd_agent.errors import AgentError, FilesError, LockedError
+from etcd_agent.errors import FilesError, LockedError
 from etcd_agent.model.results import ResourceStatus, State
+from tests.unit.agent.command import run
 from tests.unit.agent.support import load_config
 
 GOOD = AgentStatus(
@@ -125,23 +123,6 @@ def test_a_record_is_one_line(style: str) -> None:
         assert line.startswith("<3>")
     if style == "json":
         assert json.loads(line)["level"] == "error"
-
-
-def run(*arguments: str) -> tuple[int, str, str]:
-    """Run the command in this process: exit status, output, error output."""
-    result = CliRunner().invoke(cast(click.Command, _Main()), list(arguments))
-    assert not isinstance(result.exception, AgentError), "an error reached the user as a traceback"
-    return result.exit_code, result.stdout, result.stderr
-
-
-class _Main:
-    """The interface that CliRunner needs for ``cli.main``, which converts errors to lines and exit
-    statuses."""
-
-    name = "etcd-py-agent"
-
-    def main(self, args: list[str], prog_name: str, **extra: object) -> None:
-        cli.main(args)
 
 
 @pytest.mark.parametrize("command", [["run"], ["rollout", "status"]])

@@ -1,0 +1,409 @@
+"""``plan`` and ``put``: what a change of keys would do to the files of this host.
+
+Both run an apply up to the point where files would be replaced, so they refuse what the agent would refuse.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import click
+
+from etcd_agent.apply.applier import ResourceApplier, snapshot_with
+from etcd_agent.apply.plan import Plan, diff
+from etcd_agent.cli.support import (
+    CHANGES,
+    LoadConfig,
+    applier_of,
+    read,
+    readers,
+    selected,
+    setting,
+    store_of,
+    unread,
+)
+from etcd_agent.cli.terminal import counted, echo, json_option, progress
+from etcd_agent.daemon import logs
+from etcd_agent.errors import (
+    AgentError,
+    ConfigError,
+    GuardError,
+    SchemaError,
+    StoreError,
+    printable,
+    unexpected,
+)
+from etcd_agent.model.results import ActionKind, Snapshot
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store import schema
+from etcd_agent.store.follower import Store
+from etcd_client import EtcdError, compare, ops
+from etcd_client.compare import Compare
+from etcd_client.types import prefix_range_end
+
+# etcd takes 128 comparisons in a transaction.
+_MOST_COMPARISONS = 120
+_STYLES: dict[str, dict[str, Any]] = {
+    "--- /": {"bold": True},
+    "+++ /": {"bold": True},
+    "@@": {"fg": "cyan"},
+    "+": {"fg": "green"},
+    "-": {"fg": "red"},
+    "#": {"fg": "yellow"},
+}
+"""The style of a line of a diff, by how the line starts; the first match is used."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """Keys to write and keys to delete, all absolute."""
+
+    values: Mapping[str, bytes] = field(default_factory=dict)
+    deleted: Sequence[str] = ()
+
+    @property
+    def keys(self) -> list[str]:
+        return [*self.values, *self.deleted]
+
+
+@dataclass(frozen=True, slots=True)
+class Preview:
+    """What an apply would do to one resource.
+
+    ``snapshot`` has the keys as the store has them, without the change. It and ``plan`` are None if ``error``
+    came before them. ``held`` is the reason for which exactly these files were rolled back.
+    """
+
+    resource: Resource
+    snapshot: Snapshot | None = None
+    plan: Plan | None = None
+    error: AgentError | None = None
+    held: str = ""
+
+    @property
+    def status(self) -> int:
+        """The exit status of ``plan`` for this resource alone."""
+        if self.error is not None:
+            return self.error.exit_status
+        return 0 if self.plan is None or self.plan.empty else CHANGES
+
+
+def previews(
+    config: AgentConfig, store: Store, resources: Sequence[Resource], change: Change, *, check: bool = True
+) -> list[Preview]:
+    """A preview of each resource. Raises ConfigError; all other errors are in the previews."""
+    applier = applier_of(config)
+    found: list[Preview] = []
+    with progress("planning"):
+        for number, resource in enumerate(resources, start=1):
+            with progress(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
+                found.append(_preview(config, store, applier, resource, change, check))
+    return found
+
+
+def _preview(
+    config: AgentConfig,
+    store: Store,
+    applier: ResourceApplier,
+    resource: Resource,
+    change: Change,
+    check: bool,
+) -> Preview:
+    preview = Preview(resource)
+    try:
+        stored = read(config, store, resource)
+        preview = replace(preview, snapshot=stored)
+        snapshot = snapshot_with(stored, change.values, change.deleted)
+        made = applier.plan(resource, snapshot)
+        manifest = applier.manifest(resource)
+        preview = replace(preview, plan=made)
+        if made.actions and manifest.bad is not None and manifest.refuses(made.target):
+            preview = replace(preview, held=manifest.bad.error)
+        if check and made.actions:
+            with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
+                applier.check(resource, made, snapshot, f"{directory}/stage")
+    except Exception as error:  # an error must not hide the other resources
+        return replace(preview, error=error if isinstance(error, AgentError) else unexpected(error))
+    return preview
+
+
+def exit_status(found: Iterable[Preview]) -> int:
+    """An error has priority, because the status ``CHANGES`` promises that no change would be refused."""
+    return max((each.status for each in found), key=lambda each: (each not in (0, CHANGES), each), default=0)
+
+
+# --- views --------------------------------------------------------------------------------------------------
+
+
+def _lines(preview: Preview) -> Iterator[str]:
+    """The diff of a resource, and notes as comments."""
+    made, name = preview.plan, preview.resource.name
+    if made is None:
+        return
+    yield from diff(made).split("\n")[:-1]
+    if made.reload_pending:
+        yield f"# {name}: a reload is pending"
+    for dest in made.drift:
+        yield f"# {dest}: changed externally since it was written (drift = {preview.resource.drift})"
+    if preview.held:
+        yield f"# {name}: held, because exactly this was rolled back: {preview.held}"
+
+
+def _coloured(line: str) -> str:
+    """A value from the store must not send its own control sequences to the terminal."""
+    text = "\t".join(map(printable, line.split("\t")))
+    return next(
+        (click.style(text, **style) for start, style in _STYLES.items() if line.startswith(start)), text
+    )
+
+
+def totals(found: Sequence[Preview]) -> dict[str, int]:
+    """Numbers of resources, and of the files in the resources that would be accepted."""
+    accepted = [each.plan for each in found if each.plan is not None and each.error is None]
+    kinds = Counter(action.kind for made in accepted for action in made.actions)
+    return {
+        "resources": len(found),
+        "changed": sum(each.status == CHANGES for each in found),
+        "failed": sum(each.error is not None for each in found),
+        "create": kinds[ActionKind.CREATE],
+        "change": kinds[ActionKind.REPLACE] + kinds[ActionKind.ATTRIBUTES],
+        "remove": kinds[ActionKind.REMOVE],
+    }
+
+
+def summary(found: Sequence[Preview], *, checked: bool) -> str:
+    """``"Plan: 1 of 3 resources would change: 1 file to create, 0 to change, 0 to remove. ..."``."""
+    count = totals(found)
+    resources = counted(count["resources"], "resource")
+    parts = []
+    if count["changed"]:
+        files = f"{counted(count['create'], 'file')} to create, {count['change']} to change"
+        parts.append(f"{count['changed']} of {resources} would change: {files}, {count['remove']} to remove.")
+    if count["failed"]:
+        parts.append(click.style(f"{count['failed']} of {resources} would fail.", fg="red"))
+    elif count["changed"]:
+        parts.append("No check failed." if checked else "The checks did not run.")
+    return " ".join([click.style("Plan:", bold=True), *(parts or [f"no changes in {resources}."])])
+
+
+def show(found: Sequence[Preview], *, checked: bool = True) -> None:
+    """Print the diffs, the errors (on standard error) and the summary."""
+    terminal = sys.stdout.isatty()
+    for preview in found:
+        for line in _lines(preview):
+            if terminal:
+                echo(_coloured(line))
+            else:
+                click.echo(line, color=True)  # unchanged, so that patch(1) can use it
+    _show_errors(found)
+    echo(summary(found, checked=checked))
+
+
+def _show_errors(found: Iterable[Preview]) -> None:
+    for preview in found:
+        if preview.error is not None:
+            echo(click.style(f"{preview.resource.name}: {preview.error}", fg="red"), err=True)
+
+
+def _document(preview: Preview) -> dict[str, Any]:
+    """A resource in ``plan --json``."""
+    made = preview.plan
+    files = (
+        [
+            {
+                "path": action.dest,
+                "action": str(action.kind),
+                "diff": None if action.sensitive else diff(replace(made, actions=(action,))),
+            }
+            for action in made.actions
+        ]
+        if made
+        else []
+    )
+    return {
+        "name": preview.resource.name,
+        "revision": preview.snapshot.revision if preview.snapshot else None,
+        "error": None if preview.error is None else str(preview.error),
+        "held": preview.held or None,
+        "reload_pending": made is not None and made.reload_pending,
+        "drift": made.drift if made else (),
+        "files": files,
+    }
+
+
+def _warn_of_unread(config: AgentConfig, change: Change) -> list[str]:
+    """Name the keys that no resource reads, and return them."""
+    keys = [key for key in change.keys if not readers(config, key)]
+    for key in keys:
+        echo(click.style(unread(config, key), fg="yellow"), err=True)
+    return keys
+
+
+# --- plan ---------------------------------------------------------------------------------------------------
+
+
+def _as_host(config: AgentConfig, host: str | None, labels: Sequence[str]) -> AgentConfig:
+    """The configuration as it would be on another host."""
+    given = dict(label.split("=", 1) for label in labels if "=" in label)
+    if len(given) != len(labels):
+        raise ConfigError(f"--label: expected NAME=VALUE, not {next(x for x in labels if '=' not in x)!r}")
+    return replace(config, host_id=host or config.host_id, labels={**config.labels, **given})
+
+
+@click.command()
+@click.argument("names", metavar="[RESOURCE]...", nargs=-1)
+@click.option("--set", "settings", multiple=True, metavar="KEY=VALUE", help="as if this key had this value")
+@click.option("--delete", "deleted", multiple=True, metavar="KEY", help="as if this key did not exist")
+@click.option("--host", metavar="ID", help="render as this host would; compared with the files here")
+@click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help="a label of that host")
+@click.option("--check/--no-check", default=True, help="run the checks of changed resources (default)")
+@json_option
+@click.pass_obj
+def plan(
+    load_config: LoadConfig,
+    names: Sequence[str],
+    settings: Sequence[str],
+    deleted: Sequence[str],
+    host: str | None,
+    labels: Sequence[str],
+    check: bool,
+    as_json: bool,
+) -> None:
+    """Show what an apply would change, and change nothing.
+
+    Prints a unified diff of the files of this host, runs the checks, and ends with a summary line. KEY is
+    absolute, as in the store.
+
+    Exit status 0: no changes; 6: changes; 3: they would be refused; 4: the store is unreachable.
+
+    \b
+    Examples:
+      etcd-py-agent plan
+      etcd-py-agent plan nginx --set /nginx/upstreams/app/servers/a=10.0.0.9:80
+      etcd-py-agent plan --json | jq -r '.resources[].files[].path'
+    """
+    config = _as_host(load_config(), host, labels)
+    logs.set_up("warning", "text")
+    change = Change(dict(map(setting, settings)), deleted)
+    with store_of(config) as store:
+        found = previews(config, store, selected(config, names), change, check=check)
+    unread_keys = _warn_of_unread(config, change)
+    if as_json:
+        document = {"summary": totals(found), "checked": check, "unread_keys": unread_keys}
+        echo(json.dumps({**document, "resources": [_document(each) for each in found]}, indent=1))
+    else:
+        show(found, checked=check)
+    sys.exit(exit_status(found))
+
+
+# --- put ----------------------------------------------------------------------------------------------------
+
+
+@click.command()
+@click.argument("settings", metavar="[KEY=VALUE]...", nargs=-1)
+@click.option("--delete", "deleted", multiple=True, metavar="KEY", help="delete this key")
+@click.option("--plan", "planned", is_flag=True, help="show the diff and ask before writing")
+@click.option("--yes", is_flag=True, help="with --plan: do not ask")
+@click.option("--force", is_flag=True, help="write even if a schema, template, guard or check refuses")
+@click.pass_obj
+def put(
+    load_config: LoadConfig,
+    settings: Sequence[str],
+    deleted: Sequence[str],
+    planned: bool,
+    yes: bool,
+    force: bool,
+) -> None:
+    """Write keys, unless this host would refuse them.
+
+    Checks the values against their schemas, renders the resources that read them, and runs the checks of
+    these resources. Then it writes all keys in one transaction; with --plan only if no key of these resources
+    has changed since the diff was made.
+
+    Exit status 3: refused, and nothing was written; 4: the store is unreachable.
+
+    \b
+    Examples:
+      etcd-py-agent put /app/port=8080 /app/log/level=debug
+      etcd-py-agent put --plan --delete /nginx/upstreams/app/servers/b
+    """
+    config = load_config()
+    logs.set_up("warning", "text")
+    change = Change(dict(map(setting, settings)), deleted)
+    if not change.keys:
+        raise ConfigError("nothing to write: expected KEY=VALUE or --delete KEY")
+    if config.backend.type == "etcd":
+        raise ConfigError('put writes keys of v3: with backend = "etcd" use ETCDCTL_API=2 etcd-pyctl set')
+    names = {resource.name for key in change.keys for resource in readers(config, key)}
+    concerned = [resource for resource in config.resources if resource.name in names]
+    with store_of(config) as store:
+        found = previews(config, store, concerned, change)
+        unread_keys = _warn_of_unread(config, change)
+        if planned:
+            show(found)
+        else:
+            _show_errors(found)
+        status = exit_status(found)
+        if any(each.snapshot is None for each in found):
+            sys.exit(status)
+        if not _fit_schemas(
+            config, store, {key: change.values[key] for key in unread_keys if key in change.values}
+        ):
+            status = SchemaError.exit_status
+        if status not in (0, CHANGES) and not force:
+            echo("Nothing was written. --force writes the keys in spite of this.", err=True)
+            sys.exit(status)
+        if planned and not yes and not click.confirm("Write these keys?", err=True):
+            sys.exit(1)
+        with progress("writing to the store"):
+            revision = _write(store, change, _unchanged(found) if planned else ())
+    echo(f"written at revision {revision}")
+
+
+def _fit_schemas(config: AgentConfig, store: Store, values: Mapping[str, bytes]) -> bool:
+    """Check values that only other hosts read, and print the error. Raises StoreError."""
+    if not values or not config.schema_prefix:
+        return True
+    schemas = schema.schemas_of(config.schema_prefix, store.read([config.schema_prefix]).entries)
+    try:
+        schema.check(snapshot_with(Snapshot(0, 0, {}, schemas), values))
+    except SchemaError as error:
+        echo(click.style(str(error), fg="red"), err=True)
+        return False
+    return True
+
+
+def _unchanged(seen: Sequence[Preview]) -> list[Compare]:
+    """Conditions: since the preview no key of the resources was put, and none of them was deleted.
+
+    A transaction can only compare so many keys; deletions of the remaining ones are not noticed.
+    """
+    found: list[Compare] = []
+    for preview in seen:
+        snapshot = preview.snapshot
+        assert snapshot is not None
+        for top in preview.resource.ranges:
+            for start, end in ((top, None), (f"{top}/", prefix_range_end(f"{top}/"))):
+                found.append(compare.mod_revision(start, end) < snapshot.revision + 1)
+        found += [compare.mod_revision(key) == entry.mod_revision for key, entry in snapshot.entries.items()]
+    return found[:_MOST_COMPARISONS]
+
+
+def _write(store: Store, change: Change, unchanged: Sequence[Compare]) -> int:
+    writes = [
+        *(ops.put(key, value) for key, value in change.values.items()),
+        *map(ops.delete, change.deleted),
+    ]
+    try:
+        result = store.client.txn(compare=unchanged, success=writes)
+    except EtcdError as error:
+        raise StoreError(f"store: {error}") from error
+    if not result.succeeded:
+        raise GuardError("a key was written since the preview; nothing was written now")
+    return result.revision

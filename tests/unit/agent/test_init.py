@@ -1,0 +1,141 @@
+"""``init`` and the samples, without a store."""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from etcd_agent.cli import init, terminal
+from etcd_agent.cli.samples import samples, with_settings
+from etcd_agent.config import agent_file
+from etcd_agent.errors import ConfigError
+from tests.unit.agent.command import run
+from tests.unit.agent.support import ROOT, write_tree
+
+PACKAGED = (ROOT / "packaging/rpm/agent.toml").read_text()
+
+
+def files_in(folder: Path) -> dict[str, str]:
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+def init_in(folder: Path, *options: str, answers: str = "") -> tuple[int, str, str]:
+    return run("--config", f"{folder}/agent.toml", "init", "--no-plan", *options, answers=answers)
+
+
+@pytest.mark.parametrize("name", samples())
+def test_a_sample_loads_and_renders_its_example_keys(tmp_path: Path, name: str) -> None:
+    sample = samples()[name]
+    template = (ROOT / "etcd_agent/samples/app.conf.j2.sample").read_text()
+    write_tree(
+        tmp_path,
+        {
+            "agent.toml": f'state_dir = "{tmp_path}/state"\n',
+            f"conf.d/{name}.toml": sample.text,
+            "templates/app.conf.j2": template,
+            "keys.json": json.dumps(sample.examples),
+        },
+    )
+    config = ("--config", f"{tmp_path}/agent.toml")
+    status, output, error = run(*config, "render", name, "--mock-data", f"{tmp_path}/keys.json")
+    assert (status, error) == (0, "")
+    assert sample.examples and output.count("\n") > 1
+
+
+def test_every_plugin_with_templates_has_a_sample() -> None:
+    attached = {name for each in samples().values() for name in tomllib.loads(each.text).get("plugins", ())}
+    shipped = {each.name for each in entry_points(group="etcd_py_agent")}
+    assert attached == {name for name in shipped if (ROOT / "plugins" / name / "templates").is_dir()}
+
+
+def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
+    monkeypatch.setattr(init, "_UNITS", f"{tmp_path}/units")
+    monkeypatch.chdir(tmp_path)
+    write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
+    (tmp_path / "a.key").chmod(0o600)
+    options = "--store https://a:1,https://b:1 --cacert ca.crt --cert a.crt --key a.key --report --group web"
+    command = ["init", "--no-plan", "--plugin", "nginx", "--target", '50% "x"/a.conf', *options.split()]
+    status, output, error = run(*command)
+    assert (status, error) == (0, "") and "systemctl restart etcd-py-agent\n" in output
+    config = agent_file.load(f"{tmp_path}/agent.toml")
+    assert config.nodes == ("https://a:1", "https://b:1")
+    assert config.credentials.client_key == f"{tmp_path}/a.key"
+    assert config.report.enabled and config.rollout.group == "web"
+    assert config.resources[0].templates[0].dest == f'{tmp_path}/50% "x"/a.conf'
+    written = files_in(tmp_path)
+    assert written["agent.toml"].count("\n") == PACKAGED.count("\n")
+    drop_in = written["units/etcd-py-agent.service.d/nginx.conf"]
+    assert drop_in.endswith(f'[Service]\nReadWritePaths="-{tmp_path}/50%% \\"x\\""\n')
+    assert run(*command)[1].count("unchanged") == 3 and files_in(tmp_path) == written
+
+
+def test_questions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    status, _, error = init_in(tmp_path)
+    assert status == 2 and "expected --plugin" in error
+    monkeypatch.setattr(terminal, "is_interactive", lambda: True)
+    answers = ["10.0.0.1:2379", "flies", "files", f"{tmp_path}/out/a.yaml", "shop", "/shop", "shop.service"]
+    status, output, error = init_in(tmp_path, answers="\n".join(answers) + "\n")
+    assert status == 0 and "did you mean 'files'?" in output + error
+    assert "/shop/port=8080" in output
+    config = agent_file.load(f"{tmp_path}/agent.toml")
+    (resource,) = config.resources
+    assert (config.nodes, config.state_dir) == (("http://10.0.0.1:2379",), f"{tmp_path}/state")
+    assert (resource.prefix, resource.reload.unit) == ("/shop", "shop.service")
+    assert resource.templates[0].src == "files:yaml.j2"
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--plugin none --prefix /other", "app.toml exists and differs"),
+        ("--plugin files --store b:1", "is already written by"),
+        ("--plugin files --listen 0.0.0.0:1", "expected a loopback address"),
+    ],
+)
+def test_an_error_leaves_all_files_as_they_were(tmp_path: Path, options: str, message: str) -> None:
+    target = ("--target", f"{tmp_path}/a.conf")
+    assert init_in(tmp_path, "--plugin", "none", *target)[0] == 0
+    before = files_in(tmp_path)
+    status, _, error = init_in(tmp_path, *options.split(), *target)
+    assert status == 1 and message in error and error.count("\n") == 1
+    assert files_in(tmp_path) == before
+    assert init_in(tmp_path, "--plugin", "none", "--prefix", "/other", "--force", *target)[0] == 0
+
+
+def test_dns_replaces_the_nodes(tmp_path: Path) -> None:
+    assert (
+        init_in(tmp_path, "--plugin", "none", "--target", f"{tmp_path}/a", "--srv-domain", "a.test")[0] == 0
+    )
+    config = agent_file.load(f"{tmp_path}/agent.toml")
+    assert config.nodes == () and config.srv is not None and config.srv.domain == "a.test"
+
+
+LINES = ["a = 1", "#a = 2", "b = [", '"x"]', "[t]", "#[t]", "[u]", "t = 1", "t.a = 1", "# note", "", " a = 3"]
+
+
+@settings(max_examples=100, deadline=None)
+@given(
+    st.lists(st.sampled_from(LINES), max_size=6),
+    st.sampled_from(["a", "b", "t.a"]),
+    st.text(max_size=4) | st.just(True),
+)
+def test_a_setting_changes_nothing_else(lines: list[str], name: str, value: Any) -> None:
+    text = "\n".join(lines)
+    try:
+        changed = tomllib.loads(with_settings(text, {name: value}, "f.toml"))
+    except ConfigError as error:
+        assert "with an editor" in str(error)
+        return
+    wanted = tomllib.loads(text)
+    (wanted.setdefault("t", {}) if name == "t.a" else wanted)[name[-1]] = value
+    assert changed == wanted
