@@ -2,8 +2,7 @@
 
 Undefined names, missing keys and keys that are not watched are errors. There is no autoescaping; blocks are
 trimmed and the last newline is kept. The same snapshot always renders to the same bytes (see ``sandbox.py``).
-Confd's ``datetime`` and its look-ups of DNS names and files are omitted, because their results change without
-a change of a key.
+The exception is a resource with an interval, whose templates may read DNS, files and the clock.
 """
 
 from __future__ import annotations
@@ -27,7 +26,8 @@ from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
-from etcd_agent.templates.functions import FUNCTIONS, Function
+from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
+from etcd_agent.templates.go_hint import explained
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
@@ -87,12 +87,11 @@ class Renderer:
             lstrip_blocks=True,
             autoescape=False,  # the output is configuration, not HTML
             finalize=checked,
+            extensions=["jinja2.ext.loopcontrols"],
         )
         self._delimited: dict[tuple[str, ...], Sandbox] = {(): self._environment}
         self._environment.globals.update(FUNCTIONS)
-        self._environment.filters.update(
-            {name: function for name, function in FUNCTIONS.items() if name not in self._environment.filters}
-        )
+        self._environment.filters.update(FILTERS)
 
     def _environment_of(self, template: Template) -> Sandbox:
         """The shared environment, or a copy with the template's own delimiters."""
@@ -142,10 +141,7 @@ class Renderer:
             return lambda *arguments, **named: function(view, *arguments, **named)
 
         return {
-            **{
-                name: getattr(view, name)
-                for name in ("exists", "get", "gets", "getv", "getvs", "ls", "lsdir")
-            },
+            **functions_of(view),
             **{name: bound(function) for name, function in functions.items()},
             "revision": view.revision,
             "host": self._host_id,
@@ -211,7 +207,7 @@ class Renderer:
         except jinja2.TemplateNotFound as error:
             raise RenderError(f"template {error.name!r} does not exist (src = {src!r})") from error
         except jinja2.TemplateSyntaxError as error:
-            raise RenderError(f"{error.name or src}:{error.lineno}: {error.message}") from error
+            raise RenderError(f"{error.name or src}:{error.lineno}: {explained(error)}") from error
         except (jinja2.UndefinedError, SecurityError, jinja2.TemplateRuntimeError) as error:
             raise RenderError(f"{_position(src, error)}: {error}") from error
         except RecursionError as error:

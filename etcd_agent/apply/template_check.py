@@ -15,6 +15,9 @@ from jinja2 import Environment, meta, nodes
 from etcd_agent.errors import RenderError
 from etcd_agent.model.settings import Template
 from etcd_agent.store.keyspace import View
+from etcd_agent.templates import outside
+from etcd_agent.templates.functions import untranslated
+from etcd_agent.templates.go_hint import explained
 
 # Functions that read a key, and the method of ``View`` that checks the key without reading its value.
 _READERS = {"getv": "exists", "get": "exists", "exists": "exists", "gets": "gets", "getvs": "gets",
@@ -56,7 +59,7 @@ class _Search:
             tree = self._environment.parse(source, name)
             undeclared = _undeclared(self._environment, tree) - known - _asked_for(tree)
         except jinja2.TemplateSyntaxError as error:
-            self.found.append(f"{name}:{error.lineno}: {error.message}")
+            self.found.append(f"{name}:{error.lineno}: {explained(error)}")
             return
 
         def tell(node: nodes.Node, what: str) -> None:
@@ -72,7 +75,7 @@ class _Search:
             if each.name not in there:
                 tell(each, f"no {kind} named {each.name!r}")
         for call in tree.find_all(nodes.Call):
-            reason = self._unwatched(call)
+            reason = self._unwatched(call) or self._refused(call)
             if reason:
                 tell(call, reason)
         inner = known | {each.name for each in tree.find_all(nodes.Name) if each.ctx != "load"}
@@ -91,6 +94,15 @@ class _Search:
             getattr(self._view, _READERS[call.node.name])(key.value)
         except RenderError as error:
             return str(error)
+        return ""
+
+    def _refused(self, call: nodes.Call) -> str:
+        """Why a call fails whatever the keys are."""
+        name = call.node.name if isinstance(call.node, nodes.Name) else ""
+        if name in outside.FUNCTIONS and self._view.resource.interval_s is None:
+            return outside.needs_interval(name)
+        if name == "untranslated" and call.args and isinstance(call.args[0], nodes.Const):
+            return untranslated(call.args[0].value)
         return ""
 
     def _follow(self, reference: nodes.Node, known: set[str]) -> Iterator[str]:

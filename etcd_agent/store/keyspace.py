@@ -10,7 +10,6 @@ bytes as surrogates.
 
 from __future__ import annotations
 
-import fnmatch
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -19,6 +18,7 @@ from typing import NamedTuple
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_agent.store.patterns import path_match
 
 
 def key_text(key: bytes) -> str:
@@ -263,11 +263,3 @@ class View:
     def _watched_pattern(self, pattern: str) -> None:
         fixed = pattern.split("*", 1)[0].split("?", 1)[0].split("[", 1)[0]
         self._watched(fixed.rsplit("/", 1)[0] or "/") if fixed != pattern else self._watched(pattern)
-
-
-def path_match(key: str, pattern: str) -> bool:
-    """Go's path.Match, as confd uses it: segment by segment, ``*`` never crosses a slash."""
-    segments, wanted = key.split("/"), pattern.split("/")
-    return len(segments) == len(wanted) and all(
-        fnmatch.fnmatchcase(segment, want) for segment, want in zip(segments, wanted, strict=True)
-    )

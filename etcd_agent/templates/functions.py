@@ -1,130 +1,102 @@
-"""The functions of templates that read no keys, with confd's names."""
+"""All names that a template can call, except those of plugins; docs/templates.md lists them.
+
+A name of confd has confd's arguments in confd's order. As a filter, a function gets the filtered value as
+the argument that it works on. Jinja2's own filters keep their meaning.
+"""
 
 from __future__ import annotations
 
-import base64
-import binascii
-import json
-import math
 import os
-import posixpath
-from collections.abc import Callable, Mapping
-from typing import Any
+import socket
+from collections.abc import Callable, Mapping, Sized
+from functools import partial
+from typing import Any, NoReturn
+
+from jinja2.filters import FILTERS as JINJA_FILTERS
 
 from etcd_agent.errors import RenderError
-from etcd_agent.store.keyspace import Pair
+from etcd_agent.store.keyspace import View
+from etcd_agent.templates import addresses, consul, go_format, outside, regex, strings, structures
 
 Function = Callable[..., Any]
 
-
-def _json(text: str) -> Any:
-    try:
-        return json.loads(text)
-    except json.JSONDecodeError as error:
-        raise RenderError(
-            f"json: not JSON at line {error.lineno} column {error.colno}: {error.msg}"
-        ) from error
+# The position of the filtered value among the arguments, where it is not the first.
+_SUBJECTS = {
+    "nindent": 1, "pluck": 1, "printf": 1, "regexFind": 1, "regexFindAll": 1, "regexGroups": 1,
+    "regexMatch": 1, "regexReplaceAll": 1, "regexSplit": 1, "repeat": 1, "ternary": 2,
+}  # fmt: skip
 
 
-def _json_object(text: str) -> Any:
-    value = _json(text)
-    if not isinstance(value, dict):
-        raise RenderError("json: expected an object; use jsonArray for an array")
-    return value
+def _fail(message: str) -> NoReturn:
+    raise RenderError(str(message))
 
 
-def _json_array(text: str) -> Any:
-    value = _json(text)
-    if not isinstance(value, list):
-        raise RenderError("jsonArray: expected an array; use json for an object")
-    return value
+def _require(values: Sized, count: int = 1, what: str = "entries") -> Sized:
+    if len(values) < count:
+        raise RenderError(f"require: expected at least {count} {what}, found {len(values)}")
+    return values
+
+
+def untranslated(reason: str) -> str:
+    """The error for a place that ``convert`` has marked."""
+    return f"this place needs a translation by hand: {reason}"
 
 
 def _getenv(name: str, default: str = "") -> str:
     return os.environ.get(name) or default
 
 
-def _map(*pairs: Any) -> dict[str, Any]:
-    """confd's ``map("name", value, ...)``."""
-    if len(pairs) % 2 or not all(isinstance(name, str) for name in pairs[::2]):
-        raise RenderError("map takes pairs: a name, then a value")
-    return dict(zip(pairs[::2], pairs[1::2], strict=True))
-
-
-def _base64_decode(text: str) -> str:
-    try:
-        return base64.b64decode(text, validate=True).decode("utf-8")
-    except (binascii.Error, UnicodeDecodeError, ValueError) as error:
-        raise RenderError("base64Decode: not the base64 of a UTF-8 text") from error
-
-
-def _parse_bool(text: str) -> bool:
-    """Go's strconv.ParseBool."""
-    if text in ("1", "t", "T", "TRUE", "true", "True"):
-        return True
-    if text in ("0", "f", "F", "FALSE", "false", "False"):
-        return False
-    raise RenderError(f"parseBool: expected true or false, not {text!r}")
-
-
-def _atoi(text: str) -> int:
-    try:
-        return int(text)
-    except ValueError as error:
-        raise RenderError("atoi: not an integer") from error
-
-
-def _quotient(left: int, right: int) -> int:
-    """Division as Go does it: towards zero."""
+def _quotient(left: float, right: float) -> float:
+    """Division as Go does it: for integers towards zero."""
     if right == 0:
         raise RenderError("div: division by zero")
-    return (
-        math.trunc(left / right)
-        if abs(left) < 2**52
-        else (abs(left) // abs(right)) * (1 if left * right > 0 else -1)
-    )
-
-
-def _remainder(left: int, right: int) -> int:
-    return left - right * _quotient(left, right)
-
-
-def _sequence(first: int, last: int) -> list[int]:
-    if last - first > 100_000:
-        raise RenderError("seq: more than 100000 numbers")
-    return list(range(first, last + 1))
-
-
-def _pair_length(pair: Pair) -> tuple[int, str]:
-    return len(pair.key), pair.key
+    if isinstance(left, float) or isinstance(right, float):
+        return left / right
+    return abs(left) // abs(right) * (1 if left * right > 0 else -1)
 
 
 FUNCTIONS: Mapping[str, Function] = {
     "add": lambda left, right: left + right,
-    "atoi": _atoi,
-    "base": posixpath.basename,
-    "base64Decode": _base64_decode,
-    "base64Encode": lambda text: base64.b64encode(text.encode("utf-8")).decode("ascii"),
-    "contains": lambda text, part: part in text,
-    "dir": lambda path: posixpath.dirname(path) or ".",
     "div": _quotient,
     "env": _getenv,
+    "fail": _fail,
     "getenv": _getenv,
-    "join": lambda parts, separator="": separator.join(str(part) for part in parts),
-    "json": _json_object,
-    "jsonArray": _json_array,
-    "map": _map,
-    "mod": _remainder,
+    "hostname": socket.gethostname,
+    "mod": lambda left, right: left - right * int(_quotient(left, right)),
     "mul": lambda left, right: left * right,
-    "parseBool": _parse_bool,
-    "replace": lambda text, old, new, count=-1: text.replace(old, new, count),
-    "reverse": lambda values: list(values)[::-1],
-    "seq": _sequence,
-    "sortByLength": lambda values: sorted(values, key=lambda value: (len(value), value)),
-    "sortKVByLength": lambda pairs: sorted(pairs, key=_pair_length),
-    "split": lambda text, separator: text.split(separator),
+    "require": _require,
     "sub": lambda left, right: left - right,
-    "toLower": lambda text: text.lower(),
-    "toUpper": lambda text: text.upper(),
-    "trimSuffix": lambda text, suffix: text.removesuffix(suffix),
+    "untranslated": lambda reason: _fail(untranslated(reason)),
+    **addresses.FUNCTIONS,
+    **consul.FUNCTIONS,
+    **go_format.FUNCTIONS,
+    **regex.FUNCTIONS,
+    **strings.FUNCTIONS,
+    **structures.FUNCTIONS,
 }
+"""The functions that are the same for all resources."""
+
+
+def _as_filter(function: Function, position: int) -> Function:
+    return lambda value, *others: function(*others[:position], value, *others[position:])
+
+
+FILTERS: Mapping[str, Function] = {
+    name: _as_filter(function, _SUBJECTS[name]) if name in _SUBJECTS else function
+    for name, function in FUNCTIONS.items()
+    if name not in JINJA_FILTERS
+}
+
+_REFUSED: Mapping[str, Function] = {
+    name: partial(lambda reason, *_: _fail(reason), outside.needs_interval(name))
+    for name in outside.FUNCTIONS
+}
+
+
+def functions_of(view: View) -> dict[str, Function]:
+    """The functions that depend on the resource: those that read keys, and those that need an interval."""
+    return {
+        **{name: getattr(view, name) for name in ("exists", "get", "gets", "getv", "getvs", "ls", "lsdir")},
+        **{name: partial(function, view) for name, function in consul.READERS.items()},
+        **(_REFUSED if view.resource.interval_s is None else outside.FUNCTIONS),
+    }

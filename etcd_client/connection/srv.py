@@ -28,6 +28,10 @@ class Target(NamedTuple):
     weight: int
 
 
+class NoTarget(LookupError):
+    """DNS has answered, and the record does not exist or names no host."""
+
+
 def look_up(record: str, limit_s: float) -> tuple[Target, ...]:
     """The targets of an SRV record's name, in the order in which a client should try them (RFC 2782).
 
@@ -40,7 +44,7 @@ def look_up(record: str, limit_s: float) -> tuple[Target, ...]:
     try:
         answer = _resolver().resolve(f"{record}.", "SRV", lifetime=limit_s, search=False)
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        raise LookupError(f"there is no SRV record {record}") from None
+        raise NoTarget(f"there is no SRV record {record}") from None
     except dns.exception.Timeout:
         raise LookupError(f"SRV {record}: no answer in {limit_s:.3g} s") from None
     except dns.resolver.NoNameservers:
@@ -55,7 +59,7 @@ def look_up(record: str, limit_s: float) -> tuple[Target, ...]:
     ]
     found = tuple(each for each in targets if _HOST.fullmatch(each.host))  # "." means: not available
     if not found:
-        raise LookupError(f"SRV {record}: names no host")
+        raise NoTarget(f"SRV {record}: names no host")
     return found
 
 

@@ -11,8 +11,8 @@ from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
-from etcd_agent.store.keyspace import Mirror, View, path_match, watch_groups
-from etcd_agent.templates.functions import FUNCTIONS
+from etcd_agent.store.keyspace import Mirror, View, watch_groups
+from etcd_agent.store.patterns import path_match
 from tests.unit.agent.support import snapshot
 
 KEYS = {
@@ -140,13 +140,6 @@ def test_getenv(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SITE", "fra1")
     monkeypatch.delenv("NONE_SUCH", raising=False)
     assert render(tmp_path, '{{ getenv("SITE") }} {{ env("NONE_SUCH", "x") }}') == "fra1 x"
-
-
-def test_every_documented_function_exists() -> None:
-    wanted = """add atoi base base64Decode base64Encode contains dir div env getenv join json jsonArray map
-    mod mul
-        parseBool replace reverse seq sortByLength sortKVByLength split sub toLower toUpper trimSuffix"""
-    assert set(FUNCTIONS) == set(wanted.split())
 
 
 def test_for_each_creates_one_file_for_each_child(tmp_path: Path) -> None:

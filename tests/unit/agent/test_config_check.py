@@ -26,7 +26,7 @@ def found(folder: Path, template: str, extra: str = "", dest: str = "out", head:
 @pytest.mark.parametrize(
     ("template", "wanted"),
     [
-        ('{% if exists("/a") %}\n{{ printf("x") }}{% endif %}', ["t:2: 'printf' is undefined"]),
+        ('{% if exists("/a") %}\n{{ sprintf("x") }}{% endif %}', ["t:2: 'sprintf' is undefined"]),
         ('{% if exists("/a") %}{{ 1 | nosuch }}{% endif %}', ["t:1: no filter named 'nosuch'"]),
         ('{% if exists("/a") %}{{ 1 is nosuch }}{% endif %}', ["t:1: no test named 'nosuch'"]),
         ('{% include "nothere" %}', ["t:1: template 'nothere' does not exist"]),

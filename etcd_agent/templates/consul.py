@@ -1,0 +1,151 @@
+"""Keys and services in the shapes that consul-template gives them, with its field names. Pure.
+
+A service is what the agents register (docs/fleet.md): the keys ``/services/NAME/HOST``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from etcd_agent.errors import RenderError
+from etcd_agent.store.keyspace import View
+
+SERVICES = "/services"
+
+
+class Leaf(NamedTuple):
+    """``Path`` is the whole key without its first slash; ``Key`` is the part below the listed directory."""
+
+    Path: str
+    Key: str
+    Value: str
+
+
+class Instance(NamedTuple):
+    """A service on one host. ``Tags`` are the words of the metadata ``tags``, separated by commas."""
+
+    Name: str
+    Node: str
+    Address: str
+    Port: int
+    Tags: list[str]
+    ServiceMeta: Mapping[str, Any]
+
+
+class Service(NamedTuple):
+    """A service with the tags of all its instances."""
+
+    Name: str
+    Tags: list[str]
+
+
+class Scratch:
+    """Values that outlast a loop or a macro. A method that ends in X does not replace a value."""
+
+    def __init__(self) -> None:
+        self._values: dict[str, Any] = {}
+
+    def Key(self, name: str) -> bool:
+        return name in self._values
+
+    def Get(self, name: str) -> Any:
+        return self._values.get(name)
+
+    def Set(self, name: str, value: Any) -> str:
+        self._values[name] = value
+        return ""
+
+    def SetX(self, name: str, value: Any) -> str:
+        return self.Set(name, self._values.get(name, value))
+
+    def MapSet(self, name: str, field: str, value: Any) -> str:
+        self._values.setdefault(name, {})[field] = value
+        return ""
+
+    def MapSetX(self, name: str, field: str, value: Any) -> str:
+        return self.MapSet(name, field, self._values.get(name, {}).get(field, value))
+
+    def MapValues(self, name: str) -> list[Any]:
+        return [value for _, value in sorted(self._values.get(name, {}).items())]
+
+
+def _tree(view: View, directory: str) -> list[Leaf]:
+    top = f"/{directory.strip('/')}".rstrip("/") + "/"
+    view.ls(top)  # refuses a directory that is not watched
+    below = [key for key in view.keys() if key.startswith(top) and not key.endswith("/")]  # noqa: SIM118
+    return [Leaf(key[1:], key[len(top) :], view.getv(key)) for key in below]
+
+
+def _instances(view: View, query: str) -> list[Instance]:
+    """``query``: NAME or TAG.NAME."""
+    if set(query) & set("@|~?"):
+        raise RenderError("service: expected NAME or TAG.NAME, without a datacenter or a filter")
+    tag, _, name = query.rpartition(".")
+    found = [_instance(name, leaf) for leaf in _tree(view, f"{SERVICES}/{name}")]
+    return [each for each in found if not tag or tag in each.Tags]
+
+
+def _instance(name: str, leaf: Leaf) -> Instance:
+    try:
+        value = json.loads(leaf.Value)
+        host, _, port = value["Addr"].rpartition(":")
+        metadata = value.get("Metadata") or {}
+        tags = sorted(filter(None, (tag.strip() for tag in metadata.get("tags", "").split(","))))
+        return Instance(name, leaf.Key, host.strip("[]"), int(port), tags, metadata)
+    except (ValueError, TypeError, KeyError, AttributeError):
+        raise RenderError(f'service: /{leaf.Path}: expected {{"Addr": "HOST:PORT"}}') from None
+
+
+def _services(view: View) -> list[Service]:
+    return [
+        Service(name, sorted({tag for leaf in leaves for tag in _instance(name, leaf).Tags}))
+        for name in view.lsdir(SERVICES)
+        if (leaves := _tree(view, f"{SERVICES}/{name}"))
+    ]
+
+
+def _explode(leaves: Iterable[Leaf]) -> dict[str, Any]:
+    top: dict[str, Any] = {}
+    for leaf in leaves:
+        *directories, name = leaf.Key.split("/")
+        inner = top
+        for directory in directories:
+            inner = inner.setdefault(directory, {})
+            if not isinstance(inner, dict):
+                raise RenderError(f"explode: a key above /{leaf.Path} has a value itself")
+        inner[name] = leaf.Value
+    return top
+
+
+def _by_key(leaves: Iterable[Leaf]) -> dict[str, dict[str, Leaf]]:
+    groups: dict[str, dict[str, Leaf]] = {}
+    for leaf in leaves:
+        directory, _, rest = leaf.Key.partition("/")
+        if rest:
+            groups.setdefault(directory, {})[rest] = leaf._replace(Key=rest)
+    return groups
+
+
+def _by_tag(services: Iterable[Instance | Service]) -> dict[str, list[Instance | Service]]:
+    groups: dict[str, list[Instance | Service]] = {}
+    for service in services:
+        for tag in service.Tags:
+            groups.setdefault(tag, []).append(service)
+    return groups
+
+
+READERS: Mapping[str, Callable[..., Any]] = {
+    "children": lambda view, directory: [leaf for leaf in _tree(view, directory) if "/" not in leaf.Key],
+    "service": _instances,
+    "services": _services,
+    "tree": _tree,
+}
+"""The functions that read keys. Their first argument is the resource's View."""
+FUNCTIONS: Mapping[str, Callable[..., Any]] = {
+    "byKey": _by_key,
+    "byTag": _by_tag,
+    "explode": _explode,
+    "scratchpad": lambda: Scratch(),
+}
