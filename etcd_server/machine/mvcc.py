@@ -181,7 +181,8 @@ class Store:
         operations.keys.changed += len(inserted)
         self.revision = main
         tables.insert_revisions(revisions)
-        tables.insert_current(inserted)
+        if inserted:
+            tables.insert_current(inserted)
         if updated:
             tables.update_current(updated)
             tables.insert_history(superseded)

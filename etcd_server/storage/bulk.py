@@ -87,7 +87,7 @@ def load_keys(connection: apsw.Connection, changes: Iterable[Change], compacted:
     work = connection.cursor()
     rest = iter(changes)
     while step := list(islice(rest, _STEP_ROWS)):
-        tables.insert_revisions((row.revision, 0, row.value_size, row.kv) for row in step)
+        tables.insert_revisions([(row.revision, 0, row.value_size, row.kv) for row in step])
         work.executemany("INSERT INTO work.changes VALUES (?, ?, ?, ?, ?)", (row[:5] for row in step))
     links = _Links(connection, tables, compacted)
     former: _Row | None = None

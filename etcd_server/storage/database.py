@@ -14,6 +14,7 @@ Only the loop's thread uses this module. Other threads open their own connection
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, closing, nullcontext
 
 import apsw
 
@@ -103,6 +104,13 @@ class StateDatabase:
         if not self.connection.in_transaction:
             with translated(self.path):
                 self._execute("BEGIN IMMEDIATE")
+
+    def reading(self) -> AbstractContextManager[object]:
+        """A context for many small reads. Outside a transaction each of them would take and release a lock of
+        the file, which are two system calls. An unfinished statement keeps the lock. Raises apsw.Error."""
+        if self.connection.in_transaction:
+            return nullcontext()
+        return closing(self.connection.execute("SELECT 1 FROM sqlite_schema"))
 
     def commit(self) -> None:
         """Commit the open transaction, if there is one, without a sync.

@@ -44,16 +44,18 @@ class KV(Service):
 
     def range(self, calls: Calls) -> None:
         linearizable = self._reads.gathered
-        for call_id, request, _ in calls:
-            try:
-                check_range(request)
-            except errors.EtcdError as error:
-                self._core.turn.effects.answers.append((call_id, error))
-                continue
-            if request.serializable:
-                self._answer_range(call_id, request)
-            else:
-                linearizable.append((self._answer_range, call_id, request))
+        answer = self._answer_range
+        with self._core.machine.database.reading():
+            for call_id, request, _ in calls:
+                try:
+                    check_range(request)
+                except errors.EtcdError as error:
+                    self._core.turn.effects.answers.append((call_id, error))
+                    continue
+                if request.serializable:
+                    answer(call_id, request)
+                else:
+                    linearizable.append((answer, call_id, request))
 
     def _answer_range(self, call_id: int, request: rpc_pb2.RangeRequest) -> None:
         core = self._core

@@ -20,6 +20,7 @@ import apsw
 
 from etcd_server.api.encoding import repeated_field
 from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
+from etcd_server.storage.tables.insert import Insert
 from etcd_server.storage.tables.limit import ReadLimit
 
 Execute = Callable[..., Any]
@@ -51,11 +52,11 @@ RANGE_OPEN = (
     "SELECT r.kv FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
     " WHERE c.key >= ?1 ORDER BY c.key"
 )
-_INSERT_REVISION = "INSERT INTO revisions (revision, previous, value_size, kv) VALUES (?, ?, ?, ?)"
-_INSERT_CURRENT = "INSERT INTO current VALUES (?, ?, ?, ?, ?)"
+_INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", columns=4)
+_INSERT_CURRENT = Insert("current", columns=5)
 _UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
 _DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
-_INSERT_HISTORY = "INSERT INTO history VALUES (?, ?, ?, ?, ?)"
+_INSERT_HISTORY = Insert("history", columns=5)
 
 
 class Column(Enum):
@@ -237,7 +238,8 @@ class KeyTables:
         self.limit = ReadLimit(connection)
         """The limit of the reads; there is none until it is set."""
         self._execute: Execute = connection.cursor().execute
-        self._executemany = connection.cursor().executemany
+        self._writer = connection.cursor()
+        self._executemany = self._writer.executemany
         # The hot statements have cursors of their own.
         self._find_current: Execute = connection.cursor().execute
         self._find_latest: Execute = connection.cursor().execute
@@ -433,12 +435,12 @@ class KeyTables:
 
     # --- writing ----------------------------------------------------------------------------------
 
-    def insert_revisions(self, rows: Iterable[RevisionRow]) -> None:
-        self._executemany(_INSERT_REVISION, rows)
+    def insert_revisions(self, rows: Sequence[RevisionRow]) -> None:
+        _INSERT_REVISION.run(self._writer, rows)
 
-    def insert_current(self, rows: Iterable[tuple[bytes, int, int, int, int]]) -> None:
+    def insert_current(self, rows: Sequence[tuple[bytes, int, int, int, int]]) -> None:
         """New live keys: (key, packed revision, create_revision, version, lease)."""
-        self._executemany(_INSERT_CURRENT, rows)
+        _INSERT_CURRENT.run(self._writer, rows)
 
     def update_current(self, rows: Iterable[tuple[int, int, int, bytes]]) -> None:
         """Overwritten keys: (packed revision, version, lease, key)."""
@@ -448,19 +450,19 @@ class KeyTables:
         """Write one put to `revisions`, `current` and `history`."""
         execute = self._execute
         packed, previous, _, _ = row
-        execute(_INSERT_REVISION, row)
+        execute(_INSERT_REVISION.one, row)
         if previous:
-            execute(_INSERT_HISTORY, (key, previous, packed, create_revision, version - 1))
+            execute(_INSERT_HISTORY.one, (key, previous, packed, create_revision, version - 1))
             execute(_UPDATE_CURRENT, (packed, version, lease, key))
         else:
-            execute(_INSERT_CURRENT, (key, packed, create_revision, version, lease))
+            execute(_INSERT_CURRENT.one, (key, packed, create_revision, version, lease))
 
     def delete_current(self, keys: Iterable[tuple[bytes]]) -> None:
         self._executemany(_DELETE_CURRENT, keys)
 
-    def insert_history(self, rows: Iterable[tuple[bytes, int, int, int, int]]) -> None:
+    def insert_history(self, rows: Sequence[tuple[bytes, int, int, int, int]]) -> None:
         """Superseded rows of `current`: (key, packed revision, superseded by, create_revision, version)."""
-        self._executemany(_INSERT_HISTORY, rows)
+        _INSERT_HISTORY.run(self._writer, rows)
 
     # --- compaction -------------------------------------------------------------------------------
 

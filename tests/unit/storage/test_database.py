@@ -85,6 +85,15 @@ def test_another_process_can_read(database: StateDatabase) -> None:
     shell.close()
 
 
+def test_many_reads_share_one_lock_and_release_it(database: StateDatabase) -> None:
+    insert(database, 1)
+    database.commit()
+    with database.reading():
+        assert applied_index(database.connection) == 1
+        assert database.connection.txn_state() == apsw.SQLITE_TXN_READ and not database.in_transaction
+    assert database.connection.txn_state() == apsw.SQLITE_TXN_NONE
+
+
 def test_sizes(database: StateDatabase) -> None:
     assert database.size_bytes == database.size_in_use_bytes
     before = database.size_bytes

@@ -17,6 +17,7 @@ from etcd_server.storage.schema import (
     pack,
 )
 from etcd_server.storage.tables.facts import FactTables, MemberRow
+from etcd_server.storage.tables.insert import GROUP_ROWS
 from etcd_server.storage.tables.keys import Column, KeyTables, Selection
 
 
@@ -83,6 +84,14 @@ def test_a_revision_row_is_never_written_twice(database: StateDatabase) -> None:
     tables.insert_revisions([(pack(2), 0, 0, b"")])
     with pytest.raises(StatementError):
         tables.insert_revisions([(pack(2), 0, 0, b"")])
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, GROUP_ROWS - 1, GROUP_ROWS, GROUP_ROWS + 1, 3 * GROUP_ROWS + 5])
+def test_rows_are_inserted_whether_or_not_they_fill_a_group(database: StateDatabase, count: int) -> None:
+    tables = KeyTables(database.connection)
+    rows = [(pack(n + 2), n, n, b"x" * n) for n in range(count)]
+    tables.insert_revisions(rows)
+    assert tables.revisions(0, pack(1000), 1000) == rows
 
 
 def test_a_key_has_one_current_row(database: StateDatabase) -> None:
