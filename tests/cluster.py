@@ -155,12 +155,12 @@ class ClusterMember:
             else:
                 batch.forwarded.append(message)
         batch.unix_time_s = self.cluster.unix_time_s + self.date_error_s
-        batch.connected, self.connected = self.connected, []
-        batch.versions, self.versions = self.versions, []
-        batch.snapshots_sent, self.snapshots_sent = self.snapshots_sent, []
-        batch.snapshots_received, self.snapshots_received = self.snapshots_received, []
+        batch.connected, self.connected = tuple(self.connected), []
+        batch.versions, self.versions = tuple(self.versions), []
+        batch.snapshots_sent, self.snapshots_sent = tuple(self.snapshots_sent), []
+        batch.snapshots_received, self.snapshots_received = tuple(self.snapshots_received), []
         batch.durable_index, self.durable_index = self.durable_index, 0
-        batch.passwords, self.passwords = self.passwords, []
+        batch.passwords, self.passwords = tuple(self.passwords), []
         first = effects = self.engine.handle(batch, self.cluster.now)
         while persisted := self._perform(effects):
             if effects.install is not None:

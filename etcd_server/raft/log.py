@@ -220,13 +220,6 @@ class Log:
 
     # Output for Ready
 
-    @property
-    def has_nothing_new(self) -> bool:
-        """Whether there are neither unsaved nor committed entries for the next Ready."""
-        return self.handed_index == self.last_index and self.applied_index >= min(
-            self.commit_index, self.stable_index
-        )
-
     def take_unsaved(self) -> Sequence[Entry]:
         """Returns the entries that no Ready has contained yet, once."""
         if self.handed_index == self.last_index:

@@ -201,20 +201,21 @@ class Node:
 
     # Output
 
-    def ready(self, *, tell_commit: bool = True) -> Ready | None:
+    def ready(self, *, tell_commit: bool = True, apply: bool = True) -> Ready | None:
         """The next tasks of the caller, each returned once; None when there are none.
 
         tell_commit: if False, the commit index alone is not sent to followers without waiting clients. The
         next entries carry it. If there are none, call this again soon with True (`owes_commit`).
+        apply: if False, committed entries are left for a later Ready.
         """
         raft = self._raft
         log = raft.log
         if raft.append_due or raft.reads.waiting:
             replication.flush(raft, tell_commit=tell_commit)
-        if self._has_nothing_new():
+        if self._has_nothing_new(apply):
             return None
         unsaved = log.take_unsaved()
-        committed: Sequence[Entry] = log.take_committed(raft.config.max_apply_bytes)
+        committed: Sequence[Entry] = log.take_committed(raft.config.max_apply_bytes) if apply else ()
         hard_state = self._unsaved_hard_state(bool(unsaved) or self._save_commit)
         self._save_commit = False
         snapshot, raft.snapshot = raft.snapshot, None
@@ -257,11 +258,13 @@ class Node:
             refused,
         )
 
-    def _has_nothing_new(self) -> bool:
+    def _has_nothing_new(self, apply: bool) -> bool:
         """A cheap check for the common case that there is no new Ready."""
         raft, saved = self._raft, self._saved
+        log = raft.log
         return (
-            raft.log.has_nothing_new
+            log.handed_index == log.last_index
+            and not (apply and log.commit_index > log.applied_index < log.stable_index)
             and not self._save_commit
             and not (raft.messages or raft.promises or raft.read_states or raft.snapshot or raft.refused)
             and raft.leader_id == self._told_leader

@@ -20,6 +20,8 @@ from etcd_server.raft.progress import Progress, ProgressState
 from etcd_server.raft.quorum import agreed
 from etcd_server.raft.state import Raft, Role
 
+_PROBE = ProgressState.PROBE  # Looking up a member of an enum takes as long as a call.
+
 # The leader's side
 
 
@@ -38,24 +40,27 @@ def flush(raft: Raft, *, tell_commit: bool) -> None:
         confirm_reads(raft)
     if raft.append_due:
         raft.append_due = False
+        last_index, commit_index = raft.log.last_index, raft.log.commit_index
         for peer in raft.peers:
             progress = raft.progress[peer]
-            while not progress.paused and _send_append(raft, peer, progress, tell_commit=tell_commit):
-                pass
+            if progress.next_index <= last_index or progress.recheck or progress.state is _PROBE:
+                while (
+                    not progress.paused
+                    and _send_append(raft, peer, progress)
+                    and progress.next_index <= last_index
+                ):
+                    pass
+            elif progress.sent_commit < commit_index and not progress.paused:
+                if tell_commit or progress.sent_commit < progress.awaited_index <= commit_index:
+                    _send_append(raft, peer, progress)
+                else:
+                    raft.append_due = True
 
 
-def _send_append(raft: Raft, peer: int, progress: Progress, *, tell_commit: bool) -> bool:
-    """Sends one append if it is needed. Returns whether there may be more entries to send."""
+def _send_append(raft: Raft, peer: int, progress: Progress) -> bool:
+    """Sends one append, or a snapshot. Returns whether it has entries."""
     log = raft.log
     previous_index = progress.next_index - 1
-    if not (
-        progress.next_index <= log.last_index or progress.recheck or progress.state is ProgressState.PROBE
-    ):
-        if progress.sent_commit >= log.commit_index:
-            return False
-        if not (tell_commit or progress.sent_commit < progress.awaited_index <= log.commit_index):
-            raft.append_due = True
-            return False
     previous_term = log.term(previous_index)
     if previous_term is None or progress.next_index < log.first_index():
         return _send_snapshot(raft, peer, progress)
@@ -99,7 +104,7 @@ def maybe_commit(raft: Raft) -> None:
     if raft.sole_voter:
         index = log.stable_index
     else:
-        index = agreed(raft.progress[voter].match_index for voter in raft.configuration.voters)
+        index = agreed([raft.progress[voter].match_index for voter in raft.configuration.voters])
     if index > log.commit_index and log.term(index) == raft.term:
         log.commit_index = index
         raft.append_due = True
@@ -144,7 +149,7 @@ def on_append_response(raft: Raft, message: AppendResponse) -> None:
         if progress.is_probed_by(message.index):
             hint, _ = raft.log.possible_match(message.hint_index, message.hint_term)
         progress.rejected(message.index, hint)
-    elif progress.accepted(message.index, raft.log.first_index()):
+    elif progress.accepted(message.index, raft.log.first_index()) and message.index > raft.log.commit_index:
         maybe_commit(raft)
     hand_over(raft)
 

@@ -228,7 +228,7 @@ class Loop:
                 self._readers.taken()
                 batch.long_reads.append((call_id, outcome))
             case PasswordDone(number, result):
-                batch.passwords.append((number, result))
+                batch.passwords += ((number, result),)
             case Done(then):
                 then()
             case Copied() | Inspected() | BackupRead():

@@ -570,6 +570,8 @@ class Transport:
     def perform(self, effects: Effects) -> None:
         """Send the answers and stream messages of a turn, and end its streams."""
         replies, opened = self._replies, self._open
+        if not (effects.answers or effects.deliveries or effects.ended or replies):
+            return
         answered: list[Arrival] = []
         for call_id, answer in effects.answers:
             arrival = opened.pop(call_id, None)

@@ -131,7 +131,7 @@ class PeerFrames:
             batch.ticks = draw.choice((1, 1, 12))
             self._cluster.now += 0.1 * batch.ticks
         if draw.random() < 0.1:
-            batch.connected.append((draw.choice((2, 3)), draw.random() < 0.5))
+            batch.connected += ((draw.choice((2, 3)), draw.random() < 0.5),)
         self._links.take_news(batch)
         member.turn(batch)
         for message, reason in member.protocol_violations:

@@ -91,8 +91,8 @@ class ObservedNode(Node):
         self.host = host
         self.invariants = invariants
 
-    def ready(self, *, tell_commit: bool = True) -> Ready | None:
-        ready = super().ready(tell_commit=tell_commit)
+    def ready(self, *, tell_commit: bool = True, apply: bool = True) -> Ready | None:
+        ready = super().ready(tell_commit=tell_commit, apply=apply)
         if ready is not None:
             self.invariants.taken(self.host, ready)
         return ready
@@ -386,9 +386,9 @@ class Process:
 
     def linked(self, member_id: int, *, is_up: bool) -> None:
         """Receive a change of the link to another member."""
-        self.batch.connected.append((member_id, is_up))
+        self.batch.connected += ((member_id, is_up),)
         if is_up:
-            self.batch.versions.append((member_id, VERSION))
+            self.batch.versions += ((member_id, VERSION),)
         self.wake()
 
     # --- snapshots ----------------------------------------------------------------------------------------
@@ -439,7 +439,7 @@ class Process:
             disk.files.remove(received.path)
             self._report_snapshot(received, taken=False)
             return
-        self.batch.snapshots_received.append(received)
+        self.batch.snapshots_received += (received,)
         self.wake()
 
     def _report_snapshot(self, received: ReceivedSnapshot, *, taken: bool) -> None:
@@ -450,7 +450,7 @@ class Process:
 
     def _sent(self, to: int, taken: bool) -> None:
         """Report how the transfer of a snapshot has ended."""
-        self.batch.snapshots_sent.append((to, taken))
+        self.batch.snapshots_sent += ((to, taken),)
         self.wake()
 
     def _install(self, received: ReceivedSnapshot, readies: list[Ready]) -> int:

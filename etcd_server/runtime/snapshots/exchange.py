@@ -56,7 +56,7 @@ class SnapshotExchange:
     def take(self, news: Copied | Inspected | BackupRead, batch: Batch) -> None:
         """Handle a report of the snapshot worker or of a backup."""
         if isinstance(news, BackupRead):
-            batch.backup_parts.append((news.stream_id, news.part))
+            batch.backup_parts += ((news.stream_id, news.part),)
         elif isinstance(news, Copied):
             self._files.copied(news)
         else:

@@ -83,7 +83,7 @@ class Logins:
         self._next_work += 1
         self._working[self._next_work] = (call_id, then)
         work = PasswordWork(self._next_work, password, password_hash, self._core.settings.bcrypt_cost)
-        self._core.turn.effects.passwords.append(work)
+        self._core.turn.effects.passwords += (work,)
 
     def take_results(self, results: Sequence[tuple[int, PasswordResult]]) -> None:
         """Handle the results of `Effects.passwords`."""

@@ -11,7 +11,7 @@ A turn has five steps:
 2. The services handle time-outs. The member proposes its own changes, such as revocations of leases.
 3. The services check the requests. The changes become one entry, which is proposed.
 4. Raft's messages and new entries become effects. Committed entries are applied and answered (`applier.py`),
-   and reads whose index has been applied are answered.
+   and reads whose index has been applied are answered. A follower may apply later (`apply_delay.py`).
 5. Background work does a bounded step (`upkeep.py`), and streams send their messages.
 
 The engine names no RPC: it loops over SERVICES, each of which has a table of its RPCs
@@ -41,6 +41,7 @@ from etcd_server.services.access.access import Access
 from etcd_server.services.access.logins import Logins
 from etcd_server.services.access.tokens import SignedTokens
 from etcd_server.services.member.applier import Applier
+from etcd_server.services.member.apply_delay import ApplyDelay
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.publication import Publication
@@ -198,6 +199,7 @@ class Engine:
         self.snapshots = Snapshots(self.core, node, self.applier, self.hub)
         self._upkeep = Upkeep(self.core, self.applier, self.hub, self.kv, self.snapshots)
         self._owes_commit_since_s: float | None = None
+        self._delay = ApplyDelay()
         self.core.members_changed()
 
     def _service(self, kind: type[S]) -> S:
@@ -211,9 +213,10 @@ class Engine:
 
     @property
     def is_busy(self) -> bool:
-        """Whether calls are not answered yet that can be answered soon."""
+        """Whether calls can be answered soon, or entries are still to be applied."""
         core = self.core
         is_waiting = bool(len(core.proposals) or core.reading or self.coroutines.is_busy)
+        is_waiting |= self._delay.until_s < inf
         return is_waiting or (core.leader_id != 0 and (self.reads.is_waiting or self.forwarding.is_waiting))
 
     # --- a turn -------------------------------------------------------------------------------------------
@@ -237,7 +240,13 @@ class Engine:
             self.logins.take_results(batch.passwords)
         if batch.backup_parts:
             self.backups.take(batch.backup_parts)
-        self._step_raft(batch)
+        if not core.is_leader and self._delay.allows(batch, now) and self._only_follows:
+            if self._replicate(batch):
+                return effects
+        else:
+            if self._delay.end():
+                self._drain()
+            self._step_raft(batch)
         if batch.ticks:
             self._tick()
         if batch.forwarded:
@@ -259,6 +268,33 @@ class Engine:
         self._finish_turn()
         return effects
 
+    @property
+    def _only_follows(self) -> bool:
+        """Whether this follower has no stream and no snapshot that could depend on its state."""
+        return self._publication.is_published and not (self._streams or self.snapshots.is_offering)
+
+    def _replicate(self, batch: Batch) -> bool:
+        """The turn of a follower that only appends and confirms entries (`apply_delay.py`). Returns False if
+        the turn needs the other steps, too, because the leader has changed."""
+        core = self.core
+        leader_id, term = core.leader_id, core.header.term
+        self._step_raft(batch)
+        if (leader_id, term) != (core.leader_id, core.header.term):
+            self._delay.end()
+            return False
+        self._drain_writes()
+        return True
+
+    def _drain_writes(self) -> None:
+        """Process a follower's Ready without its committed entries."""
+        turn = self.core.turn
+        turn.effects.again_within_s = self._delay.extend(turn.now)
+        ready = self.node.ready(apply=False)
+        if ready is not None:
+            if ready.must_persist:
+                turn.effects.persist.append(ready)
+            turn.effects.send += ready.messages
+
     def persisted(self, number: int, now: float, former: Effects) -> Effects:
         """Handle the completed write of a turn whose effects were `former`, before anything else happens.
 
@@ -266,6 +302,11 @@ class Engine:
         client that waits for each put has such a turn for each.
         """
         core, node = self.core, self.node
+        if self._delay.until_s < inf:
+            core.turn = Turn(now, core.turn.unix_time_s, Effects())
+            node.advance(number)
+            self._drain_writes()
+            return core.turn.effects
         is_common = self._publication.is_published and self.coroutines.is_idle
         if not is_common or self.machine.auth.enabled or self.snapshots.is_offering:
             return self.handle(Batch(persisted=number), now)
@@ -276,7 +317,10 @@ class Engine:
         if node.leader_id != core.leader_id or node.term != core.header.term:
             self._update_leader()
             effects.more_work = True
+        applied_total = self.applier.applied_total
         self._drain()
+        if self.applier.applied_total == applied_total and not (effects.answers or effects.more_work):
+            return effects  # Only raft had something to do, because the entries are not committed yet.
         effects.more_work |= self.machine.compaction_pending
         if effects.long_reads:
             self._upkeep.step(0)
@@ -318,7 +362,7 @@ class Engine:
                 try:
                     node.step(message)
                 except Implausible as error:
-                    core.turn.effects.protocol_violations.append((message, str(error)))
+                    core.turn.effects.protocol_violations += ((message, str(error)),)
         if batch.persisted:
             node.advance(batch.persisted)
         if batch.snapshots_received or self.snapshots.is_offering:
@@ -509,9 +553,12 @@ class Engine:
                 self.snapshots.send(ready.messages)
             for entry in ready.committed_entries:
                 self.applier.apply(entry)
-            self.reads.confirmed(ready.read_states)
+            if ready.read_states:
+                self.reads.confirmed(ready.read_states)
             if ready.refused:
                 self.forwarding.reject(ready.refused)
+            if not (ready.committed_entries or ready.snapshot):
+                break  # Only these two can give raft more to do.
         if not node.owes_commit:
             self._owes_commit_since_s = None
         else:
@@ -523,7 +570,9 @@ class Engine:
             self._fail(self.core.proposals.lost(self._seen_term), errors.LeaderChanged())
         if self.machine.auth.enabled != self._was_auth_enabled:
             self._follow_auth()
-        self.reads.serve(self.machine.applied_index, self._read_failed)
+        if self.reads.has_confirmed:
+            with self.machine.database.reading():
+                self.reads.serve(self.machine.applied_index, self._read_failed)
 
     def _follow_auth(self) -> None:
         """Authentication was enabled or disabled. Check the reads that arrived before it was enabled."""

@@ -66,7 +66,7 @@ class Snapshots:
         if self._core.state_full or not self._applier.commit():
             self.sent([(to, False)])
             return
-        self._core.turn.effects.make_snapshots.append(SnapshotRequest(to, message.term, index))
+        self._core.turn.effects.make_snapshots += (SnapshotRequest(to, message.term, index),)
 
     def sent(self, outcomes: Sequence[tuple[int, bool]]) -> None:
         """Handle the results of snapshots: (member, whether it has installed the snapshot)."""
@@ -140,7 +140,7 @@ class Snapshots:
             try:
                 self._node.step(message)
             except Implausible as error:
-                self._core.turn.effects.protocol_violations.append((message, str(error)))
+                self._core.turn.effects.protocol_violations += ((message, str(error)),)
 
     def install(self, wanted: Snapshot) -> None:
         """Raft has accepted the offered snapshot, in the Ready that was just added to `effects.persist`."""
@@ -153,7 +153,7 @@ class Snapshots:
         """All Readys of the turn are processed: refuse the offered snapshot if raft has not accepted it."""
         effects = self._core.turn.effects
         if self._offered is not None:
-            effects.refused_snapshots.append(self._offered)
+            effects.refused_snapshots += (self._offered,)
             self._offered = None
         effects.more_work |= bool(self._received)
 

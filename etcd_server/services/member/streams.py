@@ -44,6 +44,9 @@ class Streams:
         self._waiting: dict[int, tuple[Caller, list[StreamEvent]]] = {}
         """Streams whose token is not known yet, with their events."""
 
+    def __len__(self) -> int:
+        return len(self._paths)
+
     def __contains__(self, stream_id: int) -> bool:
         return stream_id in self._paths
 

@@ -62,7 +62,7 @@ class Backups(Service):
             core.turn.effects.ended.append((stream_id, error))
             return
         self._running[stream_id] = Progress()
-        core.turn.effects.backups.append(stream_id)
+        core.turn.effects.backups += (stream_id,)
 
     def take(self, parts: Iterable[BackupPart]) -> None:
         """Send the parts that have been read, and request the next ones."""
@@ -84,7 +84,7 @@ class Backups(Service):
     def _go_on(self, stream_id: int, progress: Progress) -> None:
         if not progress.is_waiting and not progress.is_paused:
             progress.is_waiting = True
-            self._core.turn.effects.backup_steps.append((stream_id, True))
+            self._core.turn.effects.backup_steps += ((stream_id, True),)
 
     def pause(self, stream_id: int) -> None:
         if stream_id in self._running:
@@ -98,6 +98,6 @@ class Backups(Service):
     def close(self, stream_id: int) -> None:
         self._callers.pop(stream_id, None)
         if self._running.pop(stream_id, None) is not None:
-            self._core.turn.effects.backup_steps.append((stream_id, False))
+            self._core.turn.effects.backup_steps += ((stream_id, False),)
 
     streams = {SNAPSHOT: StreamHandler(request, close, open, pause=pause, resume=resume, for_learners=True)}

@@ -119,7 +119,7 @@ PasswordResult = str | bool
 
 @dataclass(slots=True)
 class Batch:
-    """The input of one turn."""
+    """The input of one turn. Rare events are in tuples, because each turn would create their lists."""
 
     calls: dict[str, list[Call]] = field(default_factory=dict)
     """Unary calls by method path."""
@@ -135,22 +135,22 @@ class Batch:
     """Raft messages from other members."""
     forwarded: list[Forwarded] = field(default_factory=list)
     """Calls that other members have forwarded, and answers to calls that this member has forwarded."""
-    connected: list[tuple[int, bool]] = field(default_factory=list)
+    connected: tuple[tuple[int, bool], ...] = ()
     """Changes of the links to other members: (member id, whether the link is up now). Messages sent on a link
     that went down may be lost."""
-    versions: list[tuple[int, str]] = field(default_factory=list)
+    versions: tuple[tuple[int, str], ...] = ()
     """Versions that other members have reported: (member id, "major.minor.patch")."""
-    snapshots_sent: list[tuple[int, bool]] = field(default_factory=list)
+    snapshots_sent: tuple[tuple[int, bool], ...] = ()
     """Results of `Effects.make_snapshots`: (member id, whether the member has installed the snapshot)."""
-    snapshots_received: list[ReceivedSnapshot] = field(default_factory=list)
+    snapshots_received: tuple[ReceivedSnapshot, ...] = ()
     """Each is later returned in `Effects.install` or in `Effects.refused_snapshots`."""
     restored: bool = False
     """The snapshot in `Effects.install` of the last turn has been installed."""
     long_reads: list[tuple[int, LongOutcome]] = field(default_factory=list)
     """Results of `Effects.long_reads`: (call id, outcome)."""
-    passwords: list[tuple[int, PasswordResult]] = field(default_factory=list)
+    passwords: tuple[tuple[int, PasswordResult], ...] = ()
     """Results of `Effects.passwords`: (number, result)."""
-    backup_parts: list[BackupPart] = field(default_factory=list)
+    backup_parts: tuple[BackupPart, ...] = ()
     """Parts of `Effects.backups`."""
     persisted: int = 0
     """Each `Ready` up to this number is on disk; 0: no change."""
@@ -161,10 +161,20 @@ class Batch:
     log_full: bool | None = None
     """Whether the log cannot be written because the device is full; None: no change."""
 
+    @property
+    def is_only_for_raft(self) -> bool:
+        """Whether it has nothing but `messages` and `persisted`."""
+        return not (
+            (self.calls or self.streams or self.cancelled or self.forwarded or self.ticks)
+            or (self.connected or self.versions or self.snapshots_sent or self.snapshots_received)
+            or (self.restored or self.long_reads or self.passwords or self.backup_parts or self.durable_index)
+            or (self.disk_full is not None or self.log_full is not None)
+        )
+
 
 @dataclass(slots=True)
 class Effects:
-    """The output of one turn."""
+    """The output of one turn. As in `Batch`, rare effects are in tuples."""
 
     persist: list[Ready] = field(default_factory=list)
     """Append these to the log in order and sync it, then report the last number in `Batch.persisted`."""
@@ -172,7 +182,7 @@ class Effects:
     """Raft messages for other members. They need not wait for `persist`."""
     forward: list[Forwarded] = field(default_factory=list)
     """Calls for the leader, and answers to calls that other members have forwarded."""
-    protocol_violations: list[tuple[Message | Forwarded, str]] = field(default_factory=list)
+    protocol_violations: tuple[tuple[Message | Forwarded, str], ...] = ()
     """(message, reason) of messages that violate the protocol: close the link on which they arrived."""
     answers: list[Answer] = field(default_factory=list)
     """Answers to unary calls: (call id, serialised response or error)."""
@@ -180,26 +190,26 @@ class Effects:
     """Messages on streams: (stream id, serialised message), in order for each stream."""
     ended: list[tuple[int, EtcdError | None]] = field(default_factory=list)
     """Streams to end after their deliveries: (stream id, error or None for status OK)."""
-    make_snapshots: list[SnapshotRequest] = field(default_factory=list)
+    make_snapshots: tuple[SnapshotRequest, ...] = ()
     """Copy the committed content of state.db, send it, and report the result in `Batch.snapshots_sent`."""
     install: ReceivedSnapshot | None = None
     """Replace state and log by this snapshot. It belongs to the one Ready in `persist` that has a `snapshot`.
     First write the Readys before it. Then replace the state and start a new log with the hard state of that
     Ready, atomically in case of a crash. Then append its entries and the Readys after it. All of this must be
     done before the next turn, whose batch has `restored`."""
-    refused_snapshots: list[ReceivedSnapshot] = field(default_factory=list)
+    refused_snapshots: tuple[ReceivedSnapshot, ...] = ()
     """Received snapshots that raft does not need."""
     long_reads: list[tuple[int, LongRead]] = field(default_factory=list)
     """(call id, request) of reads that would block the loop for too long. Answer them in another thread with
     `machine.reading.answer`, from the committed content of state.db, and report the outcomes in
     `Batch.long_reads`."""
-    passwords: list[PasswordWork] = field(default_factory=list)
+    passwords: tuple[PasswordWork, ...] = ()
     """Hash or check these in another thread with `passwords.perform`, and report the results in
     `Batch.passwords`."""
-    backups: list[int] = field(default_factory=list)
+    backups: tuple[int, ...] = ()
     """Write the committed state as a database file of etcd for each of these streams. Report its first part
     in `Batch.backup_parts`."""
-    backup_steps: list[tuple[int, bool]] = field(default_factory=list)
+    backup_steps: tuple[tuple[int, bool], ...] = ()
     """(stream id of a backup, True to report its next part, or False to end it)."""
     checkpoint: bool = False
     """Make a checkpoint of the state, so that the log can be truncated."""

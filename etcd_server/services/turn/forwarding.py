@@ -128,8 +128,8 @@ class Forwarding:
         try:
             response = METHODS[question.path].response.FromString(answer.response)
         except DecodeError:
-            self._core.turn.effects.protocol_violations.append(
-                (answer, f"an invalid response to {question.path}")
+            self._core.turn.effects.protocol_violations += (
+                (answer, f"an invalid response to {question.path}"),
             )
             return
         question.respond(response)
@@ -198,8 +198,8 @@ class Forwarding:
             try:
                 METHODS[outgoing.path].response.FromString(answer.response)
             except DecodeError:
-                self._core.turn.effects.protocol_violations.append(
-                    (answer, f"an invalid response to {outgoing.path}")
+                self._core.turn.effects.protocol_violations += (
+                    (answer, f"an invalid response to {outgoing.path}"),
                 )
                 return
         del self._outgoing[answer.call_id]

@@ -71,6 +71,11 @@ class Reads:
         """Whether any read is not answered yet."""
         return bool(self.gathered) or any(group.reads for group in self._groups)
 
+    @property
+    def has_confirmed(self) -> bool:
+        """Whether `serve` may have something to do."""
+        return bool(self._confirmed)
+
     def request_index(self, now: float) -> bool:
         """Request a read index from raft for the turn's reads. Returns whether raft has accepted it."""
         if self.gathered:
@@ -99,8 +104,6 @@ class Reads:
     def serve(self, applied_index: int, failed: Callable[[int, Exception], None]) -> None:
         """Answer each read whose index has been applied. If its function raises an exception, `failed` is
         called with the call id and the exception."""
-        if not self._confirmed:
-            return
         waiting = []
         for index, groups in self._confirmed:
             if index <= applied_index:

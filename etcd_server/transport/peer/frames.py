@@ -11,6 +11,7 @@ Pure functions; the only error is FrameError.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, lru_cache
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -48,6 +49,7 @@ Peer = Message | Forwarded
 _VERSION = b"\x08" + varint(FRAME_VERSION)
 _ACKNOWLEDGES = b"\x18\x01"
 _MESSAGE_TAG = b"\x12"
+_entry_kind = cache(EntryKind)
 
 
 class FrameError(Exception):
@@ -114,6 +116,7 @@ def frames(messages: Iterable[Peer]) -> list[bytes]:
     return written
 
 
+@lru_cache(maxsize=64)
 def _head(to: int, sender: int, term: int) -> bytes:
     return (
         b"\x09" + to.to_bytes(8, "little") + b"\x11" + sender.to_bytes(8, "little") + integer_field(3, term)
@@ -133,15 +136,27 @@ _PLAIN_BY_CLASS: Mapping[type[Any], tuple[str, type[Any], tuple[str, ...]]] = {
 
 
 def _append_request(message: AppendRequest) -> list[bytes]:
-    parts = [integer_field(1, message.previous_index) + integer_field(2, message.previous_term)]
+    parts = [_position(message.previous_index, message.previous_term)]
     for entry in message.entries:
-        data = entry.data
-        head = integer_field(1, entry.index) + integer_field(2, entry.term) + integer_field(3, entry.kind)
-        if data:
-            head += b"\x22" + varint(len(data))
-        parts += (b"\x1a" + varint(len(head) + len(data)) + head, data)
+        parts += (_entry_start(entry.index, entry.term, entry.kind, len(entry.data)), entry.data)
     parts.append(integer_field(4, message.commit))
     return _joined(_head(message.to, message.sender, message.term), _APPEND_REQUEST, parts)
+
+
+# All followers get the same entries, and the last entry of one append is the previous one of the next.
+@lru_cache(maxsize=64)
+def _position(index: int, term: int) -> bytes:
+    """The first two fields of an Entry, and those of an AppendRequest."""
+    return integer_field(1, index) + integer_field(2, term)
+
+
+@lru_cache(maxsize=64)
+def _entry_start(index: int, term: int, kind: int, size_bytes: int) -> bytes:
+    """An element of AppendRequest.entries, up to its data."""
+    head = _position(index, term) + integer_field(3, kind)
+    if size_bytes:
+        head += b"\x22" + varint(size_bytes)
+    return b"\x1a" + varint(len(head) + size_bytes) + head
 
 
 def _append_response(message: AppendResponse) -> list[bytes]:
@@ -233,7 +248,7 @@ def read(frame: bytes) -> list[Peer]:
     try:
         return [
             _READERS[kind](message, getattr(message, kind))
-            for message in parsed.messages
+            for message in parsed.messages[:]  # Iterating over a list is faster.
             if (kind := message.WhichOneof("kind")) is not None
         ]
     except ValueError as error:
@@ -252,7 +267,7 @@ def _plain_reader(
 
 
 def _read_append_request(message: peer_pb2.PeerMessage, body: peer_pb2.AppendRequest) -> AppendRequest:
-    entries = [Entry(one.index, one.term, EntryKind(one.kind), one.data) for one in body.entries]
+    entries = [Entry(one.index, one.term, _entry_kind(one.kind), one.data) for one in body.entries[:]]
     return AppendRequest(
         message.to,
         message.sender,

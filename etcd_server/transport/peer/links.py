@@ -279,7 +279,7 @@ class Links:
         for target, messages in by_target.items():
             link = self._links.get(target)
             if link is not None:
-                has_entries = any(type(message) is AppendRequest for message in messages)
+                has_entries = AppendRequest in map(type, messages)
                 for frame in peer_frames.frames(messages):
                     link.latency.frames += 1
                     if has_entries:
@@ -300,7 +300,7 @@ class Links:
             self._rejected.pop(member_id, None)
             self._incoming[link_id] = member_id
             self._port.accept_link(link_id)
-            batch.versions.append((member_id, handshake.version))
+            batch.versions += ((member_id, handshake.version),)
             return
         self._port.refuse_link(link_id, *rejection)
         if self._rejected.get(member_id) != rejection:
@@ -345,7 +345,7 @@ class Links:
             self._end_badly(link_id, member_id, str(error))
             return
         self._received.append((link_id, messages))
-        if any(type(message) is AppendRequest for message in messages):
+        if AppendRequest in map(type, messages):
             self.received.add(time.monotonic(), len(frame))
         for one in messages:
             if not isinstance(one, Message):
@@ -380,7 +380,7 @@ class Links:
         """Add to a complete batch which members were connected or lost since the last one."""
         self._handled, self._received = self._received, []
         if self._connected:
-            batch.connected += self._connected
+            batch.connected += tuple(self._connected)
             self._connected = []
 
     @property

@@ -279,7 +279,7 @@ class SnapshotFiles:
     def take_news(self, batch: Batch) -> None:
         """Add the transfers that have ended since the last batch."""
         if self._ended:
-            batch.snapshots_sent += self._ended
+            batch.snapshots_sent += tuple(self._ended)
             self._ended = []
 
     # --- receiving ----------------------------------------------------------------------------------------
@@ -345,8 +345,8 @@ class SnapshotFiles:
             self._reject(news.file_id, UNUSABLE, news.error)
             return
         stands_for = Snapshot(contents.applied_index, contents.applied_term, contents.configuration)
-        batch.snapshots_received.append(
-            ReceivedSnapshot(news.file_id, incoming.path, incoming.sender, incoming.offer.term, stands_for)
+        batch.snapshots_received += (
+            ReceivedSnapshot(news.file_id, incoming.path, incoming.sender, incoming.offer.term, stands_for),
         )
 
     def refused(self, snapshot: ReceivedSnapshot) -> None:

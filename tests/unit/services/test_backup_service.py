@@ -40,25 +40,25 @@ def test_all_that_is_applied_is_committed_first(member: Member) -> None:
     member.call("/etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"a"))
     assert member.database.in_transaction
     effects = open_backup(member, 100)
-    assert effects.backups == [100] and effects.committed and not member.database.in_transaction
+    assert effects.backups == (100,) and effects.committed and not member.database.in_transaction
 
 
 def test_each_part_is_requested_when_the_client_is_ready(member: Member) -> None:
     open_backup(member, 100)
-    assert member.turn(Batch(backup_parts=[(100, b"1")])).backup_steps == [(100, True)]
+    assert member.turn(Batch(backup_parts=((100, b"1"),))).backup_steps == ((100, True),)
     member.turn(Batch(streams=[(STREAM_PAUSED, 100, None)]))
-    assert not member.turn(Batch(backup_parts=[(100, b"2")])).backup_steps
-    assert member.turn(Batch(streams=[(STREAM_RESUMED, 100, None)])).backup_steps == [(100, True)]
+    assert not member.turn(Batch(backup_parts=((100, b"2"),))).backup_steps
+    assert member.turn(Batch(streams=[(STREAM_RESUMED, 100, None)])).backup_steps == ((100, True),)
     # Resumed again before the part has arrived: it is not requested twice.
     resumed = [(STREAM_PAUSED, 100, None), (STREAM_RESUMED, 100, None)]
     assert not member.turn(Batch(streams=resumed)).backup_steps  # type: ignore[arg-type]
-    assert member.turn(Batch(backup_parts=[(100, None)])).backup_steps == [(100, False)]
+    assert member.turn(Batch(backup_parts=((100, None),))).backup_steps == ((100, False),)
     assert member.delivered[100] == [b"1", b"2"] and member.ended == {100: None}
 
 
 def test_a_failure_ends_the_stream_with_its_error(member: Member) -> None:
     open_backup(member, 100)
-    member.turn(Batch(backup_parts=[(100, errors.Internal())]))
+    member.turn(Batch(backup_parts=((100, errors.Internal()),)))
     assert isinstance(member.ended[100], errors.Internal)
 
 
@@ -67,9 +67,9 @@ def test_the_number_of_backups_is_limited(member: Member) -> None:
         assert open_backup(member, 100 + number).backups
     assert not open_backup(member, 200).backups
     assert isinstance(member.ended[200], errors.TooManyRequests)
-    assert member.turn(Batch(cancelled=[100])).backup_steps == [(100, False)]
-    assert open_backup(member, 201).backups == [201]
-    assert not member.turn(Batch(backup_parts=[(100, b"late")])).deliveries
+    assert member.turn(Batch(cancelled=[100])).backup_steps == ((100, False),)
+    assert open_backup(member, 201).backups == (201,)
+    assert not member.turn(Batch(backup_parts=((100, b"late"),))).deliveries
 
 
 def test_only_root_may_have_one(tmp_path: Path) -> None:

@@ -355,7 +355,7 @@ def test_a_leader_refuses_a_snapshot(cluster: Cluster) -> None:
     snapshot_of_it = Snapshot(applied_index + 1, term, leader.engine.node.status.configuration)
     received = ReceivedSnapshot(1, "/nowhere", liar.number, term, snapshot_of_it)
     effects = leader.engine.handle(Batch(snapshots_received=[received]), cluster.now)
-    assert effects.refused_snapshots == [received]
+    assert effects.refused_snapshots == (received,)
     [(message, reason)] = effects.protocol_violations
     assert message.sender == liar.number and claim in reason
     assert cluster.leader is leader

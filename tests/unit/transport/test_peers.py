@@ -83,7 +83,7 @@ class World:
     def news(self) -> list[tuple[int, bool]]:
         batch = Batch()
         self.links.take_news(batch)
-        return batch.connected
+        return list(batch.connected)
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ def test_a_member_opens_no_link_to_itself(world: World) -> None:
 def test_a_member_is_accepted_and_its_version_is_reported(world: World) -> None:
     world.port.take()
     assert world.ask(70) == ("accept", 70)
-    assert world.batch.versions == [(PEER, "3.6.0")]
+    assert world.batch.versions == ((PEER, "3.6.0"),)
 
 
 def test_others_are_refused(world: World, caplog: pytest.LogCaptureFixture) -> None:
@@ -158,7 +158,7 @@ def test_others_are_refused(world: World, caplog: pytest.LogCaptureFixture) -> N
     world.change(KIND.REMOVE, OTHER)
     assert world.ask(72, member_id=OTHER) == ("refuse", 72, 410, "removed member")
     assert world.ask(73, member_id=OTHER) == ("refuse", 73, 410, "removed member")
-    assert world.batch.versions == []
+    assert world.batch.versions == ()
     assert len(caplog.records) == 3
     world.links.asked(74, [("x-etcd-cluster-id", "c1")], Batch())
     [(_, _, status, text)] = world.port.take()

@@ -73,7 +73,7 @@ class Setting:
     def news(self) -> list[tuple[int, bool]]:
         batch = Batch()
         self.files.take_news(batch)
-        return batch.snapshots_sent
+        return list(batch.snapshots_sent)
 
 
 @pytest.fixture
@@ -136,7 +136,7 @@ def test_a_file_that_raft_accepts(setting: Setting) -> None:
     assert outside.take() == [("inspect", 7, "/data/snapshot/incoming-7", None)]
     batch = Batch()
     files.inspected(Inspected(7, CONTENTS), batch)
-    assert batch.snapshots_received == [received()]
+    assert batch.snapshots_received == (received(),)
     files.installed(received())
     assert outside.take() == [("finish_file", 7, 200, "")]
     assert files.receiving == 0
@@ -155,7 +155,7 @@ def test_files_that_are_not_needed(setting: Setting) -> None:
     files.received(7, 4096, HASH)
     batch = Batch()
     files.inspected(Inspected(7, None, "the file is damaged"), batch)
-    assert batch.snapshots_received == []
+    assert batch.snapshots_received == ()
     assert outside.take()[2:] == [gone, ("finish_file", 7, 422, "the file is damaged")]
     files.asked(7, headers())
     files.received(7, 4096, HASH)
