@@ -1,42 +1,20 @@
 """`Client`: etcd's v3 API as plain, typed, synchronous calls over the JSON gateway.
 
 Works against any etcd from 3.4 on and against etcd-py. Thread-safe: one client serves a whole program.
-Errors are those of `etcd_client.errors`; which calls are repeated, and which never, is `session.py`'s rule.
+The calls themselves are in calls.py. Leases, watches and recipes are imported at their first use: a command
+that reads a key does without them.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Iterable
-from random import Random
-from types import TracebackType
-from typing import TYPE_CHECKING, BinaryIO, TypeVar, Unpack
-from weakref import WeakSet
+from typing import TYPE_CHECKING, Any
 
-from etcd_client import ops
 from etcd_client.arguments import check, check_given
-from etcd_client.compare import Compare
-from etcd_client.connection.auth import Credentials, GivenToken, Tokens
-from etcd_client.connection.session import Session, parse_endpoints, parsed
-from etcd_client.connection.srv import Srv
+from etcd_client.calls import BaseClient
+from etcd_client.connection.runtime import THREADS, With, blocking, finish
+from etcd_client.connection.session import Session
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import Transport
-from etcd_client.errors import NotFound
-from etcd_client.ops import Operation, RangeOptions, prefix_of
-from etcd_client.types import (
-    BytesLike,
-    DeleteResult,
-    Header,
-    Json,
-    KeyValue,
-    LeaseInfo,
-    Member,
-    PutResult,
-    RangeResult,
-    Status,
-    TxnResult,
-    base64_text,
-)
 
 if TYPE_CHECKING:
     from etcd_client.connection.pages import Pages
@@ -44,13 +22,6 @@ if TYPE_CHECKING:
     from etcd_client.lock import Lock
     from etcd_client.v2.keys import KeysV2
     from etcd_client.watch import Watch
-
-T = TypeVar("T")
-
-_REFUSAL = {"alarm": "CORRUPT", "memberID": "1"}
-"""The alarm that makes a cluster refuse changes. IDs of members are hashes, so it is not the alarm of one."""
-
-DEFAULT_IDLE_TIMEOUT_S = 60.0
 
 
 def _over_requests(tls: Tls) -> Transport:
@@ -61,219 +32,51 @@ def _over_requests(tls: Tls) -> Transport:
     return RequestsTransport(tls)
 
 
-class Client:
-    """A connection to one cluster.
+class Client(BaseClient["Watch"], With):
+    """A connection to one cluster, whose calls block. `BaseClient` describes the arguments."""
 
-    endpoints: URLs, `host:port`s, or one comma-separated string; tried in order, the one that answers is
-    kept. A Srv instead: DNS has them. It is asked at the first call, and again when all have failed.
-    timeout_s: how long one call may take, repetitions included. connect_timeout_s: how long one endpoint may
-    take to accept, and DNS to answer. random: the source of jitter. transport: what carries requests; tests
-    put their own.
+    _runtime = THREADS
+    _session: Session
 
-    For https: ca_file (PEM) holds the authorities that are believed instead of the system's; cert is this
-    client's `(certificate, key)`, PEM files; server_name is the name that the servers' certificates must
-    have, instead of the endpoint's host; insecure_skip_tls_verify accepts any certificate, so that an
-    attacker on the network can read and change everything.
+    def _new_session(self, endpoints: tuple[str, ...], transport: Any, tls: Tls, **options: Any) -> Session:
+        return Session(endpoints, transport or _over_requests(tls), **options)
 
-    user and password: each call carries a token got with them and renewed as needed (see auth.py). password
-    may be a function, which is asked each time. token: one that the program has already, such as a JWT,
-    instead of them.
+    def _watch_class(self) -> type[Watch]:
+        from etcd_client.watch import Watch
 
-    Raises ValueError for endpoints that are not URLs and for files that cannot be used, with the reason.
-    Connects only when something is asked.
-    """
+        return Watch
 
-    def __init__(
-        self,
-        endpoints: str | Iterable[str] | Srv = "http://127.0.0.1:2379",
-        *,
-        timeout_s: float = 5.0,
-        connect_timeout_s: float = 2.0,
-        ca_file: str | None = None,
-        cert: tuple[str, str] | None = None,
-        server_name: str | None = None,
-        insecure_skip_tls_verify: bool = False,
-        user: str | None = None,
-        password: str | Callable[[], str] = "",
-        token: str | None = None,
-        random: Random | None = None,
-        transport: Transport | None = None,
-    ) -> None:
-        check(timeout_s=timeout_s, connect_timeout_s=connect_timeout_s, password=password)
-        check(insecure_skip_tls_verify=insecure_skip_tls_verify)
-        check_given(
-            ca_file=ca_file, cert=cert, server_name=server_name, user=user, token=token, random=random
-        )
-        srv = endpoints if isinstance(endpoints, Srv) else None
-        server_name = server_name or (srv.server_name if srv else None)
-        self.random = random or Random()
-        tokens = GivenToken(token) if token else Tokens(Credentials(user, password)) if user else None
-        tls = Tls(ca_file, cert, server_name, insecure_skip_tls_verify)
-        self._session = Session(
-            () if isinstance(endpoints, Srv) else parse_endpoints(endpoints),
-            transport or _over_requests(tls),
-            timeout_s=timeout_s,
-            connect_timeout_s=connect_timeout_s,
-            random=self.random,
-            tokens=tokens,
-            find=srv.targets if srv else None,
-        )
-        self._lock = threading.Lock()
-        self._watches: WeakSet[Watch] = WeakSet()
-
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        """URLs; none before the first call if DNS has them."""
-        return self._session.endpoints
-
-    @property
-    def timeout_s(self) -> float:
-        """How long one call may take."""
-        return self._session.timeout_s
-
-    @property
-    def replacements(self) -> int:
-        """How often this client has found the store replaced, for example by a backup (see history.py).
-
-        Revisions that were seen while this number was different cannot be compared.
-        """
-        return self._session.history.position.replacements
-
-    def close(self) -> None:
-        """Ends every watch of this client and refuses further calls with Closed."""
-        with self._lock:
-            watches = list(self._watches)
-        self._session.close()
-        for watch in watches:
-            watch.cancel()
-
-    def __enter__(self) -> Client:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def get(
-        self, key: BytesLike, *, revision: int | None = None, serializable: bool = False
-    ) -> KeyValue | None:
-        """The key now, or as it was at `revision`; None when it did not exist.
-
-        Raises Compacted or FutureRevision for a revision that cannot be read.
-        """
-        found = self.range(key, revision=revision, serializable=serializable).kvs
-        return found[0] if found else None
-
-    def range(
-        self, key: BytesLike, range_end: BytesLike | None = None, **options: Unpack[RangeOptions]
-    ) -> RangeResult:
-        """The keys of [key, range_end), or one key; options as `ops.RangeOptions`.
-
-        range_end b"\\0" means "to the last key"; key b"\\0" with range_end b"\\0" is every key.
-        """
-        body = ops.range_body(key, range_end, **options)
-        linearizable = not options.get("serializable")
-        return self._call(
-            "/v3/kv/range", body, RangeResult.from_json, repeatable=True, linearizable=linearizable
-        )
-
-    def get_prefix(self, prefix: BytesLike, **options: Unpack[RangeOptions]) -> RangeResult:
-        """All keys that begin with `prefix`, at one revision; the empty prefix is every key."""
-        return self.range(*prefix_of(prefix), **options)
-
-    def put(
-        self,
-        key: BytesLike,
-        value: BytesLike = b"",
-        *,
-        lease: int | Lease = 0,
-        prev_kv: bool = False,
-        ignore_value: bool = False,
-        ignore_lease: bool = False,
-    ) -> PutResult:
-        """Writes a key.
-
-        lease: attach to this Lease, or the one with this id; 0 detaches. prev_kv: return what was there.
-        ignore_value / ignore_lease: keep what is stored (the key must exist, and `value` / `lease` must not
-        be given).
-        Raises NotFound for an unknown lease, OutcomeUnknown when it may or may not have been written.
-        """
-        body = ops.put_body(
-            key, value, lease=lease, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
-        )
-        return self._call("/v3/kv/put", body, PutResult.from_json, linearizable=True)
-
-    def delete(
-        self, key: BytesLike, range_end: BytesLike | None = None, *, prev_kv: bool = False
-    ) -> DeleteResult:
-        """Deletes a key or a range; deleting nothing is not an error and moves no revision."""
-        body = ops.delete_body(key, range_end, prev_kv=prev_kv)
-        return self._call("/v3/kv/deleterange", body, DeleteResult.from_json, linearizable=True)
-
-    def delete_prefix(self, prefix: BytesLike, *, prev_kv: bool = False) -> DeleteResult:
-        """Deletes all keys that begin with `prefix`; the empty prefix is every key."""
-        return self.delete(*prefix_of(prefix), prev_kv=prev_kv)
-
-    def txn(
-        self,
-        compare: Iterable[Compare] = (),
-        success: Iterable[Operation] = (),
-        failure: Iterable[Operation] = (),
-    ) -> TxnResult:
-        """If every comparison holds, does `success`, else `failure`, at one revision.
-
-        See etcd_client.compare and etcd_client.ops. A txn that only reads is repeated like a read.
-        """
-        txn = ops.txn(compare, success, failure)
-        return self._call(
-            "/v3/kv/txn",
-            txn.body["request_txn"],
-            TxnResult.from_json,
-            repeatable=txn.repeatable,
-            linearizable=not txn.serializable,
-        )
-
-    def compact(self, revision: int, *, physical: bool = False) -> int:
-        """Forgets history before `revision`; returns the store's revision.
-
-        physical: wait until it is gone from disk. Raises Compacted, FutureRevision.
-        """
-        check(revision=revision, physical=physical)
-        body = {"revision": str(revision), "physical": physical}
-        return self._call("/v3/kv/compaction", body, Header.from_json).revision
+    close = blocking(BaseClient._close)
+    get = blocking(BaseClient._get)
+    range = blocking(BaseClient._range)
+    get_prefix = blocking(BaseClient._get_prefix)
+    put = blocking(BaseClient._put)
+    delete = blocking(BaseClient._delete)
+    delete_prefix = blocking(BaseClient._delete_prefix)
+    txn = blocking(BaseClient._txn)
+    compact = blocking(BaseClient._compact)
+    leases = blocking(BaseClient._leases)
+    status = blocking(BaseClient._status)
+    snapshot = blocking(BaseClient._snapshot)
+    refuse_changes = blocking(BaseClient._refuse_changes)
+    accept_changes = blocking(BaseClient._accept_changes)
+    member_list = blocking(BaseClient._member_list)
+    _call = blocking(BaseClient._ask)
 
     def lease(self, ttl_s: int, *, lease_id: int = 0) -> Lease:
         """Grants a lease of `ttl_s` seconds (the server may grant more); lease_id 0: the server chooses.
 
         Use it in a `with` statement to have it kept alive. Raises FailedPrecondition when the id is taken.
         """
-        from etcd_client.lease import Lease  # a command that reads a key does without it
+        from etcd_client.lease import Lease
 
-        check(ttl_s=ttl_s, lease_id=lease_id)
-        body = {"TTL": str(ttl_s), "ID": str(lease_id)}
-        granted = self._call("/v3/lease/grant", body, LeaseInfo.from_json)
-        return Lease(self._session, granted.lease_id, granted.ttl_s)
+        return Lease(self._session, *finish(self._grant(ttl_s, lease_id)))
 
     def existing_lease(self, lease_id: int) -> Lease:
         """A Lease for an id that was granted before. Raises NotFound when it has expired."""
         from etcd_client.lease import Lease
 
-        check(lease_id=lease_id)
-        body = {"ID": str(lease_id)}
-        info = self._call("/v3/lease/timetolive", body, LeaseInfo.from_json, repeatable=True)
-        if info.ttl_s < 0:
-            raise NotFound("etcdserver: requested lease not found", code=5)
-        return Lease(self._session, lease_id, info.granted_ttl_s)
-
-    def leases(self) -> tuple[int, ...]:
-        """The ids of all leases."""
-        return self._call(
-            "/v3/lease/leases",
-            {},
-            lambda answer: tuple(int(lease["ID"]) for lease in answer.get("leases", ())),
-            repeatable=True,
-        )
+        return Lease(self._session, *finish(self._find_lease(lease_id)))
 
     def lock(self, name: str, *, ttl_s: int = 60, timeout_s: float | None = None) -> Lock:
         """A lock that one program at a time has, for `with`: it waits, and releases at the end of the block.
@@ -287,53 +90,6 @@ class Client:
         check_given(timeout_s=timeout_s)
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
 
-    def watch(
-        self,
-        key: BytesLike | None = None,
-        range_end: BytesLike | None = None,
-        *,
-        prefix: BytesLike | None = None,
-        start_revision: int = 0,
-        prev_kv: bool = False,
-        progress_notify: bool = True,
-        puts: bool = True,
-        deletes: bool = True,
-        idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
-    ) -> Watch:
-        """Follows a key, a range, or everything under `prefix`, from `start_revision` (0 = from now on).
-
-        Returns at once; the first `next` connects. The iterator resumes by itself (see watch.py) and
-        raises Compacted when history since its position is gone, StoreReplaced when the store was replaced:
-        list again, then watch from the listing's revision + 1, or use `Follow`, which does so. prev_kv:
-        events carry the value before. puts/deletes: False leaves those events out. idle_timeout_s: a stream
-        silent for so long is replaced; keep the server's --watch-progress-notify-interval below it and a
-        healthy quiet stream is never replaced.
-        """
-        from etcd_client.watch import Watch
-
-        check_given(key=key, range_end=range_end, prefix=prefix)
-        check(start_revision=start_revision, idle_timeout_s=idle_timeout_s)
-        check(prev_kv=prev_kv, progress_notify=progress_notify, puts=puts, deletes=deletes)
-        if (key is None) == (prefix is None):
-            raise ValueError("watch: expected either key or prefix")
-        if start_revision < 0 or idle_timeout_s <= 0:
-            raise ValueError("watch: start_revision must not be negative, idle_timeout_s must be positive")
-        if prefix is not None:
-            key, range_end = prefix_of(prefix)
-        request: Json = {"key": base64_text(key or b"")}
-        if range_end is not None:
-            request["range_end"] = base64_text(range_end)
-        request |= {"prev_kv": prev_kv, "progress_notify": progress_notify}
-        filters = [name for name, wanted in (("NOPUT", puts), ("NODELETE", deletes)) if not wanted]
-        if filters:
-            request["filters"] = filters
-        watch = Watch(self._session, request, start_revision=start_revision, idle_timeout_s=idle_timeout_s)
-        with self._lock:
-            self._watches.add(watch)
-        if self._session.closed:
-            watch.cancel()
-        return watch
-
     def keys_v2(self) -> KeysV2:
         """The keys of the v2 API, for the same user (HTTP Basic)."""
         from etcd_client.v2.keys import KeysV2
@@ -345,71 +101,3 @@ class Client:
         from etcd_client.connection.pages import Pages
 
         return Pages(self._session)
-
-    def status(self, endpoint: str | None = None) -> Status:
-        """What the member behind `endpoint` (None: whichever answers) says of itself."""
-        check_given(endpoint=endpoint)
-        target = parse_endpoints(endpoint)[0] if endpoint else None
-        return self._call(
-            "/v3/maintenance/status",
-            {},
-            lambda answer: Status.from_json(target or self._session.preferred(), answer),
-            repeatable=True,
-            endpoint=target,
-        )
-
-    def snapshot(self, file: BinaryIO, endpoint: str | None = None) -> str:
-        """Writes all data of the member behind `endpoint` (None: any) to a binary file, in etcd's format for
-        backups. Returns the version of its layout, "" for etcd before 3.6."""
-        from etcd_client.snapshot import receive
-
-        check(file=file)
-        check_given(endpoint=endpoint)
-        target = parse_endpoints(endpoint)[0] if endpoint else self._session.preferred()
-        return receive(self._session, target, file)
-
-    def refuse_changes(self) -> int:
-        """Makes the cluster refuse all changes, by the alarm CORRUPT; returns the revision of the last one.
-
-        Watches continue. `accept_changes` or `etcdctl alarm disarm` ends it.
-        """
-        return self._call(
-            "/v3/maintenance/alarm", {**_REFUSAL, "action": "ACTIVATE"}, Header.from_json
-        ).revision
-
-    def accept_changes(self) -> None:
-        """Disarms the alarm of `refuse_changes`. Those of members with damaged data stay."""
-        self._call("/v3/maintenance/alarm", {**_REFUSAL, "action": "DEACTIVATE"}, Header.from_json)
-
-    def member_list(self, *, linearizable: bool = True) -> tuple[Member, ...]:
-        """The members of the cluster. linearizable is ignored by etcd before 3.5."""
-        check(linearizable=linearizable)
-        return self._call(
-            "/v3/cluster/member/list",
-            {"linearizable": linearizable},
-            lambda answer: tuple(Member.from_json(member) for member in answer.get("members", ())),
-            repeatable=True,
-        )
-
-    def _call(
-        self,
-        path: str,
-        body: Json,
-        parse: Callable[[Json], T],
-        *,
-        repeatable: bool = False,
-        linearizable: bool = False,
-        endpoint: str | None = None,
-        stream: bool = False,
-        timeout_s: float | None = None,
-    ) -> T:
-        """`linearizable`: the answer shows everything that was committed before the call."""
-        before = self._session.history.position
-        answer = self._session.call(
-            path, body, repeatable=repeatable, endpoint=endpoint, stream=stream, timeout_s=timeout_s
-        )
-        answered_by = endpoint or self._session.preferred()
-        if linearizable:
-            header = parsed(Header.from_json, answer, answered_by)
-            self._session.history.record(before, header, linearizable=True)
-        return parsed(parse, answer, answered_by)

@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from types import TracebackType
 
 from etcd_client.arguments import check
-from etcd_client.client import DEFAULT_IDLE_TIMEOUT_S, Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
+from etcd_client.client import Client
 from etcd_client.errors import ClusterChanged, Compacted, EtcdError, StoreReplaced
 from etcd_client.types import BytesLike, KeyValue, WatchBatch
 from etcd_client.watch import Watch

@@ -21,7 +21,8 @@ from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 
 from etcd_client.arguments import check, check_given
-from etcd_client.client import DEFAULT_IDLE_TIMEOUT_S, Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
+from etcd_client.client import Client
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError
 from etcd_client.follow import Follow, Listing

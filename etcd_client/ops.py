@@ -15,7 +15,7 @@ from etcd_client.compare import Compare
 from etcd_client.types import BytesLike, Json, base64_text, prefix_range_end, to_bytes
 
 if TYPE_CHECKING:
-    from etcd_client.lease import Lease
+    from etcd_client.lease import BaseLease
 
 SORT_ORDERS = ("NONE", "ASCEND", "DESCEND")
 SORT_TARGETS = ("KEY", "VERSION", "CREATE", "MOD", "VALUE")
@@ -71,7 +71,7 @@ def put(
     key: BytesLike,
     value: BytesLike = b"",
     *,
-    lease: int | Lease = 0,
+    lease: int | BaseLease = 0,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
@@ -158,7 +158,7 @@ def put_body(
     key: BytesLike,
     value: BytesLike = b"",
     *,
-    lease: int | Lease = 0,
+    lease: int | BaseLease = 0,
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,

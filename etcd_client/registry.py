@@ -26,7 +26,8 @@ from types import TracebackType
 from typing import Any
 
 from etcd_client.arguments import check, check_given
-from etcd_client.client import DEFAULT_IDLE_TIMEOUT_S, Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
+from etcd_client.client import Client
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import EtcdError, NotFound, RequestError
 from etcd_client.lease import Lease

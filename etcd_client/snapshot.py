@@ -7,32 +7,33 @@ from binascii import Error as Base64Error
 from binascii import a2b_base64
 from typing import BinaryIO
 
-from etcd_client.connection.session import Session, decode, no_answer, result_of_frame
+from etcd_client.connection.session import BaseSession, decode, no_answer, result_of_frame
 from etcd_client.connection.transport import TransportError
 from etcd_client.errors import BadAnswer
-from etcd_client.watch import lines
+from etcd_client.watch import Lines
 
 WAIT_S = 600.0
 """How long a member may take to write its data to a file before it sends the first part."""
 
 
-def receive(session: Session, endpoint: str, file: BinaryIO) -> str:
+async def receive(session: BaseSession, endpoint: str, file: BinaryIO) -> str:
     """Write a snapshot of the member behind `endpoint` to `file`.
 
     Returns the version of its layout, "" for etcd before 3.6. Raises EtcdError, OSError.
     """
-    response = session.open_stream(
+    response = await session.open_stream(
         endpoint,
         "/v3/maintenance/snapshot",
         {},
-        token=session.token(endpoint),
+        token=await session.token(endpoint),
         headers={},
         idle_timeout_s=WAIT_S,
         head_timeout_s=WAIT_S,
     )
     digest, last, version = hashlib.sha256(), b"", ""
+    lines = Lines(response)
     try:
-        for line in lines(response):
+        while line := await lines.next():
             part = result_of_frame(decode(line, endpoint), endpoint, repeatable=True)
             digest.update(last)
             last = a2b_base64(str(part.get("blob", "")))

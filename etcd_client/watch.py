@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import deque
 from collections.abc import Iterator
-from types import TracebackType
+from dataclasses import dataclass
 
 from etcd_client.connection.auth import TOKEN_TEXTS
 from etcd_client.connection.history import Position
-from etcd_client.connection.session import Backoff, Session, decode, no_answer, parsed, result_of_frame
-from etcd_client.connection.transport import IdleTimeout, Response, TransportError
+from etcd_client.connection.runtime import Scope, With, finish
+from etcd_client.connection.session import Backoff, BaseSession, decode, no_answer, parsed, result_of_frame
+from etcd_client.connection.transport import AsyncResponse, IdleTimeout, TransportError
 from etcd_client.errors import (
     BadAnswer,
     ClusterChanged,
@@ -42,8 +44,40 @@ logger = logging.getLogger(__name__)
 _STEADY_S = 5.0
 
 
-class Watch:
-    """An iterator of WatchBatch. Made by `Client.watch`; ends after `cancel`.
+class Lines:
+    """The lines of a stream as they are completed; empty ones and a last line without its end are dropped."""
+
+    def __init__(self, response: AsyncResponse) -> None:
+        self._response = response
+        self._complete: deque[bytes] = deque()
+        self._parts: list[bytes] = []
+
+    async def next(self) -> bytes:
+        """The next line; empty at the end of the stream. Raises TransportError."""
+        while not self._complete:
+            chunk = await self._response.chunk()
+            if not chunk:
+                return b""
+            *ends, rest = chunk.split(b"\n")
+            for end in ends:
+                if line := b"".join((*self._parts, end)).strip():
+                    self._complete.append(line)
+                self._parts.clear()
+            self._parts.append(rest)
+        return self._complete.popleft()
+
+
+@dataclass(frozen=True, slots=True)
+class _Stream:
+    """An open stream. `before`: what was known of the store when it was asked for."""
+
+    response: AsyncResponse
+    lines: Lines
+    before: Position
+
+
+class BaseWatch(Scope):
+    """The logic of a watch, for threads and for asyncio.
 
     `next_revision`: where it would resume (0 until the first answer when it starts at "now").
     `connected`: a stream is open and the server has confirmed the watch. `last_error`: why the last stream
@@ -52,7 +86,7 @@ class Watch:
 
     def __init__(
         self,
-        session: Session,
+        session: BaseSession,
         create_request: Json,
         *,
         start_revision: int,
@@ -68,27 +102,16 @@ class Watch:
         self._create_request = create_request
         self._idle_timeout_s = idle_timeout_s
         self._backoff = Backoff(session.random)
-        self._lock = threading.Lock()
-        self._cancelled = threading.Event()
-        self._response: Response | None = None
+        self._lock = threading.RLock()  # a signal handler can call `cancel`
+        self._cancelled = session.runtime.flag()
+        self._stream: _Stream | None = None
+        self._endpoint = ""
+        self._opened_at_s = 0.0
+        self._is_reading = False
+        self._has_failed = False
         self._token: str | None = None
         self._token_refused = False
         self._token_renewed = False
-        self._batches = self._run()
-
-    def __iter__(self) -> Iterator[WatchBatch]:
-        return self
-
-    def __next__(self) -> WatchBatch:
-        return next(self._batches)
-
-    def __enter__(self) -> Watch:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.cancel()
 
     @property
     def cancelled(self) -> bool:
@@ -98,90 +121,121 @@ class Watch:
         """Ends the watch, from any thread and any number of times. A blocked `next` stops iterating."""
         with self._lock:
             self._cancelled.set()
-            if self._response is not None:
-                self._response.abort()
+            if self._stream is not None:
+                self._stream.response.abort()
+            if not self._is_reading:
+                self._close_stream()
 
-    def _run(self) -> Iterator[WatchBatch]:
-        while not self.cancelled:
-            endpoint = ""
-            opened_at_s = self._session.clock()
-            try:
-                endpoint = self._session.preferred()
-                yield from self._stream(endpoint)
-                trouble: EtcdError = Unavailable("the watch stream ended", endpoint=endpoint)
-            except (NotNow, ServerError) as error:
-                trouble = error
-            except (Unauthenticated, PermissionDenied) as error:
-                # etcd before 3.5.5 says "permission denied" for a token that has expired, too.
-                if self._token_renewed or not self._session.has_user:
-                    raise
-                self._token_refused = True
-                self._note(error)
-                continue
-            finally:
-                self.connected = False
-            if self.cancelled:
-                return
-            self._note(trouble)
-            self._session.rotate(endpoint)
-            if isinstance(trouble.__cause__, IdleTimeout):
-                continue
-            if self._session.clock() - opened_at_s >= _STEADY_S:
+    async def _exit(self, error: BaseException | None) -> None:
+        self.cancel()
+
+    async def _next(self) -> WatchBatch | None:
+        """The next batch; None after `cancel`, and after an error was raised.
+
+        A call that is interrupted closes the stream, and the next call resumes.
+        """
+        with self._lock:
+            if self._is_reading:
+                raise ValueError("watch: another thread or task is waiting for its next batch")
+            self._is_reading = True
+        batch = None
+        try:
+            while batch is None and not self.cancelled and not self._has_failed:
+                batch = await self._read_or_recover()
+        except EtcdError:
+            self._has_failed = True
+            raise
+        finally:
+            with self._lock:
+                self._is_reading = False
+                if batch is None or self.cancelled:
+                    self._close_stream()
+        return batch
+
+    async def _read_or_recover(self) -> WatchBatch | None:
+        """The batch of the next message, if it has one. If the stream has ended, prepares the next one."""
+        try:
+            return await self._read()
+        except (NotNow, ServerError) as error:
+            trouble: EtcdError = error
+        except (Unauthenticated, PermissionDenied) as error:
+            # etcd before 3.5.5 says "permission denied" for a token that has expired, too.
+            if self._token_renewed or not self._session.has_user:
+                raise
+            self._token_refused = True
+            trouble = error
+        with self._lock:
+            self._close_stream()
+        if self.cancelled:
+            return None
+        self._note(trouble)
+        if not isinstance(trouble, NotNow | ServerError):
+            return None
+        await self._session.rotate_async(self._endpoint)
+        if not isinstance(trouble.__cause__, IdleTimeout):
+            if self._session.clock() - self._opened_at_s >= _STEADY_S:
                 self._backoff.reset()
-            self._cancelled.wait(self._backoff.next_s())
+            await self._session.runtime.wait(self._cancelled, self._backoff.next_s())
+        return None
+
+    def _close_stream(self) -> None:
+        """The caller holds the lock."""
+        stream, self._stream = self._stream, None
+        self.connected = False
+        if stream is not None:
+            stream.response.close()
 
     def _note(self, trouble: EtcdError) -> None:
         self.last_error = trouble
         logger.info("watch: %s; resuming at revision %s", trouble, self.next_revision or "now")
 
-    def _stream(self, endpoint: str) -> Iterator[WatchBatch]:
-        """The batches of one stream, until it ends. Raises what ended it, if anything did."""
+    async def _open(self) -> None:
+        self._endpoint, self._opened_at_s = "", self._session.clock()
+        self._endpoint = await self._session.preferred_async()
         request = dict(self._create_request)
         if self.next_revision:
             request["start_revision"] = str(self.next_revision)
         before = self._session.history.position
-        response = self._session.open_stream(
-            endpoint,
+        response = await self._session.open_stream(
+            self._endpoint,
             "/v3/watch",
             {"create_request": request},
-            token=self._current_token(endpoint),
+            token=await self._current_token(self._endpoint),
             headers={"Grpc-Metadata-hasleader": "true"},
             idle_timeout_s=self._idle_timeout_s,
         )
+        with self._lock:
+            self._stream = _Stream(response, Lines(response), before)
+
+    async def _read(self) -> WatchBatch | None:
+        """Opens a stream, or takes one message of the open one. Raises what has ended the stream."""
+        stream, endpoint = self._stream, self._endpoint
+        if stream is None:
+            await self._open()
+            return None
         try:
-            with self._lock:
-                if self.cancelled:
-                    return
-                self._response = response
-            for line in lines(response):
-                result = result_of_frame(decode(line, endpoint), endpoint, repeatable=True)
-                batch = parsed(lambda document: self._take(document, endpoint, before), result, endpoint)
-                if batch is not None:
-                    yield batch
+            line = await stream.lines.next()
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=True) from error
-        finally:
-            with self._lock:
-                self._response = None
-            response.close()
+        if not line:
+            raise Unavailable("the watch stream ended", endpoint=endpoint)
+        result = result_of_frame(decode(line, endpoint), endpoint, repeatable=True)
+        header = parsed(Header.from_json, result, endpoint)
+        self._check_cluster(header, endpoint)
+        if result.get("canceled"):
+            raise parsed(lambda document: _cancellation(document, endpoint), result, endpoint)
+        await self._check_history(stream.before, header, endpoint, created=bool(result.get("created")))
+        return parsed(lambda document: self._take(document, header, endpoint), result, endpoint)
 
-    def _current_token(self, endpoint: str) -> str:
+    async def _current_token(self, endpoint: str) -> str:
         """The user's token; another one when the last stream was refused with it."""
         refused = self._token if self._token_refused else None
-        self._token = self._session.token(endpoint, instead_of=refused)
+        self._token = await self._session.token(endpoint, instead_of=refused)
         self._token_renewed, self._token_refused = self._token_refused, False
         return self._token
 
-    def _take(self, result: Json, endpoint: str, before: Position) -> WatchBatch | None:
-        """Accounts for one WatchResponse; the batch for the caller, if there is one.
-
-        `before`: what was known of the store when the stream was asked for.
-        """
-        header = Header.from_json(result)
-        self._check_cluster(header, endpoint)
-        if result.get("canceled"):
-            raise _cancellation(result, endpoint)
-        self._check_history(before, header, endpoint, created=bool(result.get("created")))
+    def _take(self, result: Json, header: Header, endpoint: str) -> WatchBatch | None:
+        """Accounts for one WatchResponse; the batch for the caller, if there is one."""
         if result.get("created"):
             self.connected = True
             self.last_error = None
@@ -212,7 +266,7 @@ class Watch:
             )
         self.cluster_id = header.cluster_id
 
-    def _check_history(self, before: Position, header: Header, endpoint: str, *, created: bool) -> None:
+    async def _check_history(self, before: Position, header: Header, endpoint: str, *, created: bool) -> None:
         """Raises StoreReplaced when the store was replaced since the watch began, Unavailable when the
         member lags.
 
@@ -225,8 +279,8 @@ class Watch:
             read |= {
                 name: part for name, part in self._create_request.items() if name in ("key", "range_end")
             }
-            answer = self._session.call("/v3/kv/range", read, repeatable=True)
-            history.record(before, Header.from_json(answer), linearizable=True)
+            answer = await self._session.call_async("/v3/kv/range", read, repeatable=True)
+            history.record(before, parsed(Header.from_json, answer, endpoint), linearizable=True)
         if history.position.replacements != self._replacements:
             raise StoreReplaced(history.reason, endpoint=endpoint)
         if created and header.revision < self._seen_revision:
@@ -237,19 +291,16 @@ class Watch:
         history.record(before, header, linearizable=False)
 
 
-def lines(response: Response) -> Iterator[bytes]:
-    """The lines of a stream as they are completed; a last line without its end is dropped."""
-    parts: list[bytes] = []
-    for chunk in response.chunks():
-        *complete, rest = chunk.split(b"\n")
-        for line in complete:
-            parts.append(line)
-            whole = b"".join(parts).strip()
-            parts.clear()
-            if whole:
-                yield whole
-        if rest:
-            parts.append(rest)
+class Watch(BaseWatch, With):
+    """An iterator of WatchBatch. Made by `Client.watch`; ends after `cancel`."""
+
+    def __iter__(self) -> Iterator[WatchBatch]:
+        return self
+
+    def __next__(self) -> WatchBatch:
+        if (batch := finish(self._next())) is None:
+            raise StopIteration
+        return batch
 
 
 def _cancellation(result: Json, endpoint: str) -> EtcdError:

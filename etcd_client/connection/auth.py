@@ -17,9 +17,10 @@ from __future__ import annotations
 import logging
 import threading
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from etcd_client.connection.runtime import THREADS, Condition, Runtime
 from etcd_client.errors import EtcdError, FailedPrecondition, Unauthenticated, Unavailable, Unsupported
 from etcd_client.types import Json
 
@@ -27,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 AUTHENTICATE = "/v3/auth/authenticate"
 TOKEN_TEXTS = ("invalid auth token", "user name is empty", "revision of auth store is old")
-Ask = Callable[[str, Json], Json]
+Ask = Callable[[str, Json], Awaitable[Json]]
 """`ask(path, body)`: one POST without a token to the endpoint that is about to be called."""
 
 
@@ -51,16 +52,17 @@ class Credentials:
 class Tokens:
     """The token of one user, shared by all threads of a client. `current` is "" when none is needed."""
 
-    def __init__(self, credentials: Credentials) -> None:
+    def __init__(self, credentials: Credentials, runtime: Runtime = THREADS) -> None:
         self._credentials = credentials
         self._lock = threading.Lock()
+        self._released = Condition(runtime)
         self._token: str | None = None
         self._told = False
 
-    def get(self, ask: Ask, timeout_s: float) -> str:
+    async def get(self, ask: Ask, timeout_s: float) -> str:
         """The token; obtained first if there is none yet. Raises the errors of the call."""
         token = self._token
-        return self.renew(None, ask, timeout_s) if token is None else token
+        return await self.renew(None, ask, timeout_s) if token is None else token
 
     def basic(self) -> dict[str, str]:
         """The HTTP header for the v2 API, which takes the password itself. Raises Unauthenticated."""
@@ -68,25 +70,26 @@ class Tokens:
         pair = f"{credentials.user}:{credentials.current_password()}"
         return {"Authorization": "Basic " + b64encode(pair.encode()).decode()}
 
-    def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
+    async def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
         """Another token than `refused`, obtained by one thread for all that wait for it.
 
         Raises the errors of the call, and Unavailable when another thread needs longer than `timeout_s`.
         """
-        if not self._lock.acquire(timeout=timeout_s):
+        if not await self._released.wait_for(lambda: self._lock.acquire(blocking=False), timeout_s):
             raise Unavailable("timed out while another thread authenticates")
         try:
             if self._token is None or self._token == refused:
-                self._token = self._authenticate(ask)
+                self._token = await self._authenticate(ask)
             return self._token
         finally:
             self._lock.release()
+            self._released.notify()
 
-    def _authenticate(self, ask: Ask) -> str:
+    async def _authenticate(self, ask: Ask) -> str:
         credentials = self._credentials
         body = {"name": credentials.user, "password": credentials.current_password()}
         try:
-            token = ask(AUTHENTICATE, body).get("token")
+            token = (await ask(AUTHENTICATE, body)).get("token")
         except (FailedPrecondition, Unsupported) as error:
             if not self._told:
                 self._told = True
@@ -109,7 +112,7 @@ class GivenToken(Tokens):
     def basic(self) -> dict[str, str]:
         return header_of(self._token or "")
 
-    def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
+    async def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
         return self._token or ""
 
 

@@ -11,19 +11,29 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from math import inf
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
 
 from etcd_client.arguments import all_of
 from etcd_client.connection.auth import Tokens, header_of, is_about_the_token
 from etcd_client.connection.endpoints import Endpoints, Find
 from etcd_client.connection.history import History
-from etcd_client.connection.transport import ConnectFailed, Request, Response, Transport, TransportError
+from etcd_client.connection.runtime import THREADS, Runtime, blocking
+from etcd_client.connection.transport import (
+    AsyncResponse,
+    AsyncTransport,
+    BlockingTransport,
+    ConnectFailed,
+    Request,
+    Response,
+    Transport,
+    TransportError,
+)
 from etcd_client.errors import (
     UNKNOWN,
     BadAnswer,
@@ -97,8 +107,8 @@ class Backoff:
         self._step = 0
 
 
-class Session:
-    """The endpoints of one cluster and the calls to them. Thread-safe.
+class BaseSession:
+    """The endpoints of one cluster and the calls to them, as coroutines (see runtime.py).
 
     find: finds the endpoints by DNS, if they are not given.
     """
@@ -106,7 +116,8 @@ class Session:
     def __init__(
         self,
         endpoints: tuple[str, ...],
-        transport: Transport,
+        transport: AsyncTransport,
+        runtime: Runtime,
         *,
         timeout_s: float,
         connect_timeout_s: float,
@@ -117,15 +128,17 @@ class Session:
         wait: Callable[[float], object] | None = None,
     ) -> None:
         self._endpoints = Endpoints(endpoints, find, clock)
+        self._has_dns = find is not None
         self._tokens = tokens
+        self.runtime = runtime
         self.timeout_s = timeout_s
         self.random = random
         self.history = History()
         self._transport = transport
         self._connect_timeout_s = connect_timeout_s
         self.clock = clock
-        self._closing = threading.Event()
-        self._wait = wait or self._closing.wait
+        self._closing = runtime.flag()
+        self._wait = wait
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -141,24 +154,40 @@ class Session:
     def closed(self) -> bool:
         return self._closing.is_set()
 
-    def close(self) -> None:
+    async def close_async(self) -> None:
         """No further calls; waits between attempts end now."""
         self._closing.set()
-        self._transport.close()
+        await self._transport.close()
 
-    def preferred(self) -> str:
+    async def preferred_async(self) -> str:
         """The endpoint that answered last. Raises Unreachable if DNS names none."""
-        return self.in_order()[0]
+        return (await self.in_order_async())[0]
 
-    def in_order(self) -> tuple[str, ...]:
+    async def in_order_async(self) -> tuple[str, ...]:
         """All endpoints, the preferred one first. Raises Unreachable if DNS names none."""
-        return self._endpoints.in_order(self._connect_timeout_s)
+        if self.endpoints:
+            return self._endpoints.in_order(self._connect_timeout_s)
+        return await self.runtime.offload(lambda: self._endpoints.in_order(self._connect_timeout_s))
 
-    def rotate(self, failed: str) -> None:
-        """Prefer the endpoint after `failed`, unless another thread has done so already."""
-        self._endpoints.failed(failed, self._connect_timeout_s)
+    async def rotate_async(self, failed: str, limit_s: float = inf) -> None:
+        """Prefer the endpoint after `failed`, unless another thread has done so already.
 
-    def call(
+        limit_s: how long DNS may take, if it is asked.
+        """
+        limit_s = min(limit_s, self._connect_timeout_s)
+        if self._has_dns:
+            await self.runtime.offload(lambda: self._endpoints.failed(failed, limit_s))
+        else:
+            self._endpoints.failed(failed, limit_s)
+
+    async def pause(self, pause_s: float) -> None:
+        """Waits between two attempts; `close` ends the wait."""
+        if self._wait is None:
+            await self.runtime.wait(self._closing, pause_s)
+        else:
+            self._wait(pause_s)
+
+    async def call_async(
         self,
         path: str,
         body: Json,
@@ -178,7 +207,7 @@ class Session:
         backoff = Backoff(self.random, max_s=1.0)
         last: EtcdError | None = None
         while True:
-            endpoints = (endpoint,) if endpoint else self.in_order()
+            endpoints = (endpoint,) if endpoint else await self.in_order_async()
             for turn, target in enumerate(endpoints):
                 if self.closed:
                     raise Closed("the client is closed")
@@ -189,7 +218,7 @@ class Session:
                 # sent is not sent elsewhere, so it may wait for its answer until the end.
                 share_s = remaining_s / (len(endpoints) - turn)
                 try:
-                    answer = self._attempt_as_user(
+                    answer = await self._attempt_as_user(
                         _Attempt(
                             target,
                             connect_timeout_s=min(share_s, self._connect_timeout_s),
@@ -205,16 +234,16 @@ class Session:
                     if endpoint and isinstance(error, Unreachable):
                         raise  # the question is about this member, and that is the answer
                     if not endpoint:
-                        self._endpoints.failed(target, min(self._connect_timeout_s, deadline - self.clock()))
+                        await self.rotate_async(target, deadline - self.clock())
                 else:
                     self._endpoints.answered()
                     return answer
             pause_s = backoff.next_s()
             if deadline - self.clock() <= pause_s + _MIN_ATTEMPT_S:
                 raise last or Unavailable("timed out")
-            self._wait(pause_s)
+            await self.pause(pause_s)
 
-    def open_stream(
+    async def open_stream(
         self,
         endpoint: str,
         path: str,
@@ -224,7 +253,7 @@ class Session:
         headers: Mapping[str, str],
         idle_timeout_s: float,
         head_timeout_s: float | None = None,
-    ) -> Response:
+    ) -> AsyncResponse:
         """POSTs `body` and returns the answer, which must be a stream. One attempt, to one endpoint.
 
         head_timeout_s: how long the first message may take; None: the client's timeout_s.
@@ -241,16 +270,90 @@ class Session:
             headers={**headers, **header_of(token)},
         )
         try:
-            response = self._transport.send(request)
+            response = await self._transport.send(request)
             if response.status == 200:
                 self._endpoints.answered()
                 return response
             try:
-                raise _error_answer(response.status, response.read(), endpoint, repeatable=True)
+                raise _error_answer(response.status, await response.read(), endpoint, repeatable=True)
             finally:
                 response.close()
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=True) from error
+
+    async def token(self, endpoint: str, *, instead_of: str | None = None) -> str:
+        """The user's token, "" without a user; another one than `instead_of`, which was refused."""
+        if self._tokens is None:
+            return ""
+        attempt = _Attempt(
+            endpoint,
+            connect_timeout_s=self._connect_timeout_s,
+            read_timeout_s=self.timeout_s,
+            repeatable=True,
+        )
+        return await self._token(self._tokens, attempt, instead_of)
+
+    async def _token(self, tokens: Tokens, attempt: _Attempt, refused: str | None = None) -> str:
+        async def ask(path: str, body: Json) -> Json:
+            return await self._attempt(replace(attempt, repeatable=True, stream=False), path, body, "")
+
+        if refused is None:
+            return await tokens.get(ask, attempt.read_timeout_s)
+        return await tokens.renew(refused, ask, attempt.read_timeout_s)
+
+    async def _attempt_as_user(self, attempt: _Attempt, path: str, body: Json) -> Json:
+        """One attempt with the user's token, and one more with a new token if it is refused for its token."""
+        if self._tokens is None:
+            return await self._attempt(attempt, path, body, "")
+        token = await self._token(self._tokens, attempt)
+        try:
+            return await self._attempt(attempt, path, body, token)
+        except EtcdError as error:
+            if not is_about_the_token(error):
+                raise
+        return await self._attempt(attempt, path, body, await self._token(self._tokens, attempt, token))
+
+    async def _attempt(self, attempt: _Attempt, path: str, body: Json, token: str) -> Json:
+        endpoint, repeatable = attempt.endpoint, attempt.repeatable
+        request = Request(
+            url=endpoint + path,
+            body=_encoded(body),
+            connect_timeout_s=max(attempt.connect_timeout_s, _MIN_ATTEMPT_S),
+            read_timeout_s=max(attempt.read_timeout_s, _MIN_ATTEMPT_S),
+            headers=header_of(token),
+        )
+        began_s = self.clock()
+        try:
+            response = await self._transport.send(request)
+            logger.debug("%s: %s in %.1f ms", request.url, response.status, 1000 * (self.clock() - began_s))
+            try:
+                if response.status != 200:
+                    raise _error_answer(
+                        response.status, await response.read(), endpoint, repeatable=repeatable
+                    )
+                content = await response.read()
+            finally:
+                response.close()
+        except TransportError as error:
+            raise no_answer(error, endpoint, repeatable=repeatable) from error
+        if not attempt.stream:
+            return decode(content, endpoint)
+        lines = content.split(b"\n", 1)
+        return result_of_frame(decode(lines[0], endpoint), endpoint, repeatable=repeatable)
+
+
+class Session(BaseSession):
+    """A session whose calls block. Thread-safe. The options are those of `BaseSession`."""
+
+    def __init__(self, endpoints: tuple[str, ...], transport: Transport, **options: Any) -> None:
+        super().__init__(endpoints, BlockingTransport(transport), THREADS, **options)
+        self._blocking_transport = transport
+
+    call = blocking(BaseSession.call_async)
+    close = blocking(BaseSession.close_async)
+    in_order = blocking(BaseSession.in_order_async)
+    preferred = blocking(BaseSession.preferred_async)
+    rotate = blocking(BaseSession.rotate_async)
 
     def open_page(
         self, endpoint: str, method: str, target: str, body: Json, *, idle_timeout_s: float | None = None
@@ -274,69 +377,11 @@ class Session:
             method=method,
         )
         try:
-            response = self._transport.send(request)
+            response = self._blocking_transport.send(request)
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=method == "GET") from error
         self._endpoints.answered()
         return response
-
-    def token(self, endpoint: str, *, instead_of: str | None = None) -> str:
-        """The user's token, "" without a user; another one than `instead_of`, which was refused."""
-        if self._tokens is None:
-            return ""
-        attempt = _Attempt(
-            endpoint,
-            connect_timeout_s=self._connect_timeout_s,
-            read_timeout_s=self.timeout_s,
-            repeatable=True,
-        )
-        return self._token(self._tokens, attempt, instead_of)
-
-    def _token(self, tokens: Tokens, attempt: _Attempt, refused: str | None = None) -> str:
-        def ask(path: str, body: Json) -> Json:
-            return self._attempt(replace(attempt, repeatable=True, stream=False), path, body, "")
-
-        if refused is None:
-            return tokens.get(ask, attempt.read_timeout_s)
-        return tokens.renew(refused, ask, attempt.read_timeout_s)
-
-    def _attempt_as_user(self, attempt: _Attempt, path: str, body: Json) -> Json:
-        """One attempt with the user's token, and one more with a new token if it is refused for its token."""
-        if self._tokens is None:
-            return self._attempt(attempt, path, body, "")
-        token = self._token(self._tokens, attempt)
-        try:
-            return self._attempt(attempt, path, body, token)
-        except EtcdError as error:
-            if not is_about_the_token(error):
-                raise
-        return self._attempt(attempt, path, body, self._token(self._tokens, attempt, token))
-
-    def _attempt(self, attempt: _Attempt, path: str, body: Json, token: str) -> Json:
-        endpoint, repeatable = attempt.endpoint, attempt.repeatable
-        request = Request(
-            url=endpoint + path,
-            body=_encoded(body),
-            connect_timeout_s=max(attempt.connect_timeout_s, _MIN_ATTEMPT_S),
-            read_timeout_s=max(attempt.read_timeout_s, _MIN_ATTEMPT_S),
-            headers=header_of(token),
-        )
-        began_s = self.clock()
-        try:
-            response = self._transport.send(request)
-            logger.debug("%s: %s in %.1f ms", request.url, response.status, 1000 * (self.clock() - began_s))
-            try:
-                if response.status != 200:
-                    raise _error_answer(response.status, response.read(), endpoint, repeatable=repeatable)
-                content = response.read()
-            finally:
-                response.close()
-        except TransportError as error:
-            raise no_answer(error, endpoint, repeatable=repeatable) from error
-        if not attempt.stream:
-            return decode(content, endpoint)
-        lines = content.split(b"\n", 1)
-        return result_of_frame(decode(lines[0], endpoint), endpoint, repeatable=repeatable)
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,3 +88,60 @@ class Transport(Protocol):
     def close(self) -> None:
         """Closes idle connections. Open streams are ended by who opened them."""
         ...
+
+
+class AsyncResponse(Protocol):
+    """A `Response` as the coroutines of the library use it (see runtime.py)."""
+
+    status: int
+
+    async def read(self) -> bytes: ...
+
+    async def chunk(self) -> bytes:
+        """The next part of the body; empty at its end."""
+        ...
+
+    def abort(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class AsyncTransport(Protocol):
+    """A `Transport` as the coroutines of the library use it."""
+
+    async def send(self, request: Request) -> AsyncResponse: ...
+
+    async def close(self) -> None: ...
+
+
+class BlockingTransport:
+    """An `AsyncTransport` that blocks, made of a `Transport`."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def send(self, request: Request) -> AsyncResponse:
+        return _BlockingResponse(self._transport.send(request))
+
+    async def close(self) -> None:
+        self._transport.close()
+
+
+class _BlockingResponse:
+    def __init__(self, response: Response) -> None:
+        self.status = response.status
+        self._response = response
+        self._chunks: Iterator[bytes] | None = None
+
+    async def read(self) -> bytes:
+        return self._response.read()
+
+    async def chunk(self) -> bytes:
+        self._chunks = self._chunks or self._response.chunks()
+        return next(self._chunks, b"")
+
+    def abort(self) -> None:
+        self._response.abort()
+
+    def close(self) -> None:
+        self._response.close()

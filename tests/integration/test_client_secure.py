@@ -130,8 +130,8 @@ def test_many_threads_renew_one_token(client: Client) -> None:
     renewed: list[str] = []
     authenticate = tokens._authenticate
 
-    def counted(asking: object) -> str:
-        renewed.append(authenticate(asking))  # type: ignore[arg-type]
+    async def counted(asking: object) -> str:
+        renewed.append(await authenticate(asking))  # type: ignore[arg-type]
         return renewed[-1]
 
     tokens._token, tokens._authenticate = "expired.4", counted  # type: ignore[method-assign, assignment]

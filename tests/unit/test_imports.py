@@ -38,7 +38,7 @@ def imported(code: str) -> set[str]:
     ("code", "most"),
     [
         ("import etcd_client", 65),
-        (f"from etcd_client.ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 114),
+        (f"from etcd_client.ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
         ("from etcd_agent.cli.main import main", 300),
     ],
 )

@@ -45,8 +45,8 @@ def functions() -> Iterator[Callable[..., Any]]:
     lease = Lease(client._session, 7, 5)
     registration = registry.Registration(client, "k", "h:1")
     for owner in (client, lease, config, service, registration):
-        for name, member in vars(type(owner)).items():
-            if inspect.isfunction(member) and not name.startswith("_") and name != "bytes_of":
+        for name, member in inspect.getmembers(type(owner), inspect.isfunction):
+            if member.__module__.startswith("etcd_client") and name[0] != "_" and name != "bytes_of":
                 yield getattr(owner, name)
     for module in (ops, compare):
         for name, member in vars(module).items():

@@ -10,6 +10,7 @@ import pytest
 
 from etcd_client import Client, OutcomeUnknown, Unauthenticated, Unavailable
 from etcd_client.connection.auth import AUTHENTICATE, Credentials, Tokens
+from etcd_client.connection.runtime import finish
 from etcd_client.connection.transport import ConnectionLost
 from tests.unit.client.fakes import A, B, FakeTransport, Stream, cancelled, created, ok, put_events, refused
 
@@ -95,7 +96,7 @@ def test_a_watch_without_permission_fails_after_one_new_token() -> None:
 def test_waiting_for_the_token_of_another_thread_has_a_limit() -> None:
     tokens = Tokens(Credentials("app", "secret"))
     with tokens._lock, pytest.raises(Unavailable, match="another thread"):
-        tokens.get(lambda path, body: {}, 0.01)
+        finish(tokens.get(None, 0.01))  # type: ignore[arg-type]
 
 
 def test_no_text_contains_the_password() -> None:
