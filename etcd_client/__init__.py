@@ -6,7 +6,8 @@
     client.put("/app/db", "postgres://db1/app")
     for batch in client.watch(prefix="/app/", start_revision=1): ...
 
-`docs/client.md` is the guide; `etcd_client.errors` draws the error tree.
+`etcd_client.aio` has the same names for asyncio. `docs/client.md` is the guide;
+`etcd_client.errors` draws the error tree.
 """
 
 from importlib import import_module
@@ -20,11 +21,13 @@ from etcd_client.errors import (
     Closed,
     ClusterChanged,
     Compacted,
+    Conflict,
     Corrupt,
     EtcdError,
     FailedPrecondition,
     FutureRevision,
     InvalidArgument,
+    LeaseLost,
     NoSpace,
     NotFound,
     NotNow,
@@ -34,6 +37,7 @@ from etcd_client.errors import (
     RequestError,
     ServerError,
     StoreReplaced,
+    TimedOut,
     TooManyRequests,
     Unauthenticated,
     Unavailable,
@@ -59,18 +63,26 @@ if TYPE_CHECKING:
     from etcd_client.follow import Follow, Listing
     from etcd_client.lease import Lease
     from etcd_client.live import Changes, LiveConfig, Snapshot
-    from etcd_client.lock import Lock
+    from etcd_client.recipes.barrier import Barrier, DoubleBarrier
+    from etcd_client.recipes.election import Election, Leaders, Leadership
+    from etcd_client.recipes.lock import Lock
+    from etcd_client.recipes.queue import Queue
+    from etcd_client.recipes.transaction import Transaction
     from etcd_client.watch import Watch
 
 __all__ = [
     "BadAnswer",
+    "Barrier",
     "Changes",
     "Client",
     "Closed",
     "ClusterChanged",
     "Compacted",
+    "Conflict",
     "Corrupt",
     "DeleteResult",
+    "DoubleBarrier",
+    "Election",
     "EtcdError",
     "Event",
     "EventKind",
@@ -79,8 +91,11 @@ __all__ = [
     "FutureRevision",
     "InvalidArgument",
     "KeyValue",
+    "Leaders",
+    "Leadership",
     "Lease",
     "LeaseInfo",
+    "LeaseLost",
     "Listing",
     "LiveConfig",
     "Lock",
@@ -92,6 +107,7 @@ __all__ = [
     "OutcomeUnknown",
     "PermissionDenied",
     "PutResult",
+    "Queue",
     "RangeResult",
     "RequestError",
     "ServerError",
@@ -99,7 +115,9 @@ __all__ = [
     "Srv",
     "Status",
     "StoreReplaced",
+    "TimedOut",
     "TooManyRequests",
+    "Transaction",
     "TxnResult",
     "Unauthenticated",
     "Unavailable",
@@ -116,12 +134,15 @@ __all__ = [
 _LATER = {
     "registry": "",
     "Lease": "lease",
-    "Lock": "lock",
     "Watch": "watch",
-    "Follow": "follow",
-    "Listing": "follow",
+    "Lock": "recipes.lock",
+    "Queue": "recipes.queue",
+    "Transaction": "recipes.transaction",
+    **dict.fromkeys(("Barrier", "DoubleBarrier"), "recipes.barrier"),
+    **dict.fromkeys(("Election", "Leaders", "Leadership"), "recipes.election"),
+    **dict.fromkeys(("Follow", "Listing"), "follow"),
+    **dict.fromkeys(("Changes", "LiveConfig", "Snapshot"), "live"),
 }
-_LATER |= {"Changes": "live", "LiveConfig": "live", "Snapshot": "live"}
 
 
 def __getattr__(name: str) -> Any:

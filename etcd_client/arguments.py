@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 @runtime_checkable
 class _ClientLike(Protocol):
-    """A Client, or what stands for one in a program's own tests."""
+    """A Client, whose module imports this one."""
 
     def get_prefix(self, prefix: Any) -> Any: ...
 
@@ -30,14 +30,14 @@ class _Writable(Protocol):
 # what is expected, its types, the arguments that are this
 _ROWS: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("bytes or str", (bytes, str, bytearray, memoryview), "key range_end value prefix"),
-    ("an int", (int,), "revision start_revision limit ttl_s lease_id"),
+    ("an int", (int,), "revision start_revision limit ttl_s lease_id count"),
     ("an int", (int,), "min_mod_revision max_mod_revision min_create_revision max_create_revision"),
     ("a Lease or its id", (SupportsIndex,), "lease"),
     ("a number of seconds", (int, float), "timeout_s connect_timeout_s idle_timeout_s"),
     ("True or False", (bool,), "prev_kv ignore_value ignore_lease serializable linearizable physical keys"),
     ("True or False", (bool,), "keys_only count_only progress_notify puts deletes insecure_skip_tls_verify"),
     ("a str", (str,), "sort_order sort_target endpoint user token server_name name address text"),
-    ("a function", (Callable,), "on_change on_lost condition"),
+    ("a function", (Callable,), "on_change on_lost condition function"),
     ("a str or a function that returns it", (str, Callable), "password"),
     ("a path", (str, PathLike), "ca_file"),
     ("an open binary file", (_Writable,), "file"),

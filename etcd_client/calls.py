@@ -16,7 +16,7 @@ from etcd_client import ops
 from etcd_client.arguments import check, check_given
 from etcd_client.compare import Compare
 from etcd_client.connection.auth import Credentials, GivenToken, Tokens
-from etcd_client.connection.runtime import Runtime, Scope
+from etcd_client.connection.runtime import Runtime, Scope, With
 from etcd_client.connection.session import BaseSession, parse_endpoints, parsed
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
@@ -99,7 +99,7 @@ class BaseClient(Scope, Generic[W]):
         srv = endpoints if isinstance(endpoints, Srv) else None
         server_name = server_name or (srv.server_name if srv else None)
         self.random = random or Random()
-        tokens = GivenToken(token) if token else None
+        tokens: Tokens | None = GivenToken(token) if token else None
         if user and not token:
             tokens = Tokens(Credentials(user, password), self._runtime)
         tls = Tls(ca_file, cert, server_name, insecure_skip_tls_verify)
@@ -377,3 +377,13 @@ class BaseClient(Scope, Generic[W]):
             header = parsed(Header.from_json, answer, answered_by)
             self._session.history.record(before, header, linearizable=True)
         return parsed(parse, answer, answered_by)
+
+
+def runtime_of(client: BaseClient[Any], user: Scope) -> Runtime:
+    """The runtime of the client that `user` was given. Raises TypeError if only one of them blocks."""
+    check(client=client)
+    if isinstance(user, With) and not isinstance(client, With):
+        raise TypeError("client: expected an etcd_client.Client, got one of etcd_client.aio")
+    if hasattr(user, "__aenter__") and isinstance(client, With):
+        raise TypeError("client: expected an etcd_client.aio.Client, got one that blocks")
+    return client._runtime

@@ -7,9 +7,10 @@ that reads a key does without them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from etcd_client.arguments import check, check_given
+from etcd_client.arguments import check
 from etcd_client.calls import BaseClient
 from etcd_client.connection.runtime import THREADS, With, blocking, finish
 from etcd_client.connection.session import Session
@@ -19,9 +20,15 @@ from etcd_client.connection.transport import Transport
 if TYPE_CHECKING:
     from etcd_client.connection.pages import Pages
     from etcd_client.lease import Lease
-    from etcd_client.lock import Lock
+    from etcd_client.recipes.barrier import Barrier, DoubleBarrier
+    from etcd_client.recipes.election import Election
+    from etcd_client.recipes.lock import Lock
+    from etcd_client.recipes.queue import Queue
+    from etcd_client.recipes.transaction import Transaction
     from etcd_client.v2.keys import KeysV2
     from etcd_client.watch import Watch
+
+T = TypeVar("T")
 
 
 def _over_requests(tls: Tls) -> Transport:
@@ -82,13 +89,66 @@ class Client(BaseClient["Watch"], With):
         """A lock that one program at a time has, for `with`: it waits, and releases at the end of the block.
 
         ttl_s: after how long the others go on when this program dies. timeout_s: how long to wait, by
-        default without a limit; then Unavailable is raised.
+        default without a limit; then TimedOut is raised.
         """
-        from etcd_client.lock import Lock
+        from etcd_client.recipes.lock import Lock
 
-        check(name=name, ttl_s=ttl_s)
-        check_given(timeout_s=timeout_s)
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
+
+    def semaphore(self, name: str, limit: int, *, ttl_s: int = 60, timeout_s: float | None = None) -> Lock:
+        """A lock that up to `limit` programs have at a time. All of them must give the same limit."""
+        from etcd_client.recipes.lock import Lock
+
+        return Lock(self, name, limit=limit, ttl_s=ttl_s, timeout_s=timeout_s)
+
+    def election(self, name: str) -> Election:
+        """An election, to take part in or to observe."""
+        from etcd_client.recipes.election import Election
+
+        return Election(self, name)
+
+    def barrier(self, name: str) -> Barrier:
+        """A barrier that one program holds and others wait at."""
+        from etcd_client.recipes.barrier import Barrier
+
+        return Barrier(self, name)
+
+    def double_barrier(
+        self, name: str, count: int, *, ttl_s: int = 60, timeout_s: float | None = None
+    ) -> DoubleBarrier:
+        """For `with`: `count` programs begin the block together, and continue when all have ended it.
+
+        ttl_s as for `lock`. timeout_s: how long each of the two waits may take.
+        """
+        from etcd_client.recipes.barrier import DoubleBarrier
+
+        return DoubleBarrier(self, name, count, ttl_s=ttl_s, timeout_s=timeout_s)
+
+    def queue(self, name: str) -> Queue:
+        """A queue of values, first in, first out, for any number of producers and consumers."""
+        from etcd_client.recipes.queue import Queue
+
+        return Queue(self, name)
+
+    def transaction(self) -> Transaction:
+        """For `with`: its writes are made together at the end of the block, if nothing that it has read has
+        changed; otherwise Conflict is raised. `transact` also tries again."""
+        from etcd_client.recipes.transaction import Transaction
+
+        return Transaction(self)
+
+    def transact(self, function: Callable[[Transaction], T], *, timeout_s: float | None = None) -> T:
+        """Calls `function` with a new transaction until that commits; returns the result of the last call.
+
+        timeout_s: after how long Conflict is raised instead of trying again; by default never.
+        """
+        from etcd_client.recipes.transaction import Transaction, repeat
+
+        async def call(transaction: Transaction) -> T:
+            return function(transaction)
+
+        check(function=function)
+        return finish(repeat(self, Transaction, call, timeout_s))
 
     def keys_v2(self) -> KeysV2:
         """The keys of the v2 API, for the same user (HTTP Basic)."""

@@ -4,6 +4,7 @@
     ├── RequestError               the caller's fault: the same request will fail again
     │   ├── InvalidArgument        key not provided, too many operations in a txn, duplicate key, ...
     │   ├── NotFound               the lease or member named in the request does not exist
+    │   │   └── LeaseLost          the key that held a lock, a leadership or a place in a barrier is gone
     │   ├── FailedPrecondition     the lease already exists, ...
     │   ├── OutOfRange             a revision or TTL outside what the server accepts
     │   │   ├── Compacted          the revision is gone; compact_revision says where history begins, if known
@@ -14,6 +15,8 @@
     ├── NotNow                     nothing was done (or it was a read): the same request may succeed later
     │   ├── Unreachable            no endpoint accepted a connection
     │   ├── Unavailable            no leader, leader changed, server stopping, request timed out
+    │   │   └── TimedOut           a recipe has waited for its `timeout_s`
+    │   ├── Conflict               a key that a transaction has read was changed before its commit
     │   ├── TooManyRequests
     │   └── NoSpace                the space quota or the disk is full; writes are refused until there is room
     ├── OutcomeUnknown             a write may or may not have been done: read before deciding; never repeated
@@ -59,6 +62,10 @@ class InvalidArgument(RequestError):
 
 class NotFound(RequestError):
     """What the request names (a lease, a member) does not exist."""
+
+
+class LeaseLost(NotFound):
+    """The key that held a lock, a leadership or a place in a barrier is gone, or must be assumed to be."""
 
 
 class FailedPrecondition(RequestError):
@@ -108,6 +115,14 @@ class Unreachable(NotNow):
 
 class Unavailable(NotNow):
     """The server cannot serve at present (no leader, stopping), or a read got no answer in time."""
+
+
+class TimedOut(Unavailable):
+    """A lock, a barrier or a queue was waited for as long as `timeout_s` allows."""
+
+
+class Conflict(NotNow):
+    """A key that a transaction has read was changed before its commit; nothing was written."""
 
 
 class TooManyRequests(NotNow):

@@ -15,14 +15,14 @@ import logging
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
-from types import TracebackType
+from typing import Any
 
 from etcd_client.arguments import check
-from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
-from etcd_client.client import Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
+from etcd_client.connection.runtime import Scope, With, finish
 from etcd_client.errors import ClusterChanged, Compacted, EtcdError, StoreReplaced
 from etcd_client.types import BytesLike, KeyValue, WatchBatch
-from etcd_client.watch import Watch
+from etcd_client.watch import BaseWatch
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ class Listing:
     cluster_id: int
 
 
-class Follow:
+class BaseFollow(Scope):
     """An iterator of Listing and WatchBatch; the first item is a Listing.
 
     `next` raises the errors of the listing (see etcd_client.errors) and may be called again afterwards: it
@@ -46,16 +46,17 @@ class Follow:
     """
 
     def __init__(
-        self, client: Client, prefix: BytesLike, *, idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S
+        self, client: BaseClient[Any], prefix: BytesLike, *, idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S
     ) -> None:
-        check(client=client, prefix=prefix, idle_timeout_s=idle_timeout_s)
+        runtime_of(client, self)
+        check(prefix=prefix, idle_timeout_s=idle_timeout_s)
         self.replacements = client.replacements
         self._client = client
         self._prefix = prefix
         self._idle_timeout_s = idle_timeout_s
         self._lock = threading.Lock()
         self._cancelled = False
-        self._watch: Watch | None = None
+        self._watch: BaseWatch | None = None
         self._listing_error: EtcdError | None = None
 
     @property
@@ -63,15 +64,12 @@ class Follow:
         watch = self._watch
         return self._listing_error or (watch.last_error if watch else None)
 
-    def __iter__(self) -> Iterator[Listing | WatchBatch]:
-        return self
-
-    def __next__(self) -> Listing | WatchBatch:
+    async def _next(self) -> Listing | WatchBatch | None:
         while not self._cancelled:
             if self._watch is None:
-                return self._list()
+                return await self._list()
             try:
-                return next(self._watch)
+                return await self._watch._next()
             except (Compacted, ClusterChanged) as error:
                 log = logger.warning if isinstance(error, StoreReplaced) else logger.info
                 log("follow %r: %s; listing again", self._prefix, error)
@@ -80,14 +78,9 @@ class Follow:
                 # A watch that has raised is over; the next call starts with a new listing.
                 self._watch, self._listing_error = None, error
                 raise
-        raise StopIteration
+        return None
 
-    def __enter__(self) -> Follow:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def _exit(self, error: BaseException | None) -> None:
         self.cancel()
 
     def cancel(self) -> None:
@@ -97,11 +90,11 @@ class Follow:
             if self._watch is not None:
                 self._watch.cancel()
 
-    def _list(self) -> Listing:
+    async def _list(self) -> Listing:
         while True:
             replacements = self._client.replacements
             try:
-                found = self._client.get_prefix(self._prefix)
+                found = await self._client._get_prefix(self._prefix)
             except EtcdError as error:
                 self._listing_error = error
                 raise
@@ -118,3 +111,15 @@ class Follow:
             if self._cancelled:
                 watch.cancel()
         return Listing(found.revision, found.kvs, found.cluster_id)
+
+
+class Follow(BaseFollow, With):
+    """Follows a prefix; `next` blocks."""
+
+    def __iter__(self) -> Iterator[Listing | WatchBatch]:
+        return self
+
+    def __next__(self) -> Listing | WatchBatch:
+        if (item := finish(self._next())) is None:
+            raise StopIteration
+        return item

@@ -15,17 +15,18 @@ server can be reached, the last values stay in force.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from types import MappingProxyType, TracebackType
+from inspect import isawaitable
+from types import MappingProxyType
+from typing import Any
 
 from etcd_client.arguments import check, check_given
-from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
-from etcd_client.client import Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
+from etcd_client.connection.runtime import Condition, Scope, Task, With, blocking, finish
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError
-from etcd_client.follow import Follow, Listing
+from etcd_client.follow import BaseFollow, Listing
 from etcd_client.types import BytesLike, EventKind, WatchBatch, to_bytes
 
 logger = logging.getLogger(__name__)
@@ -51,41 +52,50 @@ class Changes:
     removed: frozenset[str]
 
 
-class LiveConfig(Mapping[str, str]):
+class BaseLiveConfig(Scope, Mapping[str, str]):
     """The keys under `prefix` as a read-only mapping that follows the store.
 
-    The constructor loads the prefix and raises the errors of `etcd_client.errors` if it cannot. After that
-    a thread follows it until `close`, through every loss of servers; `healthy` and `last_error` tell how it
-    goes. `on_change` is called in that thread, in order of revisions, after the new values are in force;
+    It loads the prefix, and raises the errors of `etcd_client.errors` if it cannot. After that a thread or
+    task follows it until `close`, through every loss of servers; `healthy` and `last_error` tell how it
+    goes. `on_change` is called from there, in order of revisions, after the new values are in force;
     an exception that it raises is logged and stops nothing. Reading is safe from every thread; `snapshot`
     gives a state that stays as it is, for reading several values that belong together.
     """
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient[Any],
         prefix: BytesLike,
-        on_change: Callable[[Changes], None] | None = None,
+        on_change: Callable[[Changes], object] | None = None,
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
     ) -> None:
-        check(client=client, prefix=prefix)
+        self._runtime = runtime_of(client, self)
+        check(prefix=prefix)
         check_given(on_change=on_change)
         self._prefix = to_bytes(prefix)
         self._on_change = on_change
         self._client = client
-        self._follow = Follow(client, self._prefix, idle_timeout_s=idle_timeout_s)
+        self._follow = BaseFollow(client, self._prefix, idle_timeout_s=idle_timeout_s)
         self._backoff = Backoff(client.random)
-        self._closing = threading.Event()
-        self._moved = threading.Condition()
+        self._closing = self._runtime.flag()
+        self._moved = Condition(self._runtime)
         self._ended = False
         self._replacements = -1
         self._state = Snapshot(0, MappingProxyType({}))
-        self._advance(next(self._follow))
-        self._thread = threading.Thread(
-            target=self._run, name=f"etcd-live-{self._prefix.decode('utf-8', 'replace')}", daemon=True
-        )
-        self._thread.start()
+        self._task: Task | None = None
+        self._constructed()
+
+    def _constructed(self) -> None:
+        """A class whose calls block loads the prefix here."""
+
+    async def _load(self) -> None:
+        if (listing := await self._follow._next()) is None:
+            raise Closed("the live configuration is closed")
+        self._advance(listing)
+
+    def _start(self) -> None:
+        self._task = self._runtime.start(self._run(), f"etcd-live-{self._prefix.decode('utf-8', 'replace')}")
 
     def __getitem__(self, key: str) -> str:
         return self._state.values[key]
@@ -99,13 +109,13 @@ class LiveConfig(Mapping[str, str]):
     def __repr__(self) -> str:
         return f"<LiveConfig {self._prefix!r} revision {self.revision}, {len(self)} keys>"
 
-    def __enter__(self) -> LiveConfig:
-        return self
+    async def _enter(self) -> None:
+        if self._task is None:
+            await self._load()
+            self._start()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
+    async def _exit(self, error: BaseException | None) -> None:
+        await self._close()
 
     @property
     def revision(self) -> int:
@@ -135,7 +145,7 @@ class LiveConfig(Mapping[str, str]):
         """The value of `key` as it is stored. Raises KeyError."""
         return to_bytes(self[key])
 
-    def wait_for(self, revision: int, timeout_s: float) -> bool:
+    async def _wait_for(self, revision: int, timeout_s: float) -> bool:
         """Waits until the values include `revision` (as returned by a put under the prefix).
 
         False when `timeout_s` is over, or when following has ended.
@@ -143,52 +153,52 @@ class LiveConfig(Mapping[str, str]):
         check(revision=revision, timeout_s=timeout_s)
 
         def reached() -> bool:
-            return self.revision >= revision and not self._outdated
+            # In this order: `_advance` replaces the values before they stop being outdated.
+            return not self._outdated and self.revision >= revision
 
-        with self._moved:
-            self._moved.wait_for(lambda: reached() or self._ended, timeout_s)
-            return reached()
+        await self._moved.wait_for(lambda: reached() or self._ended, timeout_s)
+        return reached()
 
-    def close(self) -> None:
+    async def _close(self) -> None:
         """Stops following; the last values stay readable. May be called from `on_change`."""
         self._closing.set()
         self._follow.cancel()
-        if self._thread is not threading.current_thread():
-            self._thread.join()
+        if self._task is not None:
+            await self._task.stop()
 
     @property
     def _outdated(self) -> bool:
         """The values are those of a store that was replaced since."""
         return self._replacements != self._client.replacements
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         try:
             while not self._closing.is_set():
                 try:
-                    item = next(self._follow)
-                except (StopIteration, Closed):
+                    item = await self._follow._next()
+                except Closed:
                     return
                 except EtcdError as error:
                     logger.warning("live configuration %r: %s; keeping the last values", self._prefix, error)
-                    self._closing.wait(self._backoff.next_s())
+                    await self._runtime.wait(self._closing, self._backoff.next_s())
                     continue
+                if item is None:
+                    return
                 self._backoff.reset()
                 changes = self._advance(item)
                 if changes is not None:
-                    self._tell(changes)
+                    await self._tell(changes)
         finally:
-            with self._moved:
-                self._ended = True
-                self._moved.notify_all()
+            self._ended = True
+            self._moved.notify()
 
     def _advance(self, item: Listing | WatchBatch) -> Changes | None:
         """Puts the state after `item` in force; what that changed, None for nothing."""
         before = self._state.values
         after = self._listed(item) if isinstance(item, Listing) else self._changed(before, item)
-        with self._moved:
-            self._state = Snapshot(item.revision, before if after == before else MappingProxyType(after))
-            self._replacements = self._follow.replacements
-            self._moved.notify_all()
+        self._state = Snapshot(item.revision, before if after == before else MappingProxyType(after))
+        self._replacements = self._follow.replacements
+        self._moved.notify()
         changed = {key: value for key, value in after.items() if before.get(key) != value}
         removed = frozenset(before.keys() - after.keys())
         if not changed and not removed:
@@ -210,13 +220,24 @@ class LiveConfig(Mapping[str, str]):
     def _relative(self, key: bytes) -> str:
         return _text(key[len(self._prefix) :])
 
-    def _tell(self, changes: Changes) -> None:
+    async def _tell(self, changes: Changes) -> None:
         if self._on_change is None:
             return
         try:
-            self._on_change(changes)
+            if isawaitable(result := self._on_change(changes)):
+                await result
         except Exception:
             logger.exception("on_change failed for revision %d of %r", changes.revision, self._prefix)
+
+
+class LiveConfig(BaseLiveConfig, With):
+    """A live configuration that a thread keeps current. The constructor loads it."""
+
+    def _constructed(self) -> None:
+        finish(self._enter())
+
+    wait_for = blocking(BaseLiveConfig._wait_for)
+    close = blocking(BaseLiveConfig._close)
 
 
 def _text(stored: bytes) -> str:

@@ -22,17 +22,18 @@ import logging
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from types import TracebackType
+from inspect import isawaitable
 from typing import Any
 
 from etcd_client.arguments import check, check_given
-from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.client import Client
+from etcd_client.connection.runtime import Condition, Scope, Task, With, blocking, finish
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import EtcdError, NotFound, RequestError
-from etcd_client.lease import Lease
-from etcd_client.live import LiveConfig
-from etcd_client.types import BytesLike, to_bytes
+from etcd_client.lease import BaseLease
+from etcd_client.live import BaseLiveConfig
+from etcd_client.types import BytesLike, KeyValue, to_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -99,10 +100,10 @@ def parse(name: str, value: BytesLike) -> Endpoint:
     return Endpoint(name, check_address(address), metadata if isinstance(metadata, dict) else {})
 
 
-class Registration:
+class BaseRegistration(Scope):
     """Keeps `key` in the store, saying `address` and `metadata`, from `start` to `stop`.
 
-    Its lease of `ttl_s` seconds is kept alive by a thread, which also makes lease and key again when they
+    Its lease of `ttl_s` seconds is kept alive in the background. Lease and key are made again when they
     are lost, deleted, or forgotten by the store. `stop` takes the key away. `registered`: it stands there
     as far as is known; `last_error`: why not.
 
@@ -112,25 +113,26 @@ class Registration:
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient[Any],
         key: str,
         address: str,
         metadata: Mapping[str, Any] | None = None,
         *,
         ttl_s: int = DEFAULT_TTL_S,
     ) -> None:
-        check(client=client, key=key, address=address, ttl_s=ttl_s)
+        self._runtime = runtime_of(client, self)
+        check(key=key, address=address, ttl_s=ttl_s)
         check_given(metadata=metadata)
         self.key = key
         self.last_error: EtcdError | None = None
         self._client = client
         self._value = dump(check_address(address), metadata or {})
         self._ttl_s = ttl_s
-        self._lease: Lease | None = None
-        self._wake = threading.Event()
+        self._lease: BaseLease | None = None
+        self._wake = self._runtime.flag()
         self._stopping = False
-        self._thread: threading.Thread | None = None
-        self._ready = threading.Event()
+        self._task: Task | None = None
+        self._ready = self._runtime.flag()
 
     @property
     def registered(self) -> bool:
@@ -138,40 +140,36 @@ class Registration:
         return lease is not None and not lease.lost.is_set()
 
     def start(self) -> None:
-        """Registers, in a thread; does not wait for it."""
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name=f"register {self.key}", daemon=True)
-            self._thread.start()
+        """Registers in the background; does not wait for it."""
+        if self._task is None:
+            self._task = self._runtime.start(self._run(), f"register {self.key}")
 
-    def wait(self, timeout_s: float) -> bool:
+    async def _wait(self, timeout_s: float) -> bool:
         """Waits until the key stands in the store for the first time."""
         check(timeout_s=timeout_s)
-        return self._ready.wait(timeout_s)
+        return await self._runtime.wait(self._ready, timeout_s)
 
-    def stop(self) -> None:
+    async def _stop(self) -> None:
         """Takes the key away; takes at most as long as a request may. Otherwise the lease does it."""
         self._stopping = True
         self._wake.set()
-        if self._thread is not None:
-            self._thread.join(self._client.timeout_s)
+        if self._task is not None:
+            await self._runtime.shield(self._task.join(self._client.timeout_s))
 
-    def __enter__(self) -> Registration:
+    async def _enter(self) -> None:
         self.start()
-        return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.stop()
+    async def _exit(self, error: BaseException | None) -> None:
+        await self._stop()
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         backoff = Backoff(self._client.random, base_s=0.2, max_s=max(1.0, self._ttl_s / 2))
         while not self._stopping:
             try:
                 if self._lease is None or self._lease.lost.is_set():
-                    self._register()
+                    await self._register()
                 else:
-                    self._verify(self._lease)
+                    await self._verify(self._lease)
                 self.last_error = None
                 backoff.reset()
                 self._ready.set()
@@ -181,41 +179,41 @@ class Registration:
                 log("%s: not registered: %s", self.key, error)
                 self.last_error = error
                 pause_s = backoff.next_s()
-            self._wake.wait(pause_s)
+            await self._runtime.wait(self._wake, pause_s)
             self._wake.clear()
-        self._leave()
+        await self._leave()
 
-    def _register(self) -> None:
-        lease = self._client.lease(self._ttl_s)
+    async def _register(self) -> None:
+        lease = BaseLease(self._client._session, *await self._client._grant(self._ttl_s))
         try:
-            self._client.put(self.key, self._value, lease=lease)
+            await self._client._put(self.key, self._value, lease=lease)
         except RequestError:
-            lease.revoke()  # not to be left behind by each attempt
+            await lease._revoke()  # not to be left behind by each attempt
             raise
         if self._lease is not None:
-            self._lease.stop_keeping_alive()
+            await self._lease._stop_keeping_alive()
         self._lease = lease
         lease.keep_alive(on_lost=self._wake.set)
         logger.info("%s: registered", self.key)
 
-    def _verify(self, lease: Lease) -> None:
+    async def _verify(self, lease: BaseLease) -> None:
         """From time to time: is the key still there, and still ours?"""
-        found = self._client.get(self.key)
+        found = await self._client._get(self.key)
         if found is None:
             logger.warning("%s: was deleted; registering again", self.key)
             try:
-                self._client.put(self.key, self._value, lease=lease)
+                await self._client._put(self.key, self._value, lease=lease)
             except NotFound:
                 lease.lost.set()
                 self._wake.set()
         elif found.lease != lease.lease_id:
             logger.warning("%s: another program holds this key; give each endpoint its own key", self.key)
 
-    def _leave(self) -> None:
+    async def _leave(self) -> None:
         if self._lease is None:
             return
         try:
-            self._lease.revoke()
+            await self._lease._revoke()
             logger.info("%s: taken away", self.key)
         except NotFound:
             logger.info("%s: had run out", self.key)
@@ -223,35 +221,44 @@ class Registration:
             logger.warning("%s: %s; it runs out in %d s", self.key, error, self._ttl_s)
 
 
-class Service:
-    """The endpoints below `prefix` (end it with "/"), kept current by a thread until `close`.
+class Registration(BaseRegistration, With):
+    """A registration that a thread keeps."""
 
-    The constructor loads them, and raises the errors of `etcd_client.errors` if it cannot. `on_change` is
-    called with all endpoints after every change, in that thread. Iterating gives them now and after every
+    wait = blocking(BaseRegistration._wait)
+    stop = blocking(BaseRegistration._stop)
+
+
+class BaseService(Scope):
+    """The endpoints below `prefix` (end it with "/"), kept current by a thread or task until `close`.
+
+    It loads them, and raises the errors of `etcd_client.errors` if it cannot. `on_change` is called with all
+    endpoints after every change, from that thread or task. Iterating gives them now and after every
     change, and ends with `close`. Thread-safe; each iterator belongs to one thread.
     """
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient[Any],
         prefix: str,
-        on_change: Callable[[tuple[Endpoint, ...]], None] | None = None,
+        on_change: Callable[[tuple[Endpoint, ...]], object] | None = None,
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
     ) -> None:
-        check(client=client, prefix=prefix)
+        self._moved = Condition(runtime_of(client, self))
+        check(prefix=prefix)
         check_given(on_change=on_change)
         self.prefix = prefix
         self._on_change = on_change
-        self._moved = threading.Condition()
+        self._lock = threading.Lock()
         self._closed = False
         self._number = 0
         self._next = client.random.randrange(1 << 16)
         self._endpoints: tuple[Endpoint, ...] = ()
-        self._built = threading.Event()
-        self._live = LiveConfig(client, prefix, self._changed, idle_timeout_s=idle_timeout_s)
-        self._take(notify=False)
-        self._built.set()
+        self._live = BaseLiveConfig(client, prefix, self._changed, idle_timeout_s=idle_timeout_s)
+        self._constructed()
+
+    def _constructed(self) -> None:
+        """A class whose calls block loads the endpoints here."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
@@ -265,66 +272,80 @@ class Service:
 
     def pick(self) -> Endpoint:
         """The next endpoint, one after the other. Raises NoEndpoint."""
-        with self._moved:
+        with self._lock:
             if not self._endpoints:
                 raise NoEndpoint(f"no endpoint under {self.prefix}")
             self._next += 1
             return self._endpoints[self._next % len(self._endpoints)]
 
-    def wait_for(self, condition: Callable[[tuple[Endpoint, ...]], bool], timeout_s: float) -> bool:
+    async def _wait_for(self, condition: Callable[[tuple[Endpoint, ...]], bool], timeout_s: float) -> bool:
         """Waits until the endpoints satisfy `condition`; False when `timeout_s` is over."""
         check(condition=condition, timeout_s=timeout_s)
-        with self._moved:
-            self._moved.wait_for(lambda: condition(self._endpoints) or self._closed, timeout_s)
-            return condition(self._endpoints)
+        await self._moved.wait_for(lambda: condition(self._endpoints) or self._closed, timeout_s)
+        return condition(self._endpoints)
 
-    def close(self) -> None:
+    async def _close(self) -> None:
         """Ends following and every iterator; the last endpoints stay readable."""
-        with self._moved:
-            self._closed = True
-            self._moved.notify_all()
-        self._live.close()
+        self._closed = True
+        self._moved.notify()
+        await self._live._close()
+
+    async def _after(self, seen: int) -> tuple[int, tuple[Endpoint, ...]] | None:
+        """Waits for another state than the one with the number `seen`: its number and its endpoints."""
+        await self._moved.wait_for(lambda: self._closed or self._number != seen, None)
+        with self._lock:
+            return None if self._closed else (self._number, self._endpoints)
+
+    async def _enter(self) -> None:
+        if self._live._task is None:
+            await self._live._load()
+            self._take()
+            self._live._start()
+
+    async def _exit(self, error: BaseException | None) -> None:
+        await self._close()
+
+    async def _changed(self, changes: object) -> None:
+        if self._take() and self._on_change and isawaitable(result := self._on_change(self._endpoints)):
+            await result
+
+    def _take(self) -> bool:
+        """Put the present keys in force; False if the endpoints are the same."""
+        endpoints = _endpoints(self._live.snapshot().values)
+        with self._lock:
+            if endpoints == self._endpoints:
+                return False
+            self._endpoints = endpoints
+            self._number += 1
+        self._moved.notify()
+        return True
+
+
+class Service(BaseService, With):
+    """The endpoints of a service, kept current by a thread. The constructor loads them."""
+
+    def _constructed(self) -> None:
+        finish(self._enter())
+
+    wait_for = blocking(BaseService._wait_for)
+    close = blocking(BaseService._close)
 
     def __iter__(self) -> Iterator[tuple[Endpoint, ...]]:
         seen = -1
-        while True:
-            with self._moved:
-                self._moved.wait_for(lambda: self._closed or self._number != seen)  # noqa: B023 (at once)
-                if self._closed:
-                    return
-                seen, endpoints = self._number, self._endpoints
+        while state := finish(self._after(seen)):
+            seen, endpoints = state
             yield endpoints
-
-    def __enter__(self) -> Service:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def _changed(self, changes: object) -> None:
-        self._built.wait()
-        self._take(notify=True)
-
-    def _take(self, *, notify: bool) -> None:
-        """Put the present keys in force."""
-        endpoints = _endpoints(self._live.snapshot().values)
-        with self._moved:
-            if endpoints == self._endpoints:
-                return
-            self._endpoints = endpoints
-            self._number += 1
-            self._moved.notify_all()
-        if notify and self._on_change is not None:
-            self._on_change(endpoints)
 
 
 def find(client: Client, prefix: str) -> tuple[Endpoint, ...]:
     """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`."""
     check(client=client, prefix=prefix)
-    found = client.get_prefix(prefix).kvs
-    return _endpoints({_text(kv.key.removeprefix(to_bytes(prefix))): _text(kv.value) for kv in found})
+    return endpoints_in(client.get_prefix(prefix).kvs, prefix)
+
+
+def endpoints_in(kvs: tuple[KeyValue, ...], prefix: str) -> tuple[Endpoint, ...]:
+    """The endpoints in the keys of a prefix, by name."""
+    return _endpoints({_text(kv.key.removeprefix(to_bytes(prefix))): _text(kv.value) for kv in kvs})
 
 
 def _endpoints(values: Mapping[str, str]) -> tuple[Endpoint, ...]:

@@ -18,7 +18,7 @@ from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.data.watch import message_of
 from etcd_client.ctl.formats import show
 from etcd_client.ctl.settings import Settings, with_settings
-from etcd_client.lock import Lock
+from etcd_client.recipes.lock import Lock
 
 _ELECTION_TTL_S = 60
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)

@@ -26,7 +26,10 @@ RIGHT: dict[str, Any] = {
     "timeout_s": 1,
     "ttl_s": 5,
     "lease_id": 7,
+    "limit": 2,
+    "count": 2,
     "condition": bool,
+    "function": bool,
     "file": io.BytesIO(),
 }
 # The transport is an argument only for tests.
