@@ -262,7 +262,10 @@ def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.M
 
 def test_the_commands_of_the_agent() -> None:
     text = section(read("docs/agent.md"), "Commands")
-    assert {code(cells[0])[0].split()[0] for cells in rows(text)} == set(agent_cli.cli.commands)
+    assert {code(cells[0])[0].split()[0] for cells in rows(text)} == {
+        *agent_cli.cli.commands,
+        *agent_cli.MODULES,
+    }
 
 
 # --- the client -------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_agent.cli.main import MODULES
 from etcd_client.ctl import FAMILIES
 from etcd_client.ctl.formats import FORMATS
 
@@ -296,9 +297,10 @@ def entry_points() -> set[str]:
 
 
 def imported_by_name() -> set[str]:
-    """The modules with the commands and the output formats of etcd-pyctl."""
+    """The modules with the commands and the output formats of etcd-pyctl, and the agent's commands."""
     places = [place.partition(":")[0] for family in FAMILIES.values() for place in family.values()]
-    return {f"etcd_client.ctl.{name}" for name in (*places, *(f"formats.{name}" for name in FORMATS))}
+    of_ctl = {f"etcd_client.ctl.{name}" for name in (*places, *(f"formats.{name}" for name in FORMATS))}
+    return of_ctl | {f"etcd_agent.cli.{name}" for name in MODULES.values()}
 
 
 def test_every_module_is_used() -> None:

@@ -17,18 +17,26 @@ from typing import Any
 import click
 
 from etcd_agent.apply.audit import Audit
-from etcd_agent.cli.support import LoadConfig, applier_of, read, selected, store_of
+from etcd_agent.cli.support import (
+    LoadConfig,
+    applier_of,
+    read,
+    resource_argument,
+    selected,
+    store_of,
+)
+from etcd_agent.cli.terminal import json_option, progress
 from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import answer_of
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome
-from etcd_agent.model.settings import Resource
+from etcd_agent.model.settings import AgentConfig, Resource
 
 
 @click.command()
-@click.argument("name", metavar="RESOURCE")
+@resource_argument
 @click.option(
     "--force",
     is_flag=True,
@@ -36,44 +44,60 @@ from etcd_agent.model.settings import Resource
 )
 @click.pass_obj
 def apply(load_config: LoadConfig, name: str, force: bool) -> None:
-    """Apply a resource now, by the running agent if there is one."""
+    """Apply a resource now.
+
+    The running agent does it if there is one.
+    """
     config = load_config()
     (resource,) = selected(config, [name])
     arguments = {"resource": name, "force": "1" if force else ""}
     if is_locked(config.state_dir):
-        _end(order(config.state_dir, "/apply", arguments, _limit_s(resource)))
+        _end(_order(config, "/apply", arguments, _limit_s(resource)))
     logs.set_up(config.log_level, config.log_format)
     with state_lock(config.state_dir), store_of(config) as store:
         applier = applier_of(config)
-        _end(answer_of(applier.run(resource, read(config, store, resource), force=force)))
+        with progress(f"applying {name}"):
+            outcome = applier.run(resource, read(config, store, resource), force=force)
+    _end(answer_of(outcome))
 
 
 @click.command()
-@click.argument("name", metavar="RESOURCE")
+@resource_argument
 @click.option("--to", "number", type=int, metavar="N", help="a generation of history; default: the newest")
 @click.pass_obj
 def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
-    """Restore a saved generation of all files of a resource, with check, reload and health.
+    """Restore the previous files of a resource.
 
-    The present keys are then held: they are applied again when one of them changes, or by apply --force.
+    Restores a saved generation of all its files, with check, reload and health test. The present keys are
+    then held: they are applied again when one of them changes, or by apply --force.
+
+    \b
+    Examples:
+      etcd-py-agent rollback nginx
+      etcd-py-agent history nginx && etcd-py-agent rollback nginx --to 3
     """
     config = load_config()
     (resource,) = selected(config, [name])
     if is_locked(config.state_dir):
         arguments = {"resource": name, "to": "" if number is None else str(number)}
-        _end(order(config.state_dir, "/rollback", arguments, _limit_s(resource)))
+        _end(_order(config, "/rollback", arguments, _limit_s(resource)))
     logs.set_up(config.log_level, config.log_format)
-    with state_lock(config.state_dir):
-        _end(answer_of(applier_of(config).roll_back(resource, number)))
+    with state_lock(config.state_dir), progress(f"rolling back {name}"):
+        outcome = applier_of(config).roll_back(resource, number)
+    _end(answer_of(outcome))
 
 
 @click.command("accept-cluster")
 @click.pass_obj
 def accept_cluster(load_config: LoadConfig) -> None:
-    """Accept the store as it is now, another cluster or an older copy, and apply its keys."""
+    """Accept a replaced or restored store.
+
+    The agent keeps its files if another cluster responds, or an older copy of the same. This command
+    applies the keys that the store has now.
+    """
     config = load_config()
     if is_locked(config.state_dir):
-        _end(order(config.state_dir, "/accept-cluster", {}, 30.0))
+        _end(_order(config, "/accept-cluster", {}, 30.0))
     logs.set_up(config.log_level, config.log_format)
     config = replace(config, safety=replace(config.safety, accept_cluster=True))
     status = 0
@@ -81,13 +105,19 @@ def accept_cluster(load_config: LoadConfig) -> None:
         applier = applier_of(config)
         for resource in config.resources:
             try:
-                outcome: PassOutcome | AgentError = applier.run(resource, read(config, store, resource))
+                with progress(f"applying {resource.name}"):
+                    outcome: PassOutcome | AgentError = applier.run(resource, read(config, store, resource))
             except AgentError as error:
                 outcome = error
             answer = answer_of(outcome)
             click.echo(f"{resource.name}: {answer.get('message') or answer.get('error')}")
             status = status or int(answer["exit_status"])
     sys.exit(status)
+
+
+def _order(config: AgentConfig, path: str, arguments: dict[str, str], limit_s: float) -> Mapping[str, Any]:
+    with progress("waiting for the running agent"):
+        return order(config.state_dir, path, arguments, limit_s)
 
 
 def _end(answer: Mapping[str, Any]) -> None:
@@ -104,11 +134,11 @@ def _limit_s(resource: Resource) -> float:
 
 
 @click.command()
-@click.argument("name", metavar="RESOURCE")
-@click.option("--json", "as_json", is_flag=True, help="machine-readable")
+@resource_argument
+@json_option
 @click.pass_obj
 def history(load_config: LoadConfig, name: str, as_json: bool) -> None:
-    """Show what was applied to a resource, and the generations that a rollback can bring back."""
+    """List the applies and saved generations of a resource."""
     config = load_config()
     (resource,) = selected(config, [name])
     logs.set_up("warning", "text")

@@ -1,4 +1,4 @@
-"""Finds for ``check-config`` what would fail at the first apply, or with a key that does not exist yet.
+"""``check-config``: finds what would fail at the first apply, or with a key that does not exist yet.
 
 It checks this host and sends no request to the store.
 """
@@ -9,10 +9,16 @@ import os
 import re
 import shlex
 import shutil
+import sys
 from collections.abc import Iterator
+
+import click
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.render import owner_ids
+from etcd_agent.cli.support import LoadConfig, applier_of
+from etcd_agent.cli.terminal import counted, progress
+from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError
 from etcd_agent.model.settings import AgentConfig, Command, Resource
 from etcd_agent.process import commands
@@ -20,6 +26,25 @@ from etcd_agent.process import commands
 _LIMIT_S = 10.0
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
 _PROGRAM = re.compile(r"[\w./+@%:-]+")
+
+
+@click.command("check-config")
+@click.pass_obj
+def check_config(load_config: LoadConfig) -> None:
+    """Check the configuration, without the store.
+
+    Checks agent.toml, resource files, all branches of templates and the settings of plugins, and that
+    programs, folders and owners exist. Exit status 1 if there is an error.
+    """
+    config = load_config()
+    logs.set_up("warning", "text")
+    with progress("checking templates and programs"):
+        found = list(problems(config, applier_of(config)))
+    for problem in found:
+        click.echo(problem, err=True)
+    if found:
+        sys.exit(1)
+    click.echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error")
 
 
 def problems(config: AgentConfig, applier: ResourceApplier) -> Iterator[str]:

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 import getpass
 import json
-import os
 import socket
 import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
 import click
 
-from etcd_agent.cli.support import CHANGES
+from etcd_agent.cli.support import CHANGES, LoadConfig
+from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.fleet import rules
 from etcd_agent.fleet.gate import halt_group, resume_group
@@ -224,12 +224,13 @@ def group_document(view: GroupView) -> dict[str, Any]:
 
 # --- commands ---------------------------------------------------------------------------------------------
 
-LoadConfig = Callable[[], AgentConfig]
+
+_watch = click.option("--watch", is_flag=True, help="show every change, until interrupted")
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="machine-readable")
-@click.option("--watch", is_flag=True, help="show every change, until interrupted")
+@json_option
+@_watch
 @click.option("--forget", metavar="HOST", help="remove the reports of a host that no longer exists")
 @click.pass_obj
 def fleet(load_config: LoadConfig, as_json: bool, watch: bool, forget: str | None) -> None:
@@ -243,9 +244,11 @@ def fleet(load_config: LoadConfig, as_json: bool, watch: bool, forget: str | Non
             if forget is not None:
                 _forget(client, config.report.prefix, forget)
             elif watch:
-                _watch(client, config.report.prefix, as_json)
+                prefix = config.report.prefix
+                for _ in _redraws(client, [f"{prefix}/"], as_json):
+                    _show(read_hosts(client, prefix), prefix, as_json, compact=True)
             else:
-                sys.exit(_show(_hosts(client, config.report.prefix), config.report.prefix, as_json))
+                sys.exit(_show(read_hosts(client, config.report.prefix), config.report.prefix, as_json))
         except EtcdError as error:
             raise StoreError(f"store: {error}") from error
 
@@ -257,52 +260,52 @@ def _client(config: AgentConfig) -> Client:
         raise ConfigError(f"{config.source}: {error}") from error
 
 
-def _hosts(client: Client, prefix: str) -> list[Host]:
-    return hosts_of(prefix, client.get_prefix(f"{prefix}/").kvs)
+def read_hosts(client: Client, prefix: str) -> list[Host]:
+    """The hosts that have reported under ``prefix``. Raises EtcdError."""
+    with progress("reading the reports of the hosts"):
+        return hosts_of(prefix, client.get_prefix(f"{prefix}/").kvs)
 
 
 def _show(hosts: Sequence[Host], prefix: str, as_json: bool, *, compact: bool = False) -> int:
     """Print the fleet; the exit status."""
     if as_json:
         document = fleet_document(hosts)
-        _echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
+        echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
     elif hosts:
         for line in (*table(list(rows(hosts, time.time()))), "", summary(hosts)):
-            _echo(line)
+            echo(line)
     else:
         click.echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
     return 0 if hosts and all(host.well for host in hosts) else CHANGES
 
 
-def _echo(line: str) -> None:
-    click.echo(line, color=False if os.environ.get("NO_COLOR") else None)
-
-
-def _watch(client: Client, prefix: str, as_json: bool) -> None:
-    """Redraw after each change, on a terminal every second, until interrupted or permission is lost."""
+def _redraws(client: Client, prefixes: Sequence[str], as_json: bool) -> Iterator[None]:
+    """Yields when the view has to be drawn: at the start, after each change below the prefixes, and on a
+    terminal every second. Ends only by an interruption, or by an error such as a lost permission.
+    """
     changed, ended = threading.Event(), threading.Event()
     troubles: list[EtcdError] = []
 
-    def follow() -> None:
+    def follow(prefix: str) -> None:
         try:
-            for _ in Follow(client, f"{prefix}/"):
+            for _ in Follow(client, prefix):
                 changed.set()
         except EtcdError as error:
             troubles.append(error)
         ended.set()
         changed.set()
 
-    threading.Thread(target=follow, name="fleet", daemon=True).start()
+    for prefix in prefixes:
+        threading.Thread(target=follow, args=(prefix,), name="fleet", daemon=True).start()
     terminal = sys.stdout.isatty() and not as_json
     while True:
         changed.wait(_REDRAW_S if terminal else None)
         changed.clear()
         if ended.is_set():
             raise troubles[0] if troubles else StoreError("store: the watch has ended")
-        hosts = _hosts(client, prefix)
         if terminal:
             click.clear()
-        _show(hosts, prefix, as_json, compact=True)
+        yield
         if not terminal and not as_json:
             click.echo()
         ended.wait(0.1)  # show changes that arrive together at once
@@ -328,26 +331,35 @@ _group = click.argument("group", required=False)
 
 @rollout.command("status")
 @_group
-@click.option("--json", "as_json", is_flag=True, help="machine-readable")
+@json_option
+@_watch
 @click.pass_obj
-def rollout_status(load_config: LoadConfig, group: str | None, as_json: bool) -> None:
-    """Show which hosts are changing, which rolled back, and whether the group is halted.
+def rollout_status(load_config: LoadConfig, group: str | None, as_json: bool, watch: bool) -> None:
+    """Show which hosts are changing, and whether the group is halted.
 
-    GROUP is this host's if it is not given. Exit status 0: running; 6: halted; 4: no store.
+    GROUP is this host's if it is not given. --watch adds a table of the group's hosts; with --json each
+    change is one line. Exit status 0: running; 6: halted; 4: no store.
+
+    \b
+    Examples:
+      etcd-py-agent rollout status web --watch
     """
     config = load_config()
     paths = _paths(config, group)
     with _client(config) as client:
         try:
-            kvs = client.get_prefix(paths.top).kvs
-            view = group_of(paths, kvs, _hosts(client, config.report.prefix))
+            for _ in _redraws(client, [paths.top, f"{config.report.prefix}/"], as_json) if watch else [None]:
+                hosts = read_hosts(client, config.report.prefix)
+                view = group_of(paths, client.get_prefix(paths.top).kvs, hosts)
+                if as_json:
+                    echo(json.dumps(group_document(view), indent=None if watch else 1))
+                    continue
+                lines = list(group_lines(view, time.time()))
+                if watch and view.hosts:
+                    lines += ["", *table(list(rows(view.hosts, time.time())))]
+                echo("\n".join(lines))
         except EtcdError as error:
             raise StoreError(f"store: {error}") from error
-    if as_json:
-        _echo(json.dumps(group_document(view), indent=1))
-    else:
-        for line in group_lines(view, time.time()):
-            _echo(line)
     sys.exit(CHANGES if view.halt is not None else 0)
 
 
@@ -356,13 +368,14 @@ def rollout_status(load_config: LoadConfig, group: str | None, as_json: bool) ->
 @click.option("--reason", default="", help="shown by rollout status and in the log of waiting hosts")
 @click.pass_obj
 def rollout_halt(load_config: LoadConfig, group: str | None, reason: str) -> None:
-    """Prevent all hosts of the group from starting a change, until ``rollout resume``. Running
-    changes are finished.
+    """Keep all hosts of the group from starting a change.
+
+    Running changes are finished. The halt lasts until `rollout resume`.
     """
     config = load_config()
     paths = _paths(config, group)
     by = f"{getpass.getuser()}@{socket.gethostname()}"
-    with _client(config) as client:
+    with _client(config) as client, progress("writing to the store"):
         try:
             halt_group(client, paths, by=by, reason=reason, now=time.time())
         except EtcdError as error:
@@ -377,7 +390,7 @@ def rollout_resume(load_config: LoadConfig, group: str | None) -> None:
     """End a halt, whatever caused it. Hosts that rolled back still wait for a new value."""
     config = load_config()
     paths = _paths(config, group)
-    with _client(config) as client:
+    with _client(config) as client, progress("writing to the store"):
         try:
             halted = resume_group(client, paths)
         except EtcdError as error:

@@ -8,73 +8,112 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import signal
 import sys
 import threading
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, NoReturn
 
 import click
 
 from etcd_agent.apply.applier import ResourceApplier, exit_status
-from etcd_agent.cli import new as skeleton
-from etcd_agent.cli.change import accept_cluster, apply, history, rollback
-from etcd_agent.cli.config_check import problems
-from etcd_agent.cli.fleet import fleet, rollout
-from etcd_agent.cli.init import init
-from etcd_agent.cli.preview import plan, put
-from etcd_agent.cli.roles import roles
 from etcd_agent.cli.support import (
     CHANGES,
+    COMPLETE,
     INTERRUPTED,
     USAGE,
     Commands,
     LoadConfig,
     applier_of,
-    common,
+    config_of,
     in_order,
     read,
+    resource_argument,
+    resource_arguments,
     selected,
     store_of,
-    with_options,
 )
-from etcd_agent.config.agent_file import instance_path, load
+from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.agent import Agent
 from etcd_agent.daemon.passes import builtin_plugins
-from etcd_agent.daemon.status import read_status, report
+from etcd_agent.daemon.status import AgentStatus, read_status, report
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError, ConfigError, Interrupted, StoreError, unexpected
 from etcd_agent.fleet.gate import open_gate
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot
+from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 
 __all__ = ["CHANGES", "cli", "main"]
 _SLOT_WAIT_S = 1.0
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
+FAMILIES = {
+    "Set up": ("init", "convert", "check-config", "roles"),
+    "Run": ("run", "once", "exec"),
+    "Change keys": ("explain", "plan", "put", "render"),
+    "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
+    "All hosts": ("fleet", "rollout"),
+    "Tools": ("plugins", "plugin", "schema", "completion"),
+}
+"""The sections of the help."""
+MODULES = {
+    "init": "init",
+    "check-config": "config_check",
+    "roles": "roles",
+    "explain": "explain",
+    **dict.fromkeys(("plan", "put"), "preview"),
+    **dict.fromkeys(("history", "apply", "rollback", "accept-cluster"), "change"),
+    **dict.fromkeys(("fleet", "rollout"), "fleet"),
+    "plugin": "new",
+    **dict.fromkeys(("schema", "completion"), "editors"),
+}
+"""The module of this package that has a command; it is imported when the command is used."""
 
 
 @click.group(
-    cls=Commands, invoke_without_command=True, context_settings={"help_option_names": ["-h", "--help"]}
+    cls=Commands,
+    families=FAMILIES,
+    modules=MODULES,
+    invoke_without_command=True,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(package_name="etcd-py", prog_name="etcd-py-agent")
 @click.pass_context
 def cli(context: click.Context) -> None:
     """Turns keys of an etcd-compatible store into checked, running configuration.
 
-    Without a command: run. The options may stand before the command or after it.
+    The agent renders keys into files, checks the files, replaces the old ones and reloads the service. If
+    that fails, it restores the old files. Start with `etcd-py-agent init`.
+
+    Without a command: run. The options below may stand before the command or after it.
+
+    \b
+    Examples:
+      etcd-py-agent init --plugin nginx --store https://10.0.0.1:2379 --cacert ca.crt
+      etcd-py-agent explain /nginx/upstreams/app/servers/a
+      etcd-py-agent put --plan /nginx/upstreams/app/servers/a=10.0.0.9:80
+      etcd-py-agent status
+      etcd-py-agent rollback nginx
+
+    \b
+    Exit status:
+      0    done, or nothing to do
+      1    a setting or a file is invalid; status: the agent does not run
+      2    the command line is wrong
+      3    a template, a guard or a check refused the change
+      4    the store is unreachable; nothing was changed
+      5    the reload or the health test failed; the old files were restored
+      6    plan: there are changes; status, fleet, rollout status: something is not in order
+      130  interrupted
     """
-
-    def load_config() -> AgentConfig:
-        instance = common(context, "instance")
-        return with_options(load(common(context, "path") or instance_path(instance), instance), context)
-
-    context.obj = load_config
+    context.obj = partial(config_of, context)
     if context.invoked_subcommand is None:
         context.invoke(run)
 
@@ -85,7 +124,10 @@ def cli(context: click.Context) -> None:
 @_SYNC_ONLY
 @click.pass_obj
 def run(load_config: LoadConfig, noop: bool = False, accepted: bool = False, sync_only: bool = False) -> None:
-    """Follow the store and apply every change, until SIGTERM. SIGHUP loads the configuration again."""
+    """Follow the store and apply every change, until SIGTERM.
+
+    SIGHUP loads the configuration again; if the new one is invalid, the old one stays in force.
+    """
 
     def load_again() -> AgentConfig:
         config = load_config()
@@ -98,13 +140,13 @@ def run(load_config: LoadConfig, noop: bool = False, accepted: bool = False, syn
 
 
 @cli.command()
-@click.argument("names", metavar="[RESOURCE]...", nargs=-1)
+@resource_arguments
 @_SYNC_ONLY
 @click.pass_obj
 def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None:
-    """Apply every resource (or those named) once and end; no settling time.
+    """Apply every resource, or the named ones, and exit.
 
-    The exit status is that of the first resource that could not be applied.
+    There is no settling time. The exit status is that of the first resource that could not be applied.
     """
     config = load_config()
     config = replace(config, sync_only=config.sync_only or sync_only)
@@ -113,7 +155,8 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     with state_lock(config.state_dir), store_of(config) as store:
         gate = open_gate(config, store.client, lambda name: None) if config.rollout.group else None
         try:
-            status = _each_once(config, applier_of(config, gate), store, selected(config, names))
+            with progress("applying"):
+                status = _each_once(config, applier_of(config, gate), store, selected(config, names))
         finally:
             if gate is not None:
                 gate.close()
@@ -135,13 +178,14 @@ def _each_once(
             reason, ended = f"waits for {', '.join(sorted(missing))}", 1
         else:
             try:
-                ended = exit_status(_once(config, applier, store, resource))
+                with progress(f"applying {resource.name}"):
+                    ended = exit_status(_once(config, applier, store, resource))
             except AgentError as error:
                 reason, ended = str(error), error.exit_status
             except Exception as error:  # an error must not prevent the other resources
                 reason, ended = str(unexpected(error)), AgentError.exit_status
         if reason:
-            click.echo(f"{resource.name}: {reason}", err=True)
+            echo(f"{resource.name}: {reason}", err=True)
         if ended:
             unapplied.add(resource.name)
         status = status or ended
@@ -158,15 +202,24 @@ def _once(config: AgentConfig, applier: ResourceApplier, store: Store, resource:
         outcome = applier.run(resource, snapshot, noop=config.noop)
         if outcome.kind != WAITING:
             return outcome
-        time.sleep(_SLOT_WAIT_S)
+        with progress(f"{resource.name} waits for a slot of its rollout group"):
+            time.sleep(_SLOT_WAIT_S)
         snapshot = read(config, store, resource)
 
 
 @cli.command()
-@click.option("--json", "as_json", is_flag=True, help="machine-readable")
+@json_option
 @click.pass_obj
 def status(load_config: LoadConfig, as_json: bool) -> None:
-    """Show the last status that the agent of this configuration wrote. Exit status 1 if it does not run."""
+    """Show the state of the agent and of each resource.
+
+    \b
+    Exit status:
+      0  the agent runs, and every resource is applied and reloaded
+      1  the agent does not run; its last status is shown
+      4  the agent cannot reach the store
+      6  a resource has failed, was rolled back, was changed by hand, or still waits
+    """
     config = load_config()
     said = read_status(config.state_dir)
     alive = is_locked(config.state_dir)
@@ -174,12 +227,22 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
         click.echo(json.dumps({**asdict(said), "alive": alive}, indent=1))
     else:
         for line in report(said, alive=alive, now=time.time()):
-            click.echo(line)
-    sys.exit(0 if alive else 1)
+            echo(line)
+    sys.exit(_status_of(said) if alive else 1)
+
+
+def _status_of(said: AgentStatus) -> int:
+    """The exit status of ``status`` for a running agent."""
+    if said.store_error:
+        return StoreError.exit_status
+    well = (
+        each.state is State.APPLIED and not each.reload_pending and not each.drift for each in said.resources
+    )
+    return 0 if all(well) else CHANGES
 
 
 @cli.command()
-@click.option("--json", "as_json", is_flag=True, help="machine-readable")
+@json_option
 @click.pass_obj
 def plugins(load_config: LoadConfig, as_json: bool) -> None:
     """List plugins: loaded, blocked or broken, and why."""
@@ -197,22 +260,8 @@ def plugins(load_config: LoadConfig, as_json: bool) -> None:
         click.echo(f"{record.name:12s} {record.state:8s} {record.source}{version}: {about}")
 
 
-@cli.command("check-config")
-@click.pass_obj
-def check_config(load_config: LoadConfig) -> None:
-    """Check agent.toml, resource files, templates, plugins' settings, programs and folders; asks no store."""
-    config = load_config()
-    logs.set_up("warning", "text")
-    found = list(problems(config, applier_of(config)))
-    for problem in found:
-        click.echo(problem, err=True)
-    if found:
-        sys.exit(1)
-    click.echo(f"{config.source}: {len(config.resources)} resources, no error")
-
-
 @cli.command()
-@click.argument("name", metavar="RESOURCE")
+@resource_argument
 @click.option(
     "--mock-data",
     metavar="FILE",
@@ -220,7 +269,14 @@ def check_config(load_config: LoadConfig) -> None:
 )
 @click.pass_obj
 def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
-    """Print what a resource renders to; nothing is checked or written."""
+    """Print the files of a resource; check and write nothing.
+
+    \b
+    Examples:
+      etcd-py-agent render nginx
+      echo '{"/app/port": "80"}' > keys.json
+      etcd-py-agent render app --mock-data keys.json
+    """
     config = load_config()
     logs.set_up("warning", "text")
     applier = applier_of(config)
@@ -230,7 +286,9 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
     else:
         with store_of(config) as store:
             snapshot = read(config, store, resource)
-    for file in applier.render(resource, snapshot):
+    with progress(f"rendering {name}"):
+        files = applier.render(resource, snapshot)
+    for file in files:
         click.echo(f"# {file.dest}")
         click.echo(file.content, nl=False)
 
@@ -248,24 +306,6 @@ def _mock(path: str) -> Snapshot:
     return Snapshot(0, 1, {key: Entry(value.encode(), 1) for key, value in data.items()})
 
 
-@cli.group()
-def plugin() -> None:
-    """Tools for authors of plugins."""
-
-
-@plugin.command("new")
-@click.argument("name", metavar="NAME")
-@click.option("--directory", metavar="DIR", help="where to write it  [default: NAME]")
-def plugin_new(name: str, directory: str | None) -> None:
-    """Write the skeleton of a plugin: a package with a manual, a template and a test that passes."""
-    for path in skeleton.new(name, directory or name):
-        click.echo(path)
-
-
-for command in (init, plan, put, apply, rollback, history, accept_cluster, fleet, rollout, roles):
-    cli.add_command(command)
-
-
 def _interrupt(number: int, frame: object) -> NoReturn:
     raise Interrupted
 
@@ -276,6 +316,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
         signal.signal(signal.SIGINT, _interrupt)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
+    if os.environ.get(COMPLETE, "").startswith("powershell"):
+        from etcd_client.ctl.powershell import register
+
+        register()
     try:
         cli.main(args=arguments, prog_name="etcd-py-agent", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:

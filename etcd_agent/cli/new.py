@@ -9,9 +9,28 @@ from __future__ import annotations
 import os
 import re
 
+import click
+
 from etcd_agent.errors import ConfigError, FilesError
 
 _NAME = re.compile(r"[a-z][a-z0-9]*(?:-[a-z0-9]+)*")
+
+
+@click.group()
+def plugin() -> None:
+    """Tools for authors of plugins."""
+
+
+@plugin.command("new")
+@click.argument("name", metavar="NAME")
+@click.option("--directory", metavar="DIR", help="where to write it  [default: NAME]")
+def plugin_new(name: str, directory: str | None) -> None:
+    """Write the skeleton of a plugin.
+
+    It is a package with a manual, a template and tests that pass.
+    """
+    for path in new(name, directory or name):
+        click.echo(path)
 
 
 def new(name: str, directory: str) -> list[str]:

@@ -23,6 +23,7 @@ from etcd_agent.cli.support import (
     applier_of,
     read,
     readers,
+    resource_arguments,
     selected,
     setting,
     store_of,
@@ -257,7 +258,7 @@ def _as_host(config: AgentConfig, host: str | None, labels: Sequence[str]) -> Ag
 
 
 @click.command()
-@click.argument("names", metavar="[RESOURCE]...", nargs=-1)
+@resource_arguments
 @click.option("--set", "settings", multiple=True, metavar="KEY=VALUE", help="as if this key had this value")
 @click.option("--delete", "deleted", multiple=True, metavar="KEY", help="as if this key did not exist")
 @click.option("--host", metavar="ID", help="render as this host would; compared with the files here")

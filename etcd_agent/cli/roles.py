@@ -22,9 +22,13 @@ from etcd_client.admin.permissions import Permission
 @click.option("--etcdctl", is_flag=True, help="print commands of etcdctl instead of etcd-pyctl")
 @click.pass_obj
 def roles(load_config: LoadConfig, user: str | None, role: str | None, etcdctl: bool) -> None:
-    """Print the commands that create a role with the permissions that this agent needs, and its user.
+    """Print the commands that create this agent's role and user.
 
-    Sends nothing to the store. The store's user root can run the output with sh.
+    The role has exactly the permissions that the configuration needs. Sends nothing to the store.
+
+    \b
+    Examples:
+      etcd-py-agent roles | ETCDCTL_USER=root:PASSWORD sh -e
     """
     config = load_config()
     own = f"agent-{key_part(config.host_id)}"

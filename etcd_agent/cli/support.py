@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import copy
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from graphlib import TopologicalSorter
+from importlib import import_module
 from typing import Any
 
 import click
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.cli.terminal import progress
-from etcd_agent.config.agent_file import DEFAULT_PATH, srv_of
+from etcd_agent.config.agent_file import DEFAULT_PATH, instance_path, load, srv_of
 from etcd_agent.config.toml_table import nearest
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import ConfigError, printable
@@ -27,9 +28,11 @@ from etcd_agent.store.schema import schemas_of
 
 LoadConfig = Callable[[], AgentConfig]
 USAGE, CHANGES, INTERRUPTED = 2, 6, 130
-"""Exit statuses without an AgentError; docs/operations.md lists all. CHANGES: a plan has changes, or a fleet
-or a rollout has a problem.
+"""Exit statuses without an AgentError; docs/operations.md lists all. CHANGES: a plan has changes, or a host,
+a fleet or a rollout has a problem.
 """
+COMPLETE = "_ETCD_PY_AGENT_COMPLETE"
+"""The variable by which a shell asks for completions, as click names it."""
 
 # --- options that may stand before a command's name or after it ---------------------------------------------
 
@@ -46,7 +49,12 @@ def common(context: click.Context, name: str) -> Any:
 
 
 _COMMON = (
-    click.Option(["--config", "path"], help=f"agent.toml  [default: {DEFAULT_PATH}]"),
+    click.Option(
+        ["--config", "path"],
+        type=click.Path(readable=False),
+        metavar="FILE",
+        help=f"[default: {DEFAULT_PATH}]",
+    ),
     click.Option(
         ["--instance"],
         metavar="NAME",
@@ -63,21 +71,67 @@ _COMMON = (
         help="the same with one record in full, such as _etcd-client._tcp.example.com",
     ),
     click.Option(
-        ["--log-level"], type=click.Choice(["debug", "info", "warning", "error"]), help="overrides log_level"
+        ["--log-level"],
+        type=click.Choice(["debug", "info", "warning", "error"]),
+        metavar="LEVEL",
+        help="overrides log_level: debug, info, warning or error",
     ),
 )
 
 
 class Commands(click.Group):
-    """A group whose common options are also accepted after the name of each of its commands."""
+    """A group whose common options are also accepted after the name of each of its commands.
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    ``families`` are the sections of the help, with the names of their commands. ``modules`` names the module
+    of this package for each command that is imported only when it is used, so that the daemon does not load
+    the tools.
+    """
+
+    def __init__(
+        self,
+        *arguments: Any,
+        families: Mapping[str, Sequence[str]],
+        modules: Mapping[str, str],
+        **options: Any,
+    ) -> None:
         super().__init__(*arguments, **options)
+        self._families, self._modules = families, modules
         _accept(self, hidden=False)
 
-    def add_command(self, cmd: click.Command, name: str | None = None) -> None:
-        _accept(cmd, hidden=True)
-        super().add_command(cmd, name)
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        names = {*self.commands, *self._modules}
+        ordered = [name for family in self._families.values() for name in family if name in names]
+        return ordered + sorted(names.difference(ordered))
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in self._modules and cmd_name not in self.commands:
+            module = import_module(f"{__package__}.{self._modules[cmd_name]}")
+            self.add_command(getattr(module, cmd_name.replace("-", "_")))
+        command = self.commands.get(cmd_name)
+        if command is not None:
+            _accept(command, hidden=True)
+        return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        names = self.list_commands(ctx)
+        if args[0] not in names and not args[0].startswith("-") and not ctx.resilient_parsing:
+            near = nearest(args[0], names)
+            ctx.fail(f"there is no command {args[0]!r}" + (f"; did you mean {near!r}?" if near else ""))
+        return super().resolve_command(ctx, args)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        left = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
+        width = max(map(len, left))
+        for title, names in (*self._families.items(), ("More commands", list(left))):
+            commands = [(name, command) for name in names if (command := left.pop(name, None))]
+            if commands:
+                limit = formatter.width - width - 4
+                with formatter.section(title):
+                    formatter.write_dl(
+                        [(name.ljust(width), each.get_short_help_str(limit)) for name, each in commands]
+                    )
 
 
 def _accept(command: click.Command, *, hidden: bool) -> None:
@@ -106,6 +160,36 @@ def with_options(config: AgentConfig, context: click.Context) -> AgentConfig:
             raise ConfigError(f"--srv-{'record' if record else 'domain'}: {error}") from None
     return config
 
+
+def config_of(context: click.Context) -> AgentConfig:
+    """The configuration that the common options select. Raises ConfigError."""
+    instance = common(context, "instance")
+    return with_options(load(common(context, "path") or instance_path(instance), instance), context)
+
+
+def complete_resource(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+    """For a shell: the resources whose names start with what was typed. None if they cannot be loaded."""
+    return [each.name for each in _resources(context) if each.name.startswith(incomplete)]
+
+
+def complete_key(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+    """For a shell: the ``keys`` of the resources that start with what was typed."""
+    return sorted(
+        {top for each in _resources(context) for top in each.ranges if top and top.startswith(incomplete)}
+    )
+
+
+def _resources(context: click.Context) -> Sequence[Resource]:
+    try:
+        return config_of(context).resources
+    except ConfigError:
+        return ()
+
+
+resource_argument = click.argument("name", metavar="RESOURCE", shell_complete=complete_resource)
+resource_arguments = click.argument(
+    "names", metavar="[RESOURCE]...", nargs=-1, shell_complete=complete_resource
+)
 
 # --- opening and selecting ----------------------------------------------------------------------------------
 

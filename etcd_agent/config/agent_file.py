@@ -109,6 +109,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     return config
 
 
+@tables.accepts(enum=[1])
 def _version(value: Any) -> int:
     if value != 1:
         raise ValueError(f"expected 1, the only version that this agent knows, not {tables.describe(value)}")

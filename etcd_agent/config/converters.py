@@ -23,12 +23,18 @@ _CREDENTIALS = "${CREDENTIALS_DIRECTORY}"
 file_format = tables.choice("none", "json", "yaml", "toml", "xml", "ini")
 
 
+@tables.accepts(type="string", pattern=f"^{NAME.pattern}$")
 def name(value: Any) -> str:
     if not isinstance(value, str) or not NAME.fullmatch(value):
         raise ValueError(f"expected letters, digits, '.', '_' and '-', not {tables.describe(value)}")
     return value
 
 
+@tables.accepts(
+    type="string",
+    pattern=f"^({_ACTION.pattern})$",
+    description="reload, restart, reload-or-restart, signal:NAME or none.",
+)
 def action(value: Any) -> str:
     text = tables.string(value)
     if not _ACTION.fullmatch(text):
@@ -36,6 +42,7 @@ def action(value: Any) -> str:
     return text
 
 
+@tables.accepts(anyOf=tables.DURATION)
 def positive_duration(value: Any) -> float:
     seconds = tables.duration(value)
     if seconds <= 0:
@@ -43,6 +50,7 @@ def positive_duration(value: Any) -> float:
     return seconds
 
 
+@tables.accepts(anyOf=tables.DURATION)
 def ttl(value: Any) -> float:
     seconds = tables.duration(value)
     if seconds < 1:
@@ -50,16 +58,19 @@ def ttl(value: Any) -> float:
     return seconds
 
 
+@tables.accepts(type="number", minimum=0, maximum=1)
 def ratio(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= 1:
         raise ValueError(f"expected a number from 0 to 1, not {tables.describe(value)}")
     return float(value)
 
 
+@tables.accepts(type="array", items={"type": "string"}, description="URLs or HOST:PORT.")
 def endpoints(value: Any) -> tuple[str, ...]:
     return parse_endpoints(tables.strings(value))
 
 
+@tables.accepts(type="string", description="A domain.")
 def domain(value: Any) -> str:
     text = tables.string(value).removesuffix(".")
     if not _DOMAIN.fullmatch(text) or len(text) > 253:
@@ -67,6 +78,7 @@ def domain(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="string", description="A record, such as _etcd-client._tcp.example.com.")
 def srv_record(value: Any) -> str:
     text = domain(value)
     if not re.fullmatch(r"_[^.]+\._tcp\..+", text):
@@ -74,6 +86,7 @@ def srv_record(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="string", description="A URL.")
 def url(value: Any) -> str:
     text = tables.string(value)
     try:
@@ -86,6 +99,7 @@ def url(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="string", description="A file below templates/, or PLUGIN:FILE.")
 def source(value: Any) -> str:
     text = tables.string(value)
     if not text or text.startswith("/") or ".." in text.split("/"):
@@ -93,6 +107,7 @@ def source(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="string", description="The children of a key, such as /upstreams/*.")
 def children(value: Any) -> str:
     text = tables.string(value)
     if not text.startswith("/") or not text.endswith("/*") or "*" in text[:-1]:
@@ -100,6 +115,7 @@ def children(value: Any) -> str:
     return text
 
 
+@tables.accepts(type="array", items={"type": "string"}, minItems=2, maxItems=4)
 def delimiters(value: Any) -> tuple[str, ...]:
     """Two or four delimiters; none may start like a comment or the other pair."""
     found = tables.strings(value)
@@ -120,6 +136,7 @@ def credential_path(instance: str | None) -> Callable[[Any], str]:
     """A converter for absolute paths that may start with ``${CREDENTIALS_DIRECTORY}``."""
     directory = _credentials_directory(instance)
 
+    @tables.accepts(type="string", description="An absolute path, or ${CREDENTIALS_DIRECTORY}/NAME.")
     def convert(value: Any) -> str:
         text = tables.string(value)
         if text.startswith(_CREDENTIALS):
@@ -133,6 +150,7 @@ def secret_path(instance: str | None) -> Callable[[Any], str]:
     """As `credential_path`, for files that only their owner can read. systemd protects its credentials."""
     directory, to_path = _credentials_directory(instance), credential_path(instance)
 
+    @tables.accepts(type="string", description="An absolute path, or ${CREDENTIALS_DIRECTORY}/NAME.")
     def convert(value: Any) -> str:
         path = to_path(value)
         return path if path.startswith(f"{directory}/") else _only_for_its_owner(path)

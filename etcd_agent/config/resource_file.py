@@ -211,6 +211,7 @@ def _check_destinations(root: Table, resource: Resource) -> None:
 def _keys(table: Table) -> tuple[str, ...]:
     """``keys``, required: each names a key and everything below it, relative to the prefix."""
 
+    @tables.accepts(type="array", items={"type": "string"}, description="Keys, relative to the prefix.")
     def convert(value: Any) -> tuple[str, ...]:
         keys = tables.strings(value)
         if not keys:

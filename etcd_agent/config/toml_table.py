@@ -10,8 +10,10 @@ from __future__ import annotations
 import difflib
 import ipaddress
 import re
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import urlsplit
 
 import toml
@@ -19,6 +21,7 @@ import toml
 from etcd_agent.errors import ConfigError
 
 T = TypeVar("T")
+C = TypeVar("C", bound=Callable[[Any], Any])
 Path = tuple[str | int, ...]
 
 _HEADER = re.compile(r"^\s*(\[\[?)\s*([^\[\]]+?)\s*\]\]?\s*(?:#.*)?$")
@@ -27,6 +30,51 @@ _SIZE = re.compile(r"([1-9][0-9]{0,5})(MiB|GiB)")
 _SIZE_UNITS = {"MiB": 2**20, "GiB": 2**30}
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|us|s|m|h|d)")
 _UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+DURATION = [{"type": "string", "pattern": f"^({_DURATION.pattern})+$"}, {"type": "integer", "minimum": 0}]
+"""The two forms of a duration, as JSON Schemas."""
+_STRING = {"type": "string"}
+
+
+class Asked(NamedTuple):
+    """A call of a ``Table``: its path without indexes, and the name of the method (``way``)."""
+
+    table: tuple[str, ...]
+    way: str
+    key: str = ""
+    convert: Callable[[Any], Any] | None = None
+    default: Any = None
+
+
+_RECORD: ContextVar[list[Asked] | None] = ContextVar("record", default=None)
+
+
+@contextmanager
+def recording() -> Iterator[list[Asked]]:
+    """Collects what this thread asks of tables, for ``json_schema``.
+
+    Meanwhile a required key that is missing is None, so that the reader continues with its other keys.
+    """
+    asked: list[Asked] = []
+    token = _RECORD.set(asked)
+    try:
+        yield asked
+    finally:
+        _RECORD.reset(token)
+
+
+def accepts(**schema: Any) -> Callable[[C], C]:
+    """Declares by keywords of JSON Schema what a converter accepts; they must not exclude a valid value."""
+
+    def declare(convert: C) -> C:
+        vars(convert)["schema"] = schema
+        return convert
+
+    return declare
+
+
+def schema_of(convert: Callable[[Any], Any]) -> dict[str, Any]:
+    """What ``accepts`` has declared; without it, the schema that accepts everything."""
+    return dict(getattr(convert, "schema", {}))
 
 
 def read_toml(path: str) -> Table:
@@ -109,6 +157,7 @@ class Table:
         return self._data
 
     def keys(self) -> Iterable[str]:
+        self._record("keys")
         return self._data.keys()
 
     def error(self, message: str, key: str | int | None = None) -> ConfigError:
@@ -125,6 +174,7 @@ class Table:
         ``convert`` raises ValueError for "expected ...".
         """
         self._known.add(key)
+        self._record("take", key, convert, default)
         if key not in self._data:
             return default
         try:
@@ -135,6 +185,8 @@ class Table:
     def require(self, key: str, convert: Callable[[Any], T]) -> T:
         """As ``take``, for a required key."""
         self._known.add(key)
+        if self._record("require", key, convert) and key not in self._data:
+            return cast(T, None)
         if key not in self._data:
             unknown = [each for each in self._data if each not in self._known]
             if near := nearest(key, unknown):
@@ -147,6 +199,7 @@ class Table:
     def table(self, key: str) -> Table:
         """The sub-table ``key``; an empty one when absent."""
         self._known.add(key)
+        self._record("table", key)
         value = self._data.get(key, {})
         if not isinstance(value, Mapping):
             raise self.error(f"{self._dotted(key)}: expected a table, not {describe(value)}", key)
@@ -155,6 +208,7 @@ class Table:
     def tables(self, key: str) -> list[Table]:
         """The array of tables ``key``; a single table counts as an array of one."""
         self._known.add(key)
+        self._record("tables", key)
         value = self._data.get(key, [])
         if isinstance(value, Mapping):
             return [Table(value, path=self._path, text=self._text, at=(*self._at, key))]
@@ -186,11 +240,19 @@ class Table:
 
     def finish(self) -> None:
         """Refuse every key that no ``take`` has named, and suggest the nearest known one."""
+        self._record("finish")
         for key in self._data:
             if key not in self._known:
                 near = nearest(key, self._known, cutoff=0.5)
                 hint = f"did you mean {near!r}?" if near else f"known here: {', '.join(sorted(self._known))}"
                 raise self.error(f"unknown key {self._dotted(key)!r}; {hint}", key)
+
+    def _record(self, way: str, *details: Any) -> bool:
+        """False if there is no ``recording``."""
+        asked = _RECORD.get()
+        if asked is not None:
+            asked.append(Asked(_names(self._at), way, *details))
+        return asked is not None
 
     def _dotted(self, key: str) -> str:
         return ".".join([*(part for part in self._at if isinstance(part, str)), key])
@@ -211,6 +273,7 @@ def describe(value: Any) -> str:
     return text if len(text) <= 40 else f"a {type(value).__name__}"
 
 
+@accepts(type="string")
 def string(value: Any) -> str:
     if not isinstance(value, str):
         raise ValueError(f"expected a string, not {describe(value)}")
@@ -219,6 +282,7 @@ def string(value: Any) -> str:
     return value
 
 
+@accepts(type="boolean")
 def boolean(value: Any) -> bool:
     if not isinstance(value, bool):
         raise ValueError(f"expected true or false, not {describe(value)}")
@@ -226,6 +290,7 @@ def boolean(value: Any) -> bool:
 
 
 def integer(low: int, high: int) -> Callable[[Any], int]:
+    @accepts(type="integer", minimum=low, maximum=high)
     def convert(value: Any) -> int:
         if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
             raise ValueError(f"expected an integer from {low} to {high}, not {describe(value)}")
@@ -235,6 +300,7 @@ def integer(low: int, high: int) -> Callable[[Any], int]:
 
 
 def choice(*names: str) -> Callable[[Any], str]:
+    @accepts(enum=list(names))
     def convert(value: Any) -> str:
         if value not in names:
             near = nearest(str(value), names)
@@ -245,18 +311,21 @@ def choice(*names: str) -> Callable[[Any], str]:
     return convert
 
 
+@accepts(type="array", items=_STRING)
 def strings(value: Any) -> tuple[str, ...]:
     if not isinstance(value, list):
         raise ValueError(f"expected a list of strings, not {describe(value)}")
     return tuple(string(item) for item in value)
 
 
+@accepts(type="object", additionalProperties=_STRING)
 def string_map(value: Any) -> dict[str, str]:
     if not isinstance(value, Mapping):
         raise ValueError(f"expected a table of strings, not {describe(value)}")
     return {string(key): string(item) for key, item in value.items()}
 
 
+@accepts(anyOf=DURATION)
 def duration(value: Any) -> float:
     """Seconds of ``"10s"``, ``"1m30s"``, ``"250ms"``, or a bare integer (seconds)."""
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= 10**9:
@@ -268,6 +337,7 @@ def duration(value: Any) -> float:
     raise ValueError(f'expected a duration such as "10s", "1m30s" or "250ms", not {describe(value)}')
 
 
+@accepts(type="string", pattern=f"^{_SIZE.pattern}$")
 def size(value: Any) -> int:
     """Bytes of ``"512MiB"`` or ``"1GiB"``."""
     match = _SIZE.fullmatch(value) if isinstance(value, str) else None
@@ -276,6 +346,7 @@ def size(value: Any) -> int:
     return int(match[1]) * _SIZE_UNITS[match[2]]
 
 
+@accepts(type="string", pattern="^0?[0-7]{3,4}$")
 def file_mode(value: Any) -> int:
     """A mode as confd writes it: the string ``"0640"``."""
     if isinstance(value, str) and re.fullmatch(r"0?[0-7]{3,4}", value):
@@ -283,6 +354,7 @@ def file_mode(value: Any) -> int:
     raise ValueError(f'expected an octal mode such as "0640", not {describe(value)}')
 
 
+@accepts(anyOf=[{"type": "array", "items": _STRING, "minItems": 1}, _STRING])
 def command(value: Any) -> tuple[str, ...] | str:
     """A list is executed directly; a string is passed to ``/bin/sh -c``."""
     if isinstance(value, str) and value.strip():
@@ -292,6 +364,7 @@ def command(value: Any) -> tuple[str, ...] | str:
     raise ValueError(f"expected a command, a list of strings or one string, not {describe(value)}")
 
 
+@accepts(type=["string", "integer"])
 def account(value: Any) -> str | int:
     """A user or group: a name or a number."""
     if isinstance(value, str) and value:
@@ -301,6 +374,7 @@ def account(value: Any) -> str | int:
     raise ValueError(f"expected a user or group, a name or a number, not {describe(value)}")
 
 
+@accepts(type="string", pattern="^/", description="An absolute path.")
 def absolute_path(value: Any) -> str:
     text = string(value)
     if not text.startswith("/"):
@@ -310,9 +384,10 @@ def absolute_path(value: Any) -> str:
 
 def optional(convert: Callable[[Any], str]) -> Callable[[Any], str]:
     """As ``convert``, but "" (not set) is allowed."""
-    return lambda value: "" if value == "" else convert(value)
+    return accepts(type="string")(lambda value: "" if value == "" else convert(value))
 
 
+@accepts(type="string", description="A loopback address with a port, or unix:PATH.")
 def loopback(value: Any) -> str:
     """``HOST:PORT`` of a loopback address, or ``unix:PATH``: the pages must not be reachable
     from other hosts.
@@ -333,6 +408,7 @@ def loopback(value: Any) -> str:
     return text
 
 
+@accepts(type="string", description="A key, such as /app.")
 def key_path(value: Any) -> str:
     """A key or prefix: ``/a/b``, without a slash at its end. ``/`` and the empty string mean everything."""
     text = string(value)

@@ -2,8 +2,8 @@
 
     <prefix>/<host>             {version, started, group, labels}, with a lease: the key is there while the
                                 agent lives
-    <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift}, without a lease:
-                                the last report stays readable when the host is gone
+    <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
+                                lease: the last report stays readable when the host is gone
 
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
 ``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
@@ -127,6 +127,7 @@ class StoreReporter:
         self._sensitive = {
             each.name: any(template.sensitive for template in each.templates) for each in config.resources
         }
+        self._keys = {each.name: list(each.ranges) for each in config.resources}
         self._about = {
             "version": metadata.version("etcd-py"),
             "started": round(time.time(), 3),
@@ -146,6 +147,7 @@ class StoreReporter:
 
     def changed(self, status: ResourceStatus) -> None:
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
+        document["keys"] = self._keys.get(status.name, [])
         with self._news:
             self._latest[status.name] = document
             self._news.notify()

@@ -184,6 +184,17 @@ def cli() -> None:
 
     The usual ports are firewalld's services etcd-client (2379/tcp) and etcd-server (2380/tcp); others are
     opened as ports. No package opens a port by itself.
+
+    \b
+    Examples:
+      etcd-py-firewall open --source 10.0.0.2 --source 10.0.0.3
+      etcd-py-firewall close --no-peer
+
+    \b
+    Exit status:
+      0  done, or nothing to do
+      1  firewalld is not available, or refused
+      2  the command line is wrong
     """
 
 

@@ -1,14 +1,17 @@
 """Writes the manual pages and the completions of all commands: pages.py DIRECTORY.
 
 They are generated from the flags, options and commands of the programs and from docs/, so they always agree
-with them. DIRECTORY gets man1, man5, man8, bash, zsh and fish.
+with them. DIRECTORY gets man1, man5, man8, bash, zsh and fish; and for the agent schemas, and plugins with
+their manuals.
 """
 
 from __future__ import annotations
 
 import inspect
+import json
 import re
 import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +20,10 @@ from click.shell_completion import BashComplete, FishComplete, ShellComplete, Zs
 from etcd_py_firewall import cli as firewall
 from roff import bold, escaped, example, head, markdown, paragraph, section, subsection, term
 
+from etcd_agent.cli.editors import schema_of
 from etcd_agent.cli.main import cli as agent
+from etcd_agent.cli.samples import OWN_TEMPLATE, samples, template_text
+from etcd_agent.config import json_schema
 from etcd_client.ctl import commands as ctl
 from etcd_server.config.flags import GROUPS, HONOURED, Flag, Kind
 from etcd_server.proxy.flags import COMMANDS as PROXIES
@@ -44,11 +50,45 @@ COMMANDS = {
 LINKS = {"etcdctl": "etcd-pyctl", "etcdutl": "etcd-pyutl"}
 """The names of etcd's programs, by which another package links to ours."""
 SHELLS: dict[str, type[ShellComplete]] = {"bash": BashComplete, "zsh": ZshComplete, "fish": FishComplete}
-FILES = {
+_SERVER_SETTINGS = {
     "/etc/etcd-py/etcd-py.conf": "Settings, as variables of the unit etcd-py.service.",
     "/etc/etcd-py/etcd-py.toml": "Settings, when ETCD_CONFIG_FILE names this file.",
-    "/var/lib/etcd-py": "The data.",
 }
+_AGENT_SETTINGS = {
+    "/etc/etcd-py-agent/agent.toml": "The settings of the agent.",
+    "/etc/etcd-py-agent/conf.d/*.toml": "The resources.",
+    "/etc/etcd-py-agent/conf.d/*.toml.sample": "Commented samples of resources; the agent ignores them.",
+    "/etc/etcd-py-agent/templates": "The templates.",
+    "/etc/etcd-py-agent/services.d/*.toml": "The services that the agent registers.",
+    "/usr/share/etcd-py-agent/schemas": "JSON Schemas of the settings, resources and services, for editors.",
+}
+FILES = {
+    "etcd-py": {**_SERVER_SETTINGS, "/var/lib/etcd-py": "The data."},
+    "etcd-py.conf": _SERVER_SETTINGS,
+    "etcd-pyctl": {
+        "/usr/share/doc/etcd-py/docs/client.md": "The guide. There is no file of settings: each option "
+        "can be set by a variable ETCDCTL_NAME.",
+    },
+    "etcd-pyutl": {
+        "/var/lib/etcd-py": "The data directory of etcd-py.service.",
+        "/usr/share/doc/etcd-py/docs/operations.md": "The guide to backups, restores and imports.",
+    },
+    "etcd-py-agent": {
+        **_AGENT_SETTINGS,
+        "/etc/etcd-py-agent/plugins.d/*.py": "Local plugins.",
+        "/etc/systemd/system/etcd-py-agent.service.d": "Drop-ins with the folders that the unit may write.",
+        "/var/lib/etcd-py-agent": "The status, the audit log, and the old generations of files.",
+        "/run/etcd-py-agent": "The locks of destinations.",
+        "/usr/share/doc/etcd-py-agent": "The guides; start with docs/first-hour.md.",
+    },
+    "etcd-py-agent.toml": _AGENT_SETTINGS,
+    "etcd-py-firewall": {"/etc/firewalld/zones": "firewalld keeps the permanent configuration here."},
+}
+SETTINGS_EXAMPLE = """\
+ETCD_NAME="host1"
+ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:2379,http://10.0.0.1:2379"
+ETCD_ADVERTISE_CLIENT_URLS="http://10.0.0.1:2379"
+"""
 AGENT_SECTIONS = {
     "Settings": "agent.toml",
     "Resource files": "Resource files: `conf.d/*.toml`",
@@ -56,6 +96,10 @@ AGENT_SECTIONS = {
     "Schemas": "Schemas",
 }
 """Title in the manual: heading in docs/agent.md."""
+
+
+def files_section(name: str) -> str:
+    return section("Files", *(term(bold(path), text) for path, text in FILES[name].items()))
 
 
 # --- the server ---------------------------------------------------------------------------------------------
@@ -91,9 +135,9 @@ def server_page() -> str:
         + section("Description", *(paragraph(" ".join(each.split())) for each in notes.split("\n\n") if each))
         + section("Flags", *(subsection(group, flag_terms(flags)) for group, flags in honoured()))
         + section("Proxies", *proxy_sections())
-        + section("Examples", example(inspect.cleandoc(examples)))
-        + section("Files", *(term(bold(path), text) for path, text in FILES.items()))
         + section("Exit status", *(term(bold(n), text) for n, text in exit_statuses().items()))
+        + files_section("etcd-py")
+        + section("Examples", example(inspect.cleandoc(examples)))
         + section("See also", escaped(SEE["etcd-py"]) + "\n")
     )
 
@@ -128,6 +172,8 @@ def settings_page() -> str:
             paragraph("A change has an effect after `systemctl restart etcd-py`."),
         )
         + section("Variables", *variables)
+        + files_section("etcd-py.conf")
+        + section("Examples", paragraph("A member that other hosts can reach:"), example(SETTINGS_EXAMPLE))
         + section("See also", escaped(SEE["etcd-py.conf"]) + "\n")
     )
 
@@ -175,9 +221,19 @@ def subcommands(command: click.Command, context: click.Context, path: str = "") 
     return "".join(shown)
 
 
+def cut_block(text: str, title: str) -> tuple[str, str]:
+    """The lines of the block "TITLE:" of a help, and the help without that block."""
+    found = re.search(rf"^\x08\n{title}:\n((?:  .*\n?)+)\n?", text, re.MULTILINE)
+    assert found, f"a program's help needs the block {title}"
+    return textwrap.dedent(found[1]), text.replace(found[0], "").strip()
+
+
 def command_page(name: str, command: click.Group, volume: int) -> str:
     context = context_of(command, name)
     first, _, rest = inspect.cleandoc(command.help or "").partition("\n\n")
+    examples, rest = cut_block(rest, "Examples")
+    statuses, rest = cut_block(rest, "Exit status")
+    meanings = (line.split(maxsplit=1) for line in statuses.splitlines())
     title = "User commands" if volume == 1 else "System administration"
     return (
         head(name, volume, title, VERSION)
@@ -186,6 +242,9 @@ def command_page(name: str, command: click.Group, volume: int) -> str:
         + (section("Description", help_blocks(rest)) if rest else "")
         + section("Options", options_of(command, context))
         + section("Commands", subcommands(command, context))
+        + section("Exit status", *(term(bold(status), text) for status, text in meanings))
+        + files_section(name)
+        + section("Examples", example(examples))
         + section("See also", escaped(SEE[name]) + "\n")
     )
 
@@ -202,6 +261,7 @@ def document_section(text: str, heading: str) -> str:
 
 def agent_settings_page() -> str:
     document = (ROOT / "docs/agent.md").read_text()
+    fleet = (ROOT / "docs/fleet.md").read_text()
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
         + section(
@@ -218,6 +278,15 @@ def agent_settings_page() -> str:
         + "".join(
             section(title, markdown(document_section(document, heading)))
             for title, heading in AGENT_SECTIONS.items()
+        )
+        + section("Service files", markdown(document_section(fleet, "Services: `services.d/*.toml`")))
+        + files_section("etcd-py-agent.toml")
+        + section(
+            "Examples",
+            paragraph("A resource, as `etcd-py-agent init --plugin none` writes it:"),
+            example(samples()[OWN_TEMPLATE].text),
+            paragraph("Its template:"),
+            example(template_text()),
         )
         + section("See also", escaped(SEE["etcd-py-agent.toml"]) + "\n")
     )
@@ -269,6 +338,10 @@ def main() -> None:
             pages[file_of(shell, link)] = completion(shell, link, command)
     for shell, script in server_completions().items():
         pages[file_of(shell, "etcd-py")] = script
+    for kind in json_schema.FILES:
+        pages[f"schemas/{kind}.json"] = json.dumps(schema_of(kind), indent=1) + "\n"
+    for manual in ROOT.glob("plugins/*/README.md"):
+        pages[str(manual.relative_to(ROOT))] = manual.read_text()
     for path, text in pages.items():
         target = folder / path
         target.parent.mkdir(parents=True, exist_ok=True)

@@ -134,6 +134,9 @@ install -m 640 generated/etcd-py.toml %{buildroot}%{_sysconfdir}/etcd-py/etcd-py
 install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/conf.d %{buildroot}%{_sysconfdir}/etcd-py-agent/templates
 install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/plugins.d
 install -m 640 packaging/rpm/agent.toml %{buildroot}%{_sysconfdir}/etcd-py-agent/agent.toml
+install -m 644 etcd_agent/samples/*.toml.sample %{buildroot}%{_sysconfdir}/etcd-py-agent/conf.d
+install -m 644 etcd_agent/samples/*.j2.sample %{buildroot}%{_sysconfdir}/etcd-py-agent/templates
+install -D -m 644 -t %{buildroot}%{_datadir}/etcd-py-agent/schemas generated/schemas/*
 install -d %{buildroot}%{_mandir} %{buildroot}%{_datadir}/zsh
 cp -r generated/man* %{buildroot}%{_mandir}
 install -D -m 644 -t %{buildroot}%{_datadir}/bash-completion/completions generated/bash/*
@@ -251,6 +254,9 @@ fi
 
 %files agent -f lists/files-agent
 %license LICENSE
+# All guides, because those of the agent link to the others.
+%doc README.md docs generated/plugins
+%{_datadir}/etcd-py-agent
 %{_bindir}/etcd-py-agent
 %{_unitdir}/etcd-py-agent.service
 %{_unitdir}/etcd-py-agent@.service
@@ -267,6 +273,8 @@ fi
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/templates
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/plugins.d
 %config(noreplace) %attr(0640,root,root) %{_sysconfdir}/etcd-py-agent/agent.toml
+%config %{_sysconfdir}/etcd-py-agent/conf.d/*.sample
+%config %{_sysconfdir}/etcd-py-agent/templates/*.sample
 %dir %attr(0700,root,root) /var/lib/etcd-py-agent
 
 %changelog

@@ -5,11 +5,16 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from etcd_agent.config.agent_file import load
+from etcd_agent.fleet.report import StoreReporter
+from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client
+from tests.live import wait_until
 from tests.servers import Server, free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
@@ -122,3 +127,28 @@ def test_put_refuses_what_would_fail(
     assert client.get_prefix("/").kvs == before
     status, output, error = run(*agent, "put", "--force", change)
     assert status == 0 and reason in error and client.get_prefix("/").kvs != before
+
+
+def test_explain(agent: tuple[str, ...], client: Client, tmp_path: Path) -> None:
+    each = '[[template]]\ncontents = "{{ item.value }}"\nfor_each = "/up/*"\n'
+    each += f'dest = "{tmp_path}/{{{{ item.name }}}}"\n'
+    write_tree(tmp_path, {"conf.d/ups.toml": f'[resource]\nprefix = "/app"\nkeys = ["/up"]\n{each}'})
+    for name in "ab":
+        client.put(f"/app/up/{name}", "hidden")
+    reporter = StoreReporter(replace(load(agent[1]), host_id="web1"), client)
+    reporter.changed(ResourceStatus(name="ups", state=State.APPLIED))
+    reporter.changed(ResourceStatus(name="secret", state=State.APPLIED))
+    try:
+        wait_until(lambda: client.get_prefix("/_agents/status/web1/").count == 2, "the reports")
+        status, output, _ = run(*agent, "explain", "/app/up/a")
+    finally:
+        reporter.close()
+    assert status == 0 and "hidden" not in output and "secret" not in output
+    assert f"  ignores it  app.j2 -> {tmp_path}/app\n" in output
+    assert f"}}}} -> {tmp_path}/a\n" in output and "  reads it  " in output
+    assert output.splitlines()[-1].split() == ["web1", "yes", "ups", "APPLIED", "0"]
+    document = json.loads(run(*agent, "explain", "/app/", "--json")[1])
+    assert document["stored"] == 3
+    assert [each["templates"][0]["reads"] for each in document["resources"]] == [True, True]
+    status, output, _ = run(*agent, "explain", "/secrte/word")
+    assert status == 6 and "no resource reads this key on this host; did you mean /secret/word?" in output

@@ -110,11 +110,12 @@ def test_a_host_that_no_longer_exists_can_be_removed(client: Client, config: Pat
     assert run(config, "fleet").returncode == 0
 
 
-def test_fleet_with_watch(client: Client, config: Path) -> None:
+@pytest.mark.parametrize("command", ["fleet", "rollout status"])
+def test_watch(client: Client, config: Path, command: str) -> None:
     report(client, "web1", "APPLIED")
     lines: list[str] = []
     process = subprocess.Popen(
-        [*PROGRAM, "--config", str(config), "fleet", "--watch", "--json"],
+        [*PROGRAM, "--config", str(config), *command.split(), "--watch", "--json"],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=ENVIRONMENT,
     )  # fmt: skip
     assert process.stdout is not None and process.stderr is not None
@@ -125,6 +126,9 @@ def test_fleet_with_watch(client: Client, config: Path) -> None:
         report(client, "web1", "FAILED")
         wait_until(lambda: '"FAILED"' in lines[-1], "the change")
         assert [host["well"] for host in json.loads(lines[-1])["hosts"]] == [False]
+        if command != "fleet":
+            assert run(config, "rollout", "halt").returncode == 0
+            wait_until(lambda: json.loads(lines[-1])["halted"], "the halt")
         process.send_signal(2)
         assert process.wait(LIMIT_S) == 130
         assert "Traceback" not in process.stderr.read()

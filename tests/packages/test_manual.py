@@ -9,6 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import click
 import pytest
 
 from etcd_agent.cli.main import cli as agent
@@ -51,9 +52,18 @@ def test_every_flag(folder: Path) -> None:
 def test_every_command(folder: Path) -> None:
     for name, command in (("etcd-pyctl.1", ctl), ("etcd-pyutl.8", utl), ("etcd-py-agent.8", agent)):
         text = page(folder, name)
-        for below in command.commands.values():
-            assert f'.SS "{below.name} ' in text, below.name
+        for below in command.list_commands(click.Context(command)):
+            assert f'.SS "{below} ' in text, below
     assert '.SS "open ' in page(folder, "etcd-py-firewall.8")
+
+
+def test_every_page_has_the_usual_sections(folder: Path) -> None:
+    for path in folder.glob("man*/*"):
+        text = path.read_text()
+        titles = re.findall(r'^\.SH "(.*)"$', text, re.MULTILINE)
+        wanted = ["EXIT STATUS"] * (path.suffix != ".5") + ["FILES", "EXAMPLES", "SEE ALSO"]
+        assert text.startswith(".so ") or titles[-len(wanted) :] == wanted, path.name
+    assert "\n6\nplan: there are changes" in page(folder, "etcd-py-agent.8")
 
 
 def test_every_setting_of_the_agent(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -72,6 +72,6 @@ def test_the_examples_render(
     cli.main([*config, "check-config"])
     cli.main([*config, "render", "nginx", "--mock-data", str(tmp_path / "keys.json")])
     shown = capfd.readouterr().out
-    assert "1 resources, no error" in shown
+    assert "1 resource, no error" in shown
     assert "server 10.0.0.2:8080 weight=5 " in shown
     assert "server_name example.com www.example.com;" in shown

@@ -200,3 +200,19 @@ def test_a_start_without_the_store(store: Computer, web: Computer) -> None:
     put(store, "/nginx/upstreams/app/servers/a", "127.0.0.1:8082")
     web.wait_for(f"{PAGE} | grep -x two")
     assert "Traceback" not in web.shell("journalctl -u etcd-py-agent -o cat")
+
+
+def test_init_writes_what_the_restricted_unit_needs(web: Computer) -> None:
+    """The commands that it prints make the agent write a file in a new folder."""
+    printed = web.shell("etcd-py-agent init --plugin none --target /srv/app/app.conf")
+    web.shell("set -e\n" + printed.partition("Next:\n")[2].replace("etcd-py-agent status", ""))
+    web.wait_for("grep 'server a = 10.0.0.1:80' /srv/app/app.conf")
+    web.wait_for("etcd-py-agent status")
+
+
+def test_the_files_that_the_samples_name_are_installed(web: Computer) -> None:
+    named = web.shell("grep -rho '/usr/share/[^ ]*' /etc/etcd-py-agent | sort -u").split()
+    assert "/usr/share/doc/etcd-py-agent/plugins/nginx/README.md" in named
+    packaged = web.shell("rpm -ql etcd-py-agent").split()
+    assert {*named, "/usr/share/doc/etcd-py-agent/docs/agent.md"} <= set(packaged)
+    web.shell("grep -q marker /usr/share/etcd-py-agent/schemas/resource.json")

@@ -141,7 +141,7 @@ def test_help_lists_every_command() -> None:
         assert f"  {command} " in output
     docs = Path(__file__).resolve().parents[3] / "docs"
     guide = "".join((docs / name).read_text() for name in ("agent.md", "fleet.md", "plugins.md"))
-    for name, each in cli.cli.commands.items():
+    for name, each in cli.cli.commands.items():  # the help has imported all of them
         assert f"`{name}" in guide, name
         for parameter in each.params:
             for option in parameter.opts:
@@ -152,7 +152,7 @@ def test_check_config_and_render(tmp_path: Path) -> None:
     resource = f'[template]\nsrc = "a.j2"\ndest = "{tmp_path}/out"\nkeys = ["/a"]\n'
     load_config(tmp_path, {"a": resource}, {"a.j2": 'x {{ getv("/a") }}\n'})
     config = ("--config", str(tmp_path / "agent.toml"))
-    assert run(*config, "check-config") == (0, f"{tmp_path}/agent.toml: 1 resources, no error\n", "")
+    assert run(*config, "check-config") == (0, f"{tmp_path}/agent.toml: 1 resource, no error\n", "")
     (tmp_path / "data.json").write_text('{"/a": "mocked"}')
     status, output, _ = run(*config, "render", "a", "--mock-data", str(tmp_path / "data.json"))
     assert (status, output) == (0, f"# {tmp_path}/out\nx mocked\n")
