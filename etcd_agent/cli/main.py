@@ -39,7 +39,6 @@ from etcd_agent.cli.support import (
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.daemon import logs
-from etcd_agent.daemon.agent import Agent
 from etcd_agent.daemon.passes import builtin_plugins
 from etcd_agent.daemon.status import AgentStatus, read_status, report
 from etcd_agent.disk.files import FileSystem
@@ -128,6 +127,7 @@ def run(load_config: LoadConfig, noop: bool = False, accepted: bool = False, syn
 
     SIGHUP loads the configuration again; if the new one is invalid, the old one stays in force.
     """
+    from etcd_agent.daemon.agent import Agent  # with its HTTP server, which no other command needs
 
     def load_again() -> AgentConfig:
         config = load_config()

@@ -40,6 +40,7 @@ def imported(code: str) -> set[str]:
         ("import etcd_client", 65),
         (f"from etcd_client.ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
         ("from etcd_agent.cli.main import main", 300),
+        ("import etcd_agent.cli.main, etcd_agent.daemon.agent", 330),
     ],
 )
 def test_a_command_imports_what_it_uses(code: str, most: int) -> None:
