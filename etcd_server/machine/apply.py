@@ -24,7 +24,7 @@ from etcd_server.api import errors
 from etcd_server.api.encoding import integer_field
 from etcd_server.api.keys import NO_KEYS
 from etcd_server.api.proto import command_pb2, rpc_pb2, v2_pb2
-from etcd_server.machine import range_stream, reading, txn
+from etcd_server.machine import plain_txns, range_stream, reading, txn
 from etcd_server.machine.alarms import Alarms
 from etcd_server.machine.auth.permissions import requirement_of
 from etcd_server.machine.auth.store import AuthStore
@@ -204,8 +204,8 @@ class Machine:
         return meaning
 
     def _apply_all(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
-        """Apply runs of plain puts together, as these are most commands under load, and
-        all others one by one."""
+        """Apply runs of plain puts, and of txns, together, as these are most commands under load, and all
+        others one by one."""
         commands = commands[:]  # Iterating over a list is faster.
         if commands and commands[0].HasField("v2") and (of_v2 := self._apply_v2(commands)):
             return of_v2
@@ -227,22 +227,31 @@ class Machine:
 
     def _apply_open(self, commands: Iterator[command_pb2.Command], outcomes: list[Outcome]) -> bool:
         """Apply commands while authentication is off. Returns whether it was enabled, which ends this."""
-        run: list[rpc_pb2.PutRequest] = []
+        run: list[Any] = []  # Requests of one kind that are applied together.
+        run_kind: str | None = "put"
         for command in commands:
             kind = command.WhichOneof("kind")
-            if kind == "put" and not self.alarms:
-                put = command.put
-                if not (put.prev_kv or put.ignore_value or put.ignore_lease):
-                    run.append(put)
-                    continue
-            if run:
-                outcomes += self._put_all(run)
+            request: Any
+            if self.alarms:
+                request = None
+            elif kind == "put":
+                request = command.put
+                if request.prev_kv or request.ignore_value or request.ignore_lease:
+                    request = None
+            else:
+                request = command.txn if kind == "txn" else None
+            if run and (request is None or kind != run_kind):
+                outcomes += self._put_all(run) if run_kind == "put" else self._txn_all(run)
                 run = []
+            if request is not None:
+                run.append(request)
+                run_kind = kind
+                continue
             outcomes.append(self._apply_one(kind, command))
             if kind == "auth" and self.auth.enabled:
                 return True
         if run:
-            outcomes += self._put_all(run)
+            outcomes += self._put_all(run) if run_kind == "put" else self._txn_all(run)
         return False
 
     def _apply_permitted(self, commands: Iterator[command_pb2.Command], outcomes: list[Outcome]) -> bool:
@@ -311,6 +320,11 @@ class Machine:
     def _put_all(self, run: Sequence[rpc_pb2.PutRequest]) -> list[Outcome]:
         outcomes = self._store.put_all(run, self.leases.exists)
         self.observer.applied("put", run, outcomes)
+        return outcomes
+
+    def _txn_all(self, run: Sequence[rpc_pb2.TxnRequest]) -> list[Outcome]:
+        outcomes = plain_txns.apply_txns(self._store, run, self.leases.exists)
+        self.observer.applied("txn", run, outcomes)
         return outcomes
 
     # --- commands, by the fields of etcdpy.Command ------------------------------------------------

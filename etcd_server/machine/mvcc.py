@@ -46,6 +46,7 @@ from etcd_server.storage.schema import (
     main_revision,
     pack,
 )
+from etcd_server.storage.tables.buffer import PutBuffer
 from etcd_server.storage.tables.keys import Column, KeyTables, RevisionRow, Selection
 
 Outcome = tuple[int, bytes] | errors.EtcdError
@@ -306,9 +307,11 @@ class Write:
     Call `finish` after the last change. Only one Write is open at a time.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, buffer: PutBuffer | None = None) -> None:
+        """buffer: takes the rows of puts; the request must not do anything else then."""
         self._store = store
         self._tables = store.tables
+        self._puts = buffer or store.tables
         self._main = store.revision + 1
         self._events: list[Event] = []
 
@@ -327,9 +330,9 @@ class Write:
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Set a key. lease: 0 for none; otherwise it must exist."""
-        tables, operations = self._tables, self._store.operations
+        tables, operations = self._puts, self._store.operations
         operations.puts += 1
-        packed = pack(self._main, len(self._events))
+        packed = self._main << SUB_REVISION_BITS | len(self._events)
         row = tables.current(key)
         if row is None:
             previous, create, version = 0, self._main, 1

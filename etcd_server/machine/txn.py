@@ -15,15 +15,16 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from typing import Any, NamedTuple
 
 from etcd_server.api import errors
-from etcd_server.api.encoding import integer_field, message_field, repeated_field
+from etcd_server.api.encoding import integer_field, message_field, repeated_field, tag, varint
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.mvcc import Outcome, Store, Write, has_revision_filters
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, main_revision
-from etcd_server.storage.tables.keys import Column
+from etcd_server.storage.tables.keys import Column, CurrentRow
 
 LeaseExists = Callable[[int], bool]
 
@@ -79,20 +80,25 @@ def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
     TooManyOperations, KeyNotProvided, KeyNotFound (an operation without content), DuplicateKey (a key is
     changed twice on one path through the txn), and the errors of the single requests' checks.
     """
-    _check_operations(request, max_ops, MAX_NESTED)
-    for branch in (request.success, request.failure):
+    for branch in _check_operations(request, max_ops, MAX_NESTED):
         # One operation cannot change a key twice. This is the common txn: compare and put.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _written(branch)
 
 
-def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, max_nested: int) -> None:
-    operations = max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(
+    request: rpc_pb2.TxnRequest, max_ops: int, max_nested: int
+) -> Iterable[Sequence[rpc_pb2.RequestOp]]:
+    """Returns both branches as lists, because iterating over a repeated field ends with a slow exception."""
+    compares, success, failure = request.compare, request.success, request.failure
+    operations = max(len(compares), len(success), len(failure))
     if operations > max_ops or max_nested < 0:
         raise errors.TooManyOperations
-    if not all(compare.key for compare in request.compare):
-        raise errors.KeyNotProvided
-    for branch in (request.success, request.failure):
+    for compare in compares[:]:
+        if not compare.key:
+            raise errors.KeyNotProvided
+    branches = success[:], failure[:]
+    for branch in branches:
         for operation in branch:
             match operation.WhichOneof("request"):
                 case "request_range":
@@ -105,6 +111,7 @@ def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, max_nested: int
                     _check_operations(operation.request_txn, max_ops - operations, max_nested - 1)
                 case _:
                     raise errors.KeyNotFound
+    return branches
 
 
 def _written(operations: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], IntervalSet]:
@@ -202,28 +209,33 @@ def compare_holds(store: Store, compare: rpc_pb2.Compare) -> bool:
     For a range without keys, version, revisions and lease are compared as 0, and a compare of the value is
     false. As in etcd, an unknown target is compared as 0 with 0, and an unknown result is true.
     """
-    name, column = _COLUMNS.get(compare.target, ("version", None))
+    name, column = _COLUMNS.get(compare.target, ("", None))
+    if column is None or not (compare.range_end or column is Column.VALUE):
+        return holds_for_row(compare, store.tables.current(compare.key))
     sign, holds = _SIGNS.get(compare.result, ("", _always))
     wanted = getattr(compare, name)
-    if column is None:
-        return holds(0, 0)
-    if not compare.range_end and column is not Column.VALUE:
-        # One key: the hot path of locks and of compare-and-swap.
-        packed, create, version, lease = store.tables.current(compare.key) or (0, 0, 0, 0)
-        match column:
-            case Column.VERSION:
-                return holds(version, wanted)
-            case Column.CREATE:
-                return holds(create, wanted)
-            case Column.MOD:
-                return holds(main_revision(packed), wanted)
-            case _:
-                return holds(lease, wanted)
     low, high = interval(compare.key, compare.range_end)
     some, every = store.tables.compare(low, high, column, sign or "=", wanted)
     if not some:
         return column is not Column.VALUE and holds(0, wanted)
     return every or not sign
+
+
+def holds_for_row(compare: rpc_pb2.Compare, row: CurrentRow | None) -> bool:
+    """`compare_holds` for one key, unless its value is compared: the hot path of compare-and-swap."""
+    _, holds = _SIGNS.get(compare.result, ("", _always))
+    packed, create, version, lease = row or (0, 0, 0, 0)
+    match compare.target:
+        case rpc_pb2.Compare.MOD:
+            return holds(main_revision(packed), compare.mod_revision)
+        case rpc_pb2.Compare.CREATE:
+            return holds(create, compare.create_revision)
+        case rpc_pb2.Compare.VERSION:
+            return holds(version, compare.version)
+        case rpc_pb2.Compare.LEASE:
+            return holds(lease, compare.lease)
+        case _:
+            return holds(0, 0)
 
 
 def _always(found: Any, wanted: Any) -> bool:
@@ -297,6 +309,9 @@ def _delete_range(write: Write, request: rpc_pb2.DeleteRangeRequest) -> bytes:
 # --- transactions ---------------------------------------------------------------------------------
 
 
+_SUCCEEDED = integer_field(2, 1)
+
+
 class _Branch(NamedTuple):
     """The result of a txn's compares, and the operations that they select. `nested`:
     of its txns, in order."""
@@ -308,11 +323,11 @@ class _Branch(NamedTuple):
 
 def _choose(store: Store, request: rpc_pb2.TxnRequest) -> _Branch:
     succeeded = True
-    for compare in request.compare:
+    for compare in request.compare[:]:
         if not compare_holds(store, compare):
             succeeded = False
             break
-    operations = request.success if succeeded else request.failure
+    operations = (request.success if succeeded else request.failure)[:]
     nested = [_choose(store, op.request_txn) for op in operations if op.HasField("request_txn")]
     return _Branch(succeeded, operations, nested)
 
@@ -387,6 +402,19 @@ def _execute(store: Store, write: Write, branch: _Branch) -> bytes:
                 # As in etcd, the response of a nested txn has an empty header.
                 responses.append(message_field(4, b"\x0a\x00" + _execute(store, write, next(nested))))
     return integer_field(2, branch.succeeded) + repeated_field(3, responses)
+
+
+def response_of_puts(revision: int, count: int, *, succeeded: bool) -> bytes:
+    """What `_execute` returns for a branch of `count` puts without options."""
+    number = varint(revision)
+    return (_SUCCEEDED if succeeded else b"") + (_put_response_start(len(number)) + number) * count
+
+
+@cache
+def _put_response_start(revision_bytes: int) -> bytes:
+    """An element of TxnResponse.responses for a put, up to the revision in its header."""
+    response = message_field(3, message_field(2, message_field(1, tag(3, 0) + bytes(revision_bytes))))
+    return response[:-revision_bytes]
 
 
 def _header(revision: int) -> bytes:

@@ -44,7 +44,7 @@ def _check_version(request: command_pb2.ClusterVersion) -> None:
 
 def check_depth(request: rpc_pb2.TxnRequest, left: int = MAX_NESTED) -> None:
     """Limit the nesting of txns, because the functions that handle them are recursive. Raises ValueError."""
-    for operation in (*request.success, *request.failure):
+    for operation in request.success[:] + request.failure[:]:
         if operation.HasField("request_txn"):
             if not left:
                 raise ValueError(f"more than {MAX_NESTED} txns inside each other")
