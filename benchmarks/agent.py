@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.rows import load
+from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client
 

@@ -15,13 +15,15 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from benchmarks.cluster import running_three
-from benchmarks.rows import FULL, LOADGEN, QUICK, ROWS, Row, Sample, Scale, Target
+from benchmarks.loads import FULL, LOADGEN, QUICK, Sample, Scale
+from benchmarks.rows import CORES, ROWS, Row, Target
 from benchmarks.servers import BenchError, Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -65,7 +67,10 @@ def _parser() -> argparse.ArgumentParser:
         "--against", action="append", metavar="PROGRAM", help="an etcd to compare with; may be repeated"
     )
     parser.add_argument("--rounds", type=int, metavar="N", help="how often each row is run")
-    parser.add_argument("--keys", type=int, metavar="N", help="keys in the row `startup`")
+    parser.add_argument("--keys", type=int, metavar="N", help="keys in the rows with a large store")
+    parser.add_argument(
+        "--cores", type=int, default=0, metavar="N", help="run servers on N cores, and the load on the others"
+    )
     parser.add_argument(
         "--directory",
         default="build",
@@ -84,16 +89,19 @@ def _bench(options: argparse.Namespace) -> int:
     )
     binaries = [Binary.of(options.ours), *(Binary.of(path) for path in options.against or [_real_etcd()])]
     rows = [row for row in ROWS if options.only is None or row.name in options.only]
+    if not 0 <= options.cores <= len(CORES):
+        raise BenchError(f"--cores {options.cores}: expected 1 to {len(CORES)}")
     _build_loadgen()
     directory = Path(options.directory)
     directory.mkdir(parents=True, exist_ok=True)
-    print(_about(directory, scale))
+    print(_about(directory, scale, options.cores))
     recorded: list[dict[str, Any]] = []
     summary: list[list[str]] = []
     missed = failed = 0
     with tempfile.TemporaryDirectory(dir=directory, prefix="bench-") as folder:
         for row in rows:
-            samples = _measure(row, binaries, scale, Path(folder))
+            with _pinned(binaries, row.cores or options.cores) as pinned:
+                samples = _measure(row, pinned, scale, Path(folder))
             results = [_median(binary.name, taken) for binary, taken in zip(binaries, samples, strict=True)]
             print(_describe(row, scale, results), flush=True)
             verdicts = _verdicts(row, results)
@@ -150,6 +158,17 @@ def _build_loadgen() -> None:
         raise BenchError("the load generator does not build")
 
 
+@contextmanager
+def _pinned(binaries: list[Binary], count: int) -> Iterator[list[Binary]]:
+    """The servers on the first `count` cores (0: on all), and meanwhile this process, and so the load, on the
+    others, if there are any."""
+    os.sched_setaffinity(0, CORES[count:] or CORES)
+    try:
+        yield [replace(binary, cores=CORES[:count]) for binary in binaries]
+    finally:
+        os.sched_setaffinity(0, CORES)
+
+
 def _measure(row: Row, binaries: list[Binary], scale: Scale, folder: Path) -> list[list[Sample]]:
     """Run all rounds of a row, with the servers in turn; returns the samples of each server."""
     samples: list[list[Sample]] = [[] for _ in binaries]
@@ -195,6 +214,7 @@ _FORMATS = {
     "p99_us": "p99 {:>9,.0f} µs",
     "cpu_s_per_10k": "cpu {:.3g} s/10k",
     "kept": "{:.2f} x the rate without",
+    "compaction_s": "compaction {:.1f} s",
     "raised": "{:.2f} x the p99 without",
     "pause_s": "pause {:.2f} s",
     "start_s": "start {:.2f} s",
@@ -208,15 +228,17 @@ _FORMATS = {
 
 
 def _verdicts(row: Row, results: list[Result]) -> list[list[str]]:
-    """A line of the summary for each target of a row, or for its ratio if it has no target."""
+    """A line of the summary for each target of a row, or for its ratio if it has no target. The ratio is that
+    to the best of the other servers."""
     ours, others = results[0], results[1:]
     lines = []
     for target in row.targets or (None,):
         figure = target.figure if target else row.figure
         own = ours.figures.get(figure)
         compared = [other.figures.get(figure) for other in others]
-        first = next((value for value in compared if value is not None), None)
-        ratio = own / first if own is not None and first else None
+        choose = max if figure == "rate" else min
+        best = choose((value for value in compared if value), default=None)
+        ratio = own / best if own is not None and best else None
         lines.append(
             [
                 row.name,
@@ -277,11 +299,12 @@ def _environment(directory: Path) -> dict[str, Any]:
     }
 
 
-def _about(directory: Path, scale: Scale) -> str:
+def _about(directory: Path, scale: Scale, cores: int) -> str:
     found = _environment(directory)
+    placed = f"servers on {cores} cores" if cores else "servers and load share the cores"
     return (
         f"{found['cores']} x {found['processor']}, Linux {found['kernel']}, data on {found['file_system']}; "
-        f"load before: {os.getloadavg()[0]:.1f}; rounds: {scale.rounds}; medians shown\n"
+        f"load before: {os.getloadavg()[0]:.1f}; rounds: {scale.rounds}; medians shown; {placed}\n"
     )
 
 

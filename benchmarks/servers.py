@@ -46,10 +46,11 @@ class Memory:
 
 @dataclass(frozen=True)
 class Binary:
-    """A server program, and its name in the table."""
+    """A server program, and its name in the table. cores: the processors that it may use; empty: all."""
 
     path: Path
     name: str
+    cores: tuple[int, ...] = ()
 
     @classmethod
     def of(cls, path: str) -> "Binary":
@@ -146,12 +147,14 @@ class Server:
             "--listen-peer-urls": place.peer_url,
             "--initial-advertise-peer-urls": place.peer_url,
             "--initial-cluster": ",".join(f"{one.name}={one.peer_url}" for one in members),
-            "--quota-backend-bytes": str(8 << 30),
+            "--quota-backend-bytes": str(64 << 30),
         }
         if self.certificates is not None:
             arguments["--cert-file"] = str(self.certificates.certificate)
             arguments["--key-file"] = str(self.certificates.key)
         command = [str(self.binary.path), *(word for pair in arguments.items() for word in pair)]
+        if self.binary.cores:
+            command = ["taskset", "--cpu-list", ",".join(map(str, self.binary.cores)), *command]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
         environment["ETCD_ENABLE_V2"] = "true"  # A flag would end an etcd of 3.6 or newer.
         self._started_s = time.monotonic()

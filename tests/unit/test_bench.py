@@ -1,5 +1,6 @@
 """The benchmark: its calculations, and how it measures and ends its servers."""
 
+import os
 import stat
 import sys
 from pathlib import Path
@@ -8,7 +9,8 @@ import pytest
 
 from benchmarks import bench
 from benchmarks.cluster import running_three
-from benchmarks.rows import ROWS, Row, Sample, Scale, Target
+from benchmarks.loads import Sample, Scale
+from benchmarks.rows import CORES, ROWS, Row, Target
 from benchmarks.servers import BenchError, Binary, Server, running
 
 SCALE = Scale(1.0, 1, 10, 1)
@@ -98,9 +100,24 @@ def test_targets(target: Target, ours: float, other: float, reached: str) -> Non
     assert [line[-1] for line in bench._verdicts(row, results)] == [reached]
 
 
+@pytest.mark.parametrize(("figure", "ratio"), [("rate", "0.50"), ("p99_us", "2.00")])
+def test_the_best_of_the_other_servers_counts(figure: str, ratio: str) -> None:
+    row = Row("row", "a row", lambda server, scale: Sample({}), figure=figure)
+    results = [bench.Result(str(value), {figure: value}, "") for value in (2.0, 1.0, 4.0)]
+    [line] = bench._verdicts(row, results)
+    assert line[-3] == ratio
+
+
+def test_the_server_and_the_load_run_on_different_cores(tmp_path: Path) -> None:
+    with bench._pinned([program(tmp_path, FAKE)], 1) as [binary], running(binary, tmp_path) as server:
+        assert os.sched_getaffinity(server.pid) == {CORES[0]}
+        assert os.sched_getaffinity(0) == set(CORES[1:] or CORES)
+    assert os.sched_getaffinity(0) == set(CORES)
+
+
 def test_a_failed_row_has_no_result() -> None:
     results = [bench.Result("a", {}, "broken"), bench.Result("b", {"rate": 1.0}, "")]
-    assert [line[-1] for line in bench._verdicts(ROWS[0], results)] == ["-"]
+    assert [line[-1] for line in bench._verdicts(ROWS[0], results)] == ["-", "-"]
     assert "FAILED: broken" in bench._describe(ROWS[0], SCALE, results)
 
 

@@ -3,6 +3,7 @@
 
 mod driver;
 mod http2;
+mod kubernetes;
 mod options;
 mod proto;
 mod report;
@@ -40,6 +41,7 @@ fn run(options: &Options) -> Result<String, String> {
         "snapshot" => unary::snapshot(options),
         "stream-all" => unary::stream_all(options),
         "txn" => unary::txn(options),
+        "kubernetes" => kubernetes::run(options),
         "fill" => unary::fill(options),
         "watch" => streams::watch(options),
         "v2-set" => v2::set(options),

@@ -15,6 +15,7 @@ Workloads; each prints one line of JSON:
   snapshot         one snapshot of the whole database, as `etcdctl snapshot save` receives it
   watch            --watchers watchers of one key; puts of it; counts delivered events
   lease-keepalive  a lease and a keep-alive stream for each client
+  kubernetes       creates and updates --keys objects by mod_revision, lists them in pages, and watches them
   v2-set           puts of distinct keys of the v2 API, on a connection for each client
   v2-get           reads of single keys that v2-set has written
   fill             puts --total keys, --txn-ops in a transaction
@@ -27,7 +28,7 @@ Options:
   --key-size N       bytes in a key (16)
   --value-size N     bytes in a value (256)
   --prefix TEXT      what all keys begin with (k)
-  --keys N           keys that are there, for range, range-all and stream-all (10000)
+  --keys N           keys that are there, for range, range-all and stream-all; or objects (10000)
   --order WORD       sequential or random (sequential)
   --consistency WORD linearizable or serializable (linearizable)
   --watchers N       watchers, spread over the connections, one stream on each (1000)

@@ -64,6 +64,14 @@ pub fn put_operation(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     bytes(out, 2, &operation);
 }
 
+/// One `failure` operation of a TxnRequest: a get.
+pub fn otherwise_get(out: &mut Vec<u8>, key: &[u8]) {
+    let (mut request, mut operation) = (Vec::new(), Vec::new());
+    range(&mut request, key, &[], false);
+    bytes(&mut operation, 1, &request);
+    bytes(out, 3, &operation);
+}
+
 /// WatchRequest with a WatchCreateRequest.
 pub fn watch_create(out: &mut Vec<u8>, key: &[u8], range_end: &[u8]) {
     let mut create = Vec::new();
