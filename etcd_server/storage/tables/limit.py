@@ -32,8 +32,7 @@ class ReadLimit:
         self._connection = connection
         self._most: float = inf
         self.done = 0
-        """Units of work done by this connection since it was opened."""
-        connection.set_progress_handler(self._is_over, _INSTRUCTIONS)
+        """Units of work done by the reads of this connection that had a limit."""
 
     def set(self, most: float) -> None:
         """End reads when `done` exceeds `most`; inf: no limit.
@@ -41,6 +40,8 @@ class ReadLimit:
         Must be inf during writes, because SQLite would roll them back.
         """
         self._most = most
+        # Each call of the handler takes the interpreter lock, so there is none without a limit.
+        self._connection.set_progress_handler(None if most == inf else self._is_over, _INSTRUCTIONS)
 
     def values(self, execute: Any, statement: str, bindings: tuple[Any, ...]) -> list[bytes]:
         """All rows of a statement with a single column. Raises ReadTooLong, Interrupted."""
