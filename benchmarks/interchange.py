@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from benchmarks import rows
+from benchmarks import loads
 from benchmarks.servers import MIB, BenchError, Binary, Server, memory, places
 
 OURS = Path(sys.executable).parent
@@ -92,7 +92,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Measure both directions; returns the exit status."""
     parser = argparse.ArgumentParser(prog="interchange", description="Measures snapshots in both directions.")
     parser.add_argument("--against", default=OURS, type=Path, metavar="DIR", help="has etcd and etcdutl")
-    parser.add_argument("--keys", type=int, default=rows.FULL.keys, metavar="N", help="the size of the store")
+    parser.add_argument(
+        "--keys", type=int, default=loads.FULL.keys, metavar="N", help="the size of the store"
+    )
     parser.add_argument("--directory", default="build", type=Path, metavar="DIR", help="where the data go")
     options = parser.parse_args(arguments)
     options.directory.mkdir(parents=True, exist_ok=True)
@@ -106,7 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             server = Server(Binary.of(str(OURS / "etcd-py")), folder / "first")
             stack.callback(server.stop)
             server.start()
-            rows.filled(server, options.keys)
+            loads.filled(server, options.keys)
             expected = content(server)
             print(f"{'step':<32} {'s':>7} {'cpu s':>7} {'MiB':>7}")
             for program, utility in targets:

@@ -79,6 +79,7 @@ class Reader:
             if isinstance(done, LongReadDone):
                 pool.untaken.acquire()
             pool.post(done)
+            del job, done  # They may be large, and the next job may come much later.
         with self.using_state:
             self.close_state()
 

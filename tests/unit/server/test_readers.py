@@ -4,6 +4,8 @@ for a snapshot."""
 from __future__ import annotations
 
 import queue
+import threading
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -46,6 +48,23 @@ def test_reads_are_answered_unless_they_are_cancelled(world: World) -> None:
     assert isinstance(world.next(), Done)
     world.readers.read([(1, EVERYTHING)])
     assert world.next() == LongReadDone(1, LongRange(1, (b"",)))
+
+
+def test_a_waiting_thread_keeps_no_result(world: World) -> None:
+    class Result:
+        def __call__(self) -> None:
+            """What the loop would call."""
+
+    is_freed = threading.Event()
+
+    def work() -> Result:
+        result = Result()
+        weakref.finalize(result, is_freed.set)
+        return result
+
+    world.readers.run(work)
+    assert isinstance(world.next(), Done)
+    assert is_freed.wait(WAIT_S)
 
 
 def test_the_file_is_closed_while_it_is_replaced(world: World) -> None:
