@@ -6,6 +6,8 @@ An agent follows a server; both are new and on the same disk. Rows:
                              until its reload has run, with one resource and with a thousand, `wait` 0
     coalesced                reloads of a resource with `wait` 100 ms to 1 s after 100 puts within a second
     idle                     the agent's CPU time with a thousand unchanged resources
+    for-each                 a file for each of 5,000 keys: from the start of the agent until the first
+                             reload, and from a change of one key, and of all, until the next reload
     watchers                 a server with a thousand connections that have a watch each, and its events
 
 The files are polled every half millisecond, and the polling is included in the times.
@@ -16,6 +18,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import os
 import random
 import signal
 import statistics
@@ -29,15 +32,18 @@ from pathlib import Path
 
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
-from etcd_client import Client
+from etcd_client import Client, ops
 
 MANY = 1000
 LOOK_S = 0.0005
 LIMIT_S = 120.0
-WORST_LATENCY_S = 0.1
-MOST_IDLE_SHARE = 0.01
+WORST_LATENCY_S = 0.025
+MOST_IDLE_SHARE = 0.003
+FILES = 5000
+FILES_LIMIT_S = 5.0
 BURST = 100
 SETTLE_S = (0.1, 1.0)
+ROWS = ("latency", "coalesced", "idle", "for-each", "watchers")
 
 _AGENT = """\
 nodes = ["{url}"]
@@ -54,6 +60,19 @@ src = "value.j2"
 dest = "{folder}/out/{name}"
 [reload]
 cmd = "echo $AGENT_REVISION >> {folder}/reloads/{name}"
+"""
+_FOR_EACH = """\
+[resource]
+prefix = "/bench/each"
+keys = ["/items"]
+wait = {{ min = "100ms", max = "2s" }}
+[[template]]
+contents = "{{{{ item.value }}}}"
+for_each = "/items/*"
+dest = "{folder}/out/{{{{ item.name }}}}"
+prune = true
+[reload]
+cmd = "echo $AGENT_REVISION >> {folder}/reloads/each"
 """
 
 
@@ -74,7 +93,7 @@ class Agent:
     def __init__(
         self, program: Path, folder: Path, server: Server, count: int, settle_s: tuple[float, float]
     ) -> None:
-        self._program = program
+        self.program = program
         self.folder = folder
         self.names = [f"r{number:04}" for number in range(count)]
         self.client = Client(server.url)
@@ -89,7 +108,7 @@ class Agent:
             self.client.put(f"/bench/{name}/value", "first")
 
     def __enter__(self) -> Agent:
-        command = [str(self._program), "--config", str(self.folder / "agent.toml"), "run"]
+        command = [str(self.program), "--config", str(self.folder / "agent.toml"), "run"]
         with (self.folder / "log").open("wb") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
@@ -125,6 +144,11 @@ class Agent:
         """The number of reloads of the resource."""
         path = self.folder / "reloads" / name
         return path.read_text().count("\n") if path.exists() else 0
+
+    def revision(self, name: str) -> int:
+        """The revision of the resource's last reload; 0 before the first."""
+        path = self.folder / "reloads" / name
+        return max(map(int, path.read_text().split()), default=0) if path.exists() else 0
 
     @property
     def pid(self) -> int:
@@ -176,13 +200,51 @@ def coalesced(agent: Agent) -> Iterator[Line]:
 
 def idle(agent: Agent, seconds: float) -> Iterator[Line]:
     """The agent without any change."""
+    agent.wait(lambda: len(os.listdir(f"/proc/{agent.pid}/task")) < 8, "the threads of the start do not end")
     time.sleep(1.0)
     before_s, begun_s = cpu_s(agent.pid, "etcd-py-agent"), time.monotonic()
     time.sleep(seconds)
     share = (cpu_s(agent.pid, "etcd-py-agent") - before_s) / (time.monotonic() - begun_s)
     figure = f"CPU of {len(agent.names)} resources"
-    yield Line("idle", figure, f"{share:.2%}", f"< {MOST_IDLE_SHARE:.0%}", share < MOST_IDLE_SHARE)
+    yield Line("idle", figure, f"{share:.2%}", f"< {MOST_IDLE_SHARE:.1%}", share < MOST_IDLE_SHARE)
     yield Line("idle", "memory", f"{memory(agent.pid, 'etcd-py-agent').resident / MIB:.0f} MiB")
+
+
+def for_each(agent: Agent, count: int) -> Iterator[Line]:
+    """``count`` files of one template. The agent has no resources yet, and is started and ended here."""
+    keys = [f"/bench/each/items/{number:05}" for number in range(count)]
+
+    def put_all(value: str) -> None:
+        for at in range(0, count, 100):
+            agent.client.txn(success=[ops.put(key, value) for key in keys[at : at + 100]])
+
+    def applied(figure: str, begun_s: float, revision: int) -> Line:
+        agent.wait(lambda: agent.revision("each") >= revision, f"revision {revision} is not applied")
+        took_s = time.monotonic() - begun_s
+        return Line("for-each", figure, f"{took_s:.2f} s", f"< {FILES_LIMIT_S:.0f} s", took_s < FILES_LIMIT_S)
+
+    def settle() -> None:
+        """Wait until the pass has also tidied up, so that the next figure does not include that."""
+        order = [str(agent.program), "--config", str(agent.folder / "agent.toml"), "status"]
+        agent.wait(lambda: b" APPLIED " in subprocess.run(order, capture_output=True).stdout, "not applied")
+
+    (agent.folder / "conf.d" / "each.toml").write_text(_FOR_EACH.format(folder=agent.folder))
+    put_all("first")
+    begun_s = time.monotonic()
+    with agent:
+        yield applied(f"{count} new files, with the agent's start", begun_s, 1)
+        settle()
+        revision = agent.client.put(keys[0], "second").revision
+        yield applied(f"1 of {count} files changed", time.monotonic(), revision)
+        settle()
+        # The agent is paused, so that it finds all transactions at once.
+        os.kill(agent.pid, signal.SIGSTOP)
+        put_all("third")
+        revision = agent.client.put(keys[0], "third").revision
+        os.kill(agent.pid, signal.SIGCONT)
+        yield applied(f"{count} files changed", time.monotonic(), revision)
+        if any(agent.content(key.rpartition("/")[2]) != "third" for key in keys):
+            raise BenchError("for-each: a file does not have the last value")
 
 
 def watchers(server: Server) -> Iterator[Line]:
@@ -220,15 +282,21 @@ def _agent(
 def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
     program = Path(options.agent)
     binaries = [Binary.of(one) for one in options.server]
+    rows = set(options.rows)
     with running(binaries[0], folder) as server:
-        with _agent(program, server, 1) as agent:
-            yield from latency(agent, options.puts)
-        with _agent(program, server, 1, SETTLE_S) as agent:
-            yield from coalesced(agent)
-        with _agent(program, server, MANY) as agent:
-            yield from idle(agent, options.idle_s)
-            yield from latency(agent, options.puts)
-    for binary in binaries:
+        if "latency" in rows:
+            with _agent(program, server, 1) as agent:
+                yield from latency(agent, options.puts)
+        if "coalesced" in rows:
+            with _agent(program, server, 1, SETTLE_S) as agent:
+                yield from coalesced(agent)
+        if rows & {"idle", "latency"}:
+            with _agent(program, server, MANY) as agent:
+                yield from idle(agent, options.idle_s) if "idle" in rows else ()
+                yield from latency(agent, options.puts) if "latency" in rows else ()
+        if "for-each" in rows:
+            yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
+    for binary in binaries if "watchers" in rows else ():
         with running(binary, folder) as server:
             yield from watchers(server)
 
@@ -242,6 +310,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--server", nargs="+", default=servers, metavar="PROGRAM", help="the first is what the agent follows"
     )
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="the default is all")
     parser.add_argument("--puts", type=int, default=300, metavar="N", help="of each latency row")
     parser.add_argument("--idle-s", type=float, default=20.0, metavar="S", help="how long to look on")
     parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")

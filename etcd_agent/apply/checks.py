@@ -26,8 +26,9 @@ from etcd_agent.process import commands
 
 
 def stage_path(directory: str, dest: str) -> str:
-    """The path where a destination is staged: in a directory of its own, so that it keeps its file name."""
-    return f"{directory}/{hashlib.sha256(os.fsencode(dest)).hexdigest()[:16]}/{os.path.basename(dest)}"
+    """The path where a destination is staged: under its file name, with its neighbours."""
+    above, name = os.path.split(dest)
+    return f"{directory}/{hashlib.sha256(os.fsencode(above)).hexdigest()[:16]}/{name}"
 
 
 class Checker:
@@ -50,19 +51,21 @@ class Checker:
     def stage(self, directory: str, plan: Plan) -> Staged:
         """Write every file of the plan below ``directory``, which is emptied first."""
         self._files.remove_directory(directory)
-        self._files.make_directory(directory)
+        self._files.make_directory(os.path.dirname(directory))  # durably: the manifest will be here
         changed = set(plan.changed)
-        staged: list[StagedFile] = []
-        for file in plan.files:
-            path = stage_path(directory, file.dest)
-            self._files.make_directory(os.path.dirname(path))
-            self._files.write_new(path, file.content, durable=False)
-            staged.append(StagedFile(file.dest, path, file.dest in changed))
+        staged = [
+            StagedFile(file.dest, stage_path(directory, file.dest), file.dest in changed)
+            for file in plan.files
+        ]
+        for folder in (directory, *sorted({os.path.dirname(each.path) for each in staged})):
+            self._files.make_directory(folder, durable=False)
+        for each, file in zip(staged, plan.files, strict=True):
+            self._files.write_new(each.path, file.content)
         return Staged(directory, tuple(staged), plan.removed)
 
     def check(self, resource: Resource, staged: Staged, snapshot: Snapshot, revision: int) -> None:
         """Raises CheckError, one line, if any check refuses the staged files."""
-        for file in staged.files:
+        for file in staged.files if resource.check.format != "none" else ():
             reason = formats.problem(self.content(file.path), resource.check.format)
             if reason:
                 reason = f"not {resource.check.format}" if resource.sensitive else reason

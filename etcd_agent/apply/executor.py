@@ -23,6 +23,7 @@ from etcd_agent.apply.checks import Checker, stage_path
 from etcd_agent.apply.plan import Plan, sha256
 from etcd_agent.apply.redact import masked
 from etcd_agent.apply.reloads import Reloads
+from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.locks import DestinationLocks
@@ -54,6 +55,8 @@ logger = logging.getLogger(__name__)
 
 # The action with the greatest effect comes first: one action covers all changed files.
 _ACTIONS = ("restart", "reload-or-restart", "reload")
+# What each destination should be; None: removed.
+_States = Mapping[str, FileState | None]
 
 
 class Executor:
@@ -92,6 +95,8 @@ class Executor:
         self._gate = gate
         self._locks = locks
         self._reloads = reloads or Reloads()
+        # The last manifest of each resource with its text, so that an unchanged file is not parsed again.
+        self._parsed: dict[str, tuple[bytes, Manifest]] = {}
         self._owners = Owners(resources, lambda resource: self._stored(resource).owned)
 
     def claim(self, resource: Resource, destinations: Iterable[str]) -> None:
@@ -100,11 +105,10 @@ class Executor:
         """
         self._owners.claim(resource.name, destinations)
 
-    def own(self, resource: Resource, files: Mapping[str, Any]) -> dict[str, Any]:
+    def own(self, resource: Resource, files: Mapping[str, Any]) -> Mapping[str, Any]:
         """``files``, by destination, without those that another resource now writes."""
-        return {
-            dest: what for dest, what in files.items() if not self._owners.is_anothers(resource.name, dest)
-        }
+        lost = self._owners.of_others(resource.name, files)
+        return {dest: what for dest, what in files.items() if dest not in lost} if lost else files
 
     def manifest(self, resource: Resource) -> Manifest:
         """The resource's manifest. A damaged one is set aside, and its replacement requires a reload."""
@@ -121,8 +125,11 @@ class Executor:
         state = self._files.read(path)
         if state is None:
             return Manifest(resource.name)
+        known = self._parsed.get(resource.name)
         try:
-            return from_json(state.content)
+            if known is None or known[0] != state.content:
+                known = self._parsed[resource.name] = (state.content, from_json(state.content))
+            return known[1]
         except ValueError as error:
             logger.error(
                 "%s: %s is damaged (%s); starting from the files on disk", resource.name, path, error
@@ -255,16 +262,8 @@ class Executor:
         if before.phase is Phase.WRITTEN:
             self.generations(resource).remove(before.generation)
         try:
-            for action in plan.actions:
-                if action.after is not None:
-                    self._make_directories(resource, plan.target, action.dest)
-                    self._files.prepare(action.dest, action.after)
-            for action in plan.actions:
-                if action.after is not None:
-                    in_place = self._in_place(resource, plan.target, action.dest)
-                    self._files.commit(action.dest, action.after, in_place=in_place)
-                else:
-                    self._files.remove(action.dest)
+            states = {action.dest: action.after for action in plan.actions}
+            self._files.sync_above(self._replace(resource, plan.target, states))
         except FilesError:
             self._save(resource, replace(manifest, phase=Phase.RESTORING, bad=None))
             self._restore_files(resource, manifest)
@@ -273,6 +272,31 @@ class Executor:
             self._save(resource, idle)
             raise
         return manifest
+
+    def _replace(self, resource: Resource, content: Content, states: _States) -> list[str]:
+        """Give each destination its state. Returns the changed paths, whose directories the caller syncs."""
+        written = {dest: state for dest, state in states.items() if state is not None}
+        for dest in written:
+            self._make_directories(resource, content, dest)
+        self._files.prepare(written)
+        changed = [
+            self._files.commit(dest, state, in_place=self._in_place(resource, content, dest))
+            for dest, state in written.items()
+        ]
+        removed = [dest for dest in states if dest not in written]
+        for dest in removed:
+            self._files.remove(dest)
+        return changed + removed
+
+    def _complete(self, resource: Resource, content: Content, states: _States) -> None:
+        """As ``_replace``, after a swap that has left temporary files, and renames that are not synced."""
+        for dest in states:
+            self._files.discard(dest)
+        left = {
+            dest: state for dest, state in states.items() if state is None or self._files.read(dest) != state
+        }
+        self._replace(resource, content, left)
+        self._files.sync_above([*states, *map(paths.real, states)])
 
     def _save_generation(self, resource: Resource, before: Manifest, plan: Plan) -> int:
         """Save the state to return to, under a new number.
@@ -307,14 +331,7 @@ class Executor:
                 return self._restore(resource, self._restoring(resource, manifest, None))
             wanted[dest] = FileState(state.content, record.mode, record.uid, record.gid)
         logger.info("%s: interrupted while files were swapped; completing", resource.name)
-        for dest, state in wanted.items():
-            if self._files.read(dest) != state:
-                in_place = self._in_place(resource, manifest.target, dest)
-                self._make_directories(resource, manifest.target, dest)
-                self._files.write(dest, state, in_place=in_place)
-            self._files.discard(dest)
-        for dest in manifest.removed:
-            self._files.remove(dest)
+        self._complete(resource, manifest.target, {**wanted, **dict.fromkeys(manifest.removed)})
         manifest = replace(manifest, phase=Phase.RELOADING)
         self._save(resource, manifest)
         return self._resume_reload(resource, manifest, RESUMED)
@@ -447,13 +464,7 @@ class Executor:
 
     def _restore_files(self, resource: Resource, manifest: Manifest) -> None:
         states = self.generations(resource).read(manifest.generation).states
-        for dest, state in self.own(resource, states).items():
-            if state is None:
-                self._files.remove(dest)
-            elif self._files.read(dest) != state:
-                in_place = self._in_place(resource, manifest.target or manifest.current, dest)
-                self._files.write(dest, state, in_place=in_place)
-            self._files.discard(dest)
+        self._complete(resource, manifest.target or manifest.current, self.own(resource, states))
 
     def _reload_current(self, resource: Resource, manifest: Manifest) -> PassOutcome:
         """IDLE with a reload pending: ``current`` is on disk, but the service may not have read it."""
@@ -526,7 +537,9 @@ class Executor:
 
     def _save(self, resource: Resource, manifest: Manifest) -> None:
         self._files.make_directory(self._path(resource, ""))
-        self._files.write_private(self._manifest_path(resource), to_json(manifest))
+        text = to_json(manifest)
+        self._files.write_private(self._manifest_path(resource), text)
+        self._parsed[resource.name] = (text, manifest)
 
     def _manifest_path(self, resource: Resource) -> str:
         return self._path(resource, "manifest.json")

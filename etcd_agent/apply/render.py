@@ -13,7 +13,7 @@ import posixpath
 import pwd
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import jinja2
@@ -89,6 +89,7 @@ class Renderer:
             finalize=checked,
             extensions=["jinja2.ext.loopcontrols"],
         )
+        self._compiled = cache(Sandbox.from_string)  # the texts are those of the configuration
         self._delimited: dict[tuple[str, ...], Sandbox] = {(): self._environment}
         self._environment.globals.update(FUNCTIONS)
         self._environment.filters.update(FILTERS)
@@ -166,7 +167,7 @@ class Renderer:
             yield RenderedFile(dest, content, template.mode, uid, gid, template.sensitive, index)
 
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
-        pattern = self._run(template.dest, lambda: self._environment.from_string(template.dest))
+        pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
         dest: str = self._run(template.dest, lambda: pattern.render(variables))
         _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
         name = posixpath.basename(dest)
@@ -191,7 +192,7 @@ class Renderer:
             lambda: (
                 environment.get_template(template.src)
                 if contents is None
-                else environment.from_string(contents)
+                else self._compiled(environment, contents)
             ),
         )
         return loaded
@@ -244,12 +245,13 @@ def _items(template: Template, view: View) -> list[Item | None]:
         return [None]
     top = template.for_each.removesuffix("/*")
     items: list[Item | None] = []
+    directories = set(view.lsdir(top or "/"))
     for name in view.ls(top or "/"):
         key = f"{top}/{name}"
         if key == top:
             continue
         has_value = view.exists(key)
-        if has_value or name in view.lsdir(top or "/"):
+        if has_value or name in directories:
             items.append(Item(name, key, view.getv(key) if has_value else None))
     return items
 

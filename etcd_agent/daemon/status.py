@@ -11,16 +11,18 @@ import logging
 import os
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
+from etcd_agent.disk.manifest import fields_of
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import ResourceStatus, State
 
 logger = logging.getLogger(__name__)
 
 _LEAST_GAP_S = 0.05
-_SHARE = 50  # writing takes at most one part in 50 of the time
+_GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays the syncs of passes
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +73,16 @@ def write_status(state_dir: str, status: AgentStatus) -> None:
     path = status_path(state_dir)
     temporary = f"{path}.new"
     with open(temporary, "w", encoding="utf-8") as file:
-        json.dump(asdict(status), file, indent=1)
-        file.write("\n")
+        head = json.dumps({name: value for name, value in fields_of(status).items() if name != "resources"})
+        lines = ",\n".join(map(_line, status.resources))
+        file.write(f'{head[:-1]}, "resources": [\n{lines}\n]}}\n')
     os.replace(temporary, path)
+
+
+@lru_cache(maxsize=4096)
+def _line(status: ResourceStatus) -> str:
+    """Cached: few of many resources change between two writes, and passes wait for the interpreter."""
+    return json.dumps(fields_of(status))
 
 
 def read_status(state_dir: str) -> AgentStatus:
@@ -145,10 +154,9 @@ class StatusFile:
     def write(self, status: AgentStatus, now: float) -> None:
         """Write the file. An error is only logged."""
         self._news = False
-        started_s = time.monotonic()
         try:
             write_status(self._state_dir, status)
         except OSError as error:
             logger.warning("status.json cannot be written: %s", error.strerror)
         self._written_at = now
-        self._gap_s = max(_LEAST_GAP_S, _SHARE * (time.monotonic() - started_s))
+        self._gap_s = max(_LEAST_GAP_S, _GAP_FOR_EACH_S * len(status.resources))

@@ -6,6 +6,9 @@ fsync of the directory. So a reader sees the old file or the new one, and a powe
 symbolic link of root or of the agent's own user is followed: its target is replaced and the link stays. A
 link that another user may have created is replaced itself (``paths.py``).
 
+Several files share the waits for the disk: ``prepare`` starts writing all of them before it syncs the first,
+and ``sync_above`` syncs each directory once, after all renames.
+
 ``step`` is called before each system call that changes anything, and only there. A kill between two steps
 leaves the same files, so a test that stops at every step covers every moment.
 """
@@ -17,6 +20,9 @@ import errno
 import logging
 import os
 import stat
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 from etcd_agent.disk import paths
 from etcd_agent.errors import FilesError
@@ -29,6 +35,9 @@ _LABEL = "security.selinux"
 # Attributes that belong to a name, not to its content: labels, the ACL, user attributes.
 _KEPT_ATTRIBUTES = (_LABEL, "security.SMACK64", "system.posix_acl_access")
 _KEPT_PREFIX = "user."
+# The files that one pass keeps open until they are synced.
+_BATCH_FILES = 64
+_SYNCS_AT_ONCE = 16
 
 
 def temporary_path(path: str) -> str:
@@ -62,8 +71,8 @@ class FileSystem:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
                 raise FilesError(f"{path}: not a regular file")
-            with os.fdopen(descriptor, "rb", closefd=False) as file:
-                content = file.read()
+            with open(descriptor, "rb", buffering=0, closefd=False) as file:
+                content = file.readall()
         except OSError as error:
             raise FilesError(f"{path}: cannot be read: {error.strerror}") from error
         finally:
@@ -87,24 +96,62 @@ class FileSystem:
         except OSError as error:
             raise FilesError(f"{path}: its attributes cannot be read: {error.strerror}") from error
 
-    def write(self, path: str, state: FileState, *, in_place: bool = False) -> None:
-        """Replace or create ``path`` atomically and durably; ``in_place`` as for ``commit``."""
-        self.prepare(path, state)
-        self.commit(path, state, in_place=in_place)
+    def write(self, path: str, state: FileState) -> None:
+        """Replace or create ``path`` atomically and durably."""
+        self.prepare({path: state})
+        self.sync_above([self.commit(path, state)])
 
-    def prepare(self, path: str, state: FileState) -> None:
-        """Write the new file beside ``path``, complete and synced.
+    def prepare(self, files: Mapping[str, FileState]) -> None:
+        """Write each new file beside its path, complete and synced.
 
         Most errors occur here, before any rename.
         """
+        items = list(files.items())
+        if len(items) <= _BATCH_FILES:
+            self._prepare(items, map)
+            return
+        with ThreadPoolExecutor(_SYNCS_AT_ONCE, "sync") as pool:  # the kernel combines concurrent syncs
+            for at in range(0, len(items), _BATCH_FILES):
+                self._prepare(items[at : at + _BATCH_FILES], pool.map)
+
+    def _prepare(self, batch: Iterable[tuple[str, FileState]], each: Callable[..., Iterator[Any]]) -> None:
+        """``each``: ``map``, or that of a pool of threads."""
+        written: dict[str, int] = {}
         try:
-            with paths.place(path) as place:
-                self._write_temporary(place, state, dict(state.attributes) or self._inherited(place, state))
+            for path, state in batch:
+                with paths.place(path) as place:
+                    written[path] = self._create_temporary(place)
+                    self._fill(written[path], place, state)
+            errors = list(each(self._sync_error, written.values(), written))
+            for path, reason in zip(written, errors, strict=True):
+                if reason is not None:
+                    raise FilesError(f"{path}: cannot be written: {reason.strerror}") from reason
         except OSError as error:
             raise FilesError(f"{path}: cannot be written: {error.strerror}") from error
+        finally:
+            for descriptor in written.values():
+                os.close(descriptor)
 
-    def commit(self, path: str, state: FileState, *, in_place: bool = False) -> None:
-        """Rename the prepared file over ``path``, durably.
+    def _sync_error(self, descriptor: int, path: str) -> OSError | None:
+        """Sync a prepared file. An error is returned, so that no descriptor is closed during its sync."""
+        try:
+            self._sync(descriptor, temporary_path(path))
+        except OSError as error:
+            return error
+        return None
+
+    def sync_above(self, files: Iterable[str]) -> None:
+        """Make the renames and removals of these paths durable: sync each of their directories once."""
+        for directory in sorted({os.path.dirname(path) for path in files}):
+            try:
+                self._sync_directory(directory)
+            except FileNotFoundError:
+                continue  # it holds none of the files
+            except OSError as error:
+                raise FilesError(f"{directory}: cannot be synced: {error.strerror}") from error
+
+    def commit(self, path: str, state: FileState, *, in_place: bool = False) -> str:
+        """Rename the prepared file over ``path``. Returns the path behind links, for ``sync_above``.
 
         With ``in_place``, a file that cannot be replaced by a rename (a bind mount of the file alone: EBUSY)
         is overwritten instead. A reader may then see an incomplete file.
@@ -114,6 +161,7 @@ class FileSystem:
                 if place.is_foreign_link:
                     logger.warning("%s: a link of another user; it is replaced, not followed", path)
                 self._commit(place, state, in_place=in_place)
+                return place.path
         except OSError as error:
             hint = ""
             if error.errno == errno.EBUSY:
@@ -131,7 +179,6 @@ class FileSystem:
             logger.warning("%s: a mount point; it is overwritten in place, which is not atomic", place.path)
             self._overwrite(place, state)
             self._unlink(temporary_path(place.path), temporary_path(place.name), directory)
-        self._sync_directory(os.path.dirname(place.path), directory)
 
     def _overwrite(self, place: paths.Place, state: FileState) -> None:
         flags = os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -161,17 +208,21 @@ class FileSystem:
             if is_ours or name.startswith("security.")
         }
 
-    def _write_temporary(self, place: paths.Place, state: FileState, attributes: dict[str, bytes]) -> None:
+    def _create_temporary(self, place: paths.Place) -> int:
         name, path = temporary_path(place.name), temporary_path(place.path)
         self._unlink(path, name, place.directory)
         self.step("create", path)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        with os.fdopen(os.open(name, flags, 0o600, dir_fd=place.directory), "wb") as file:
-            self._write(file.fileno(), path, state.content)
-            for attribute, value in attributes.items():
-                self._set_attribute(file.fileno(), path, attribute, value)
-            self._set_owner(file.fileno(), path, state)
-            self._sync(file.fileno(), path)
+        return os.open(name, flags, 0o600, dir_fd=place.directory)
+
+    def _fill(self, descriptor: int, place: paths.Place, state: FileState) -> None:
+        path = temporary_path(place.path)
+        self._write(descriptor, path, state.content)
+        for attribute, value in (dict(state.attributes) or self._inherited(place, state)).items():
+            self._set_attribute(descriptor, path, attribute, value)
+        self._set_owner(descriptor, path, state)
+        # Linux starts writing the content at this advice, and does not wait for it.
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def _write(self, descriptor: int, path: str, content: bytes) -> None:
         rest = memoryview(content)
@@ -207,7 +258,7 @@ class FileSystem:
         self.write(path, FileState(content, 0o600, os.geteuid(), os.getegid()))
 
     def remove(self, path: str) -> None:
-        """Remove a file, or the link at its path, durably. A missing file is not an error."""
+        """Remove a file, or the link at its path; ``sync_above`` makes that durable. It may be missing."""
         self._remove(path, is_temporary=False)
 
     def discard(self, path: str) -> None:
@@ -219,39 +270,35 @@ class FileSystem:
             with paths.place(path, follow=is_temporary) as place:
                 name = temporary_path(place.name) if is_temporary else place.name
                 above = os.path.dirname(place.path)
-                if self._unlink(os.path.join(above, name), name, place.directory):
-                    self._sync_directory(above, place.directory)
+                self._unlink(os.path.join(above, name), name, place.directory)
         except FileNotFoundError:
             return
         except OSError as error:
             raise FilesError(f"{path}: cannot be removed: {error.strerror}") from error
 
-    def _unlink(self, path: str, name: str = "", directory: int | None = None) -> bool:
+    def _unlink(self, path: str, name: str = "", directory: int | None = None) -> None:
         """Remove ``name`` in the open ``directory``, or ``path`` in a directory of the agent."""
         try:
             os.stat(name or path, dir_fd=directory, follow_symlinks=False)
         except FileNotFoundError:
-            return False
+            return
         self.step("unlink", path)
         os.unlink(name or path, dir_fd=directory)
-        return True
 
-    def write_new(self, path: str, content: bytes, *, durable: bool) -> None:
-        """Create a private file (0600) in a directory of the agent; ``durable`` syncs it."""
+    def write_new(self, path: str, content: bytes) -> None:
+        """Create a private file (0600) in a directory of the agent. It is not synced."""
         try:
             self.step("create", path)
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
             descriptor = os.open(path, flags, 0o600)
             try:
                 self._write(descriptor, path, content)
-                if durable:
-                    self._sync(descriptor, path)
             finally:
                 os.close(descriptor)
         except OSError as error:
             raise FilesError(f"{path}: cannot be written: {error.strerror}") from error
 
-    def make_directory(self, path: str, mode: int = 0o700) -> None:
+    def make_directory(self, path: str, mode: int = 0o700, *, durable: bool = True) -> None:
         """Create a directory and its missing parents; an existing one is not an error.
 
         It is private unless ``mode`` says otherwise. The mode is exact, whatever the process's umask is.
@@ -264,6 +311,8 @@ class FileSystem:
             for each in reversed(missing):
                 with paths.place(each) as place:
                     self._make_directory(place, mode)
+                    if durable:
+                        self._sync_directory(os.path.dirname(place.path), place.directory)
         except OSError as error:
             raise FilesError(f"{missing[0]}: cannot be made: {error.strerror}") from error
 
@@ -280,7 +329,6 @@ class FileSystem:
             self._set_mode(name, path, mode, directory)
             self.step("rename", place.path)
             os.rename(name, place.name, src_dir_fd=directory, dst_dir_fd=directory)
-        self._sync_directory(os.path.dirname(place.path), directory)
 
     def _set_mode(self, name: str, path: str, mode: int, within: int) -> None:
         """Set a directory's mode, but keep a set-group-id bit inherited from its parent."""
@@ -291,17 +339,6 @@ class FileSystem:
             os.fchmod(descriptor, mode | (os.fstat(descriptor).st_mode & stat.S_ISGID))
         finally:
             os.close(descriptor)
-
-    def replace_directory(self, source: str, path: str) -> None:
-        """Rename the directory ``source`` to ``path``, durably, replacing the old one."""
-        self.remove_directory(path)
-        try:
-            self._sync_directory(source)
-            self.step("rename", path)
-            os.rename(source, path)
-            self._sync_directory(os.path.dirname(path))
-        except OSError as error:
-            raise FilesError(f"{path}: cannot be replaced: {error.strerror}") from error
 
     def remove_directory(self, path: str) -> None:
         """Remove a directory of the agent with its contents. A missing one is not an error."""

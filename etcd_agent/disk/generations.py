@@ -1,23 +1,29 @@
 """Saved generations: the contents of a resource's destinations before an apply.
 
-A generation is a directory ``generations/N`` of the resource's state: one file for each destination that
-existed (0600 in a 0700 directory, whatever the destination's mode), and ``index.json``. It is written under a
-temporary name and renamed, so it is either complete or missing. It contains its ``Content``, so that an
-operator can restore it by number.
+A generation is the file ``generations/N.saved`` of the resource's state (0600, whatever the destinations'
+modes): one line of JSON, the index, and then the contents one after the other. One file takes one sync,
+however many destinations there are. It is written under a temporary name and renamed, so it is either
+complete or missing. It contains its ``Content``, so that an operator can restore it by number.
+
+Earlier versions wrote a directory ``generations/N`` with ``index.json`` and a file for each destination. It
+is still read, so that a rollback works after an upgrade.
 """
 
 from __future__ import annotations
 
 import base64
+import io
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent.disk.files import FileSystem
-from etcd_agent.disk.manifest import Content, content_from
+from etcd_agent.disk.manifest import Content, content_from, fields_of
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
+
+_SUFFIX = ".saved"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,60 +44,61 @@ class Generations:
         self._directory = directory
 
     def numbers(self) -> list[int]:
-        return sorted(int(name) for name in self._files.names(self._directory) if name.isdigit())
+        return sorted({_number(name) for name in self._files.names(self._directory)} - {0})
 
     def save(self, generation: Generation) -> None:
         """Write a generation durably. Raises FilesError; nothing is saved then."""
         self._files.make_directory(self._directory)
-        final = f"{self._directory}/{generation.number}"
-        partial = f"{final}.partial"
-        self._files.remove_directory(partial)
-        self._files.make_directory(partial)
         index: list[dict[str, object]] = []
-        for at, (dest, state) in enumerate(sorted(generation.states.items())):
+        contents: list[bytes] = []
+        for dest, state in sorted(generation.states.items()):
             if state is None:
-                index.append({"dest": dest, "file": None})
+                index.append({"dest": dest})
                 continue
-            self._files.write_new(f"{partial}/{at}", state.content, durable=True)
+            contents.append(state.content)
             attributes = {name: base64.b64encode(value).decode() for name, value in state.attributes}
             about = {"mode": state.mode, "uid": state.uid, "gid": state.gid, "attributes": attributes}
-            index.append({"dest": dest, "file": str(at), **about})
-        document = {
-            "content": asdict(generation.content),
-            "applied_at": generation.applied_at,
-            "files": index,
-        }
-        text = json.dumps(document, indent=1).encode()
-        self._files.write_new(f"{partial}/index.json", text, durable=True)
-        self._files.replace_directory(partial, final)
+            index.append({"dest": dest, "size": len(state.content), **about})
+        document = {"content": generation.content, "applied_at": generation.applied_at, "files": index}
+        line = json.dumps(document, default=fields_of).encode()
+        path = f"{self._directory}/{generation.number}{_SUFFIX}"
+        self._files.write_private(path, b"".join((line, b"\n", *contents)))
 
     def read(self, number: int) -> Generation:
         """Raises FilesError if the generation is missing or damaged."""
-        directory = f"{self._directory}/{number}"
+        path = f"{self._directory}/{number}"
+        saved = self._files.read(path + _SUFFIX)
+        rest = io.BytesIO(saved.content if saved else b"")
         try:
-            document = json.loads(self._content(f"{directory}/index.json"))
-            states = {entry["dest"]: self._state(directory, entry) for entry in document["files"]}
+            document = json.loads(rest.readline() if saved else self._content(f"{path}/index.json"))
+            states = {entry["dest"]: self._state(path, entry, rest) for entry in document["files"]}
             return Generation(number, content_from(document["content"]), document["applied_at"], states)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise FilesError(f"{directory}: this saved generation is damaged: {error}") from error
+            raise FilesError(f"{path}: this saved generation is damaged: {error}") from error
 
     def remove(self, number: int) -> None:
-        self._files.remove_directory(f"{self._directory}/{number}")
+        for name in (f"{number}{_SUFFIX}", str(number)):
+            self._remove(name)
 
     def keep(self, count: int) -> None:
         """Remove all but the newest ``count``, and incomplete ones that a kill left."""
-        names = self._files.names(self._directory)
-        numbers = sorted(int(name) for name in names if name.isdigit())
-        newest = {str(number) for number in numbers[-count:]} if count else set()
-        for name in names:
-            if name not in newest:
-                self._files.remove_directory(f"{self._directory}/{name}")
+        newest = self.numbers()[-count:] if count else []
+        for name in self._files.names(self._directory):
+            if _number(name) not in newest:
+                self._remove(name)
 
-    def _state(self, directory: str, entry: Mapping[str, Any]) -> FileState | None:
-        if entry["file"] is None:
+    def _remove(self, name: str) -> None:
+        remove = self._files.remove if _SUFFIX in name else self._files.remove_directory
+        remove(f"{self._directory}/{name}")
+
+    def _state(self, directory: str, entry: Mapping[str, Any], rest: io.BytesIO) -> FileState | None:
+        if "mode" not in entry:
             return None
         attributes = {name: base64.b64decode(value) for name, value in entry.get("attributes", {}).items()}
-        content = self._content(f"{directory}/{entry['file']}")
+        if "file" in entry:
+            content = self._content(f"{directory}/{entry['file']}")
+        elif len(content := rest.read(entry["size"])) != entry["size"]:
+            raise ValueError(f"it ends within {entry['dest']}")
         return FileState(content, entry["mode"], entry["uid"], entry["gid"], tuple(attributes.items()))
 
     def _content(self, path: str) -> bytes:
@@ -99,3 +106,9 @@ class Generations:
         if state is None:
             raise FilesError(f"{path}: is missing")
         return state.content
+
+
+def _number(name: str) -> int:
+    """The number of the generation with this name; 0 for an incomplete one."""
+    digits = name.removesuffix(_SUFFIX)
+    return int(digits) if digits.isdecimal() else 0

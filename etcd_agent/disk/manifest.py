@@ -19,7 +19,7 @@ from __future__ import annotations
 import enum
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 FORMAT = 2
@@ -114,7 +114,15 @@ class Manifest:
 
 
 def to_json(manifest: Manifest) -> bytes:
-    return json.dumps({"format": FORMAT, **asdict(manifest)}, indent=1, sort_keys=True).encode() + b"\n"
+    return json.dumps({"format": FORMAT, **fields_of(manifest)}, default=fields_of).encode() + b"\n"
+
+
+def fields_of(value: Any) -> dict[str, Any]:
+    """The fields of a dataclass with slots, also as ``default`` of ``json.dumps``.
+
+    ``dataclasses.asdict`` copies everything below them, which takes much longer.
+    """
+    return {name: getattr(value, name) for name in value.__slots__}
 
 
 def from_json(data: bytes) -> Manifest:

@@ -62,10 +62,12 @@ class Owners:
             for real in claimed:
                 self._add(resource, real)
 
-    def is_anothers(self, resource: str, dest: str) -> bool:
-        """Whether another resource writes the file. This resource then neither restores nor removes it."""
+    def of_others(self, resource: str, destinations: Iterable[str]) -> set[str]:
+        """The destinations that another resource writes. This resource neither restores nor removes them."""
         with self._lock:
-            return self._owners.get(self._resolved(dest), resource) != resource
+            return {
+                dest for dest in destinations if self._owners.get(self._resolved(dest), resource) != resource
+            }
 
     def _take(self, resource: str, destinations: Iterable[str]) -> None:
         """Claim the destinations; those of another resource stay with it."""

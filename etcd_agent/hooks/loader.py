@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NoReturn
 
 import pluggy
@@ -64,6 +65,8 @@ class PluginSet:
         """Load all plugins. Raises ConfigError only with ``strict`` and a broken plugin."""
         self._manager = pluggy.PluginManager(PROJECT)
         self._manager.add_hookspecs(AgentSpecs)
+        # Made once for each hook: making them takes longer than calling them.
+        self._callers: dict[str, list[tuple[PluginRecord, Any]]] = {}
         self._disabled = set(config.disable)
         os._exit = _exit
         self.records: list[PluginRecord] = []
@@ -125,6 +128,7 @@ class PluginSet:
         elif (left := self._manager.get_plugin(record.name)) is not None:
             self._manager.unregister(left)
         record.state, record.reason, record.instance = BROKEN, _one_line(error), None
+        self._callers = {}
 
     def collect(self, hook: str, **arguments: Any) -> None:
         """Collection: a plugin that raises is broken from now on and left out."""
@@ -197,13 +201,18 @@ class PluginSet:
 
     def _each(self, hook: str, arguments: dict[str, Any]) -> Iterator[tuple[PluginRecord, Any]]:
         """Every plugin that implements the hook, in calling order, with a function that calls only it."""
+        callers = self._callers
+        if hook not in callers:
+            callers[hook] = list(self._single_callers(hook))
+        return ((record, partial(alone, **arguments)) for record, alone in callers[hook])
+
+    def _single_callers(self, hook: str) -> Iterator[tuple[PluginRecord, Any]]:
         caller = getattr(self._manager.hook, hook)
         implementations = [each.plugin for each in reversed(caller.get_hookimpls())]
         records = {id(record.instance): record for record in self.records if record.instance is not None}
         for plugin in implementations:
             others = [other for other in implementations if other is not plugin]
-            alone = self._manager.subset_hook_caller(hook, remove_plugins=others)
-            yield records[id(plugin)], lambda alone=alone: alone(**arguments)
+            yield records[id(plugin)], self._manager.subset_hook_caller(hook, remove_plugins=others)
 
     def _timed(self, record: PluginRecord, hook: str, call: Any) -> Any:
         started_s = time.monotonic()

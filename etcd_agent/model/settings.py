@@ -176,8 +176,8 @@ class Resource:
 def minimal_ranges(keys: Iterable[str]) -> tuple[str, ...]:
     """Remove every key in the subtree of another one: ``/a, /a/b, /ab`` -> ``/a, /ab``."""
     kept: list[str] = []
-    for key in sorted(set(keys), key=lambda key: (key.count("/"), key)):
-        if not any(key == top or key.startswith(top + "/") for top in kept):
+    for key in sorted(set(keys), key=lambda key: key.split("/")):  # a subtree follows its top
+        if not kept or not key.startswith(kept[-1] + "/"):
             kept.append(key)
     return tuple(sorted(kept))
 

@@ -183,28 +183,28 @@ def each_kill(
         assert disk(host.folder) == expected(last[1]), step
         state = host.folder / "state/resources/app"
         left = {path.name for path in state.iterdir()} - {"manifest.json", "generations", "checks"}
-        assert not left and not list(state.glob("generations/*.partial")), f"{step}: {left} was not removed"
+        assert not left and not list(state.glob("generations/.*")), f"{step}: {left} was not removed"
     return len(steps)
 
 
 def test_a_kill_at_any_step_ends_wholly_old_or_wholly_new(tmp_path: Path) -> None:
     allowed = [expected(OLD), expected(NEW)]
-    assert each_kill(tmp_path, apply(OLD, 10), apply(NEW, 20), allowed, (NEW, NEW)) >= 70
+    assert each_kill(tmp_path, apply(OLD, 10), apply(NEW, 20), allowed, (NEW, NEW)) >= 50
 
 
 def test_a_kill_at_any_step_of_a_rollback_ends_wholly_old(tmp_path: Path) -> None:
-    assert each_kill(tmp_path, apply(OLD, 10), apply(BAD, 20), [expected(OLD)], (BAD, OLD)) >= 100
+    assert each_kill(tmp_path, apply(OLD, 10), apply(BAD, 20), [expected(OLD)], (BAD, OLD)) >= 75
 
 
 def test_a_kill_at_any_step_of_the_first_apply(tmp_path: Path) -> None:
-    assert each_kill(tmp_path, None, apply(NEW, 20), [{}, expected(NEW)], (NEW, NEW)) > 70
+    assert each_kill(tmp_path, None, apply(NEW, 20), [{}, expected(NEW)], (NEW, NEW)) > 60
 
 
 def test_a_kill_at_any_step_while_a_reload_waits_for_its_time(tmp_path: Path) -> None:
     """Two changes share one delayed reload: the old files are restored only if no apply was complete."""
     work = both(apply(NEW, 20, defer=True), both(apply(NEWER, 21, defer=True), settle))
     allowed = [expected(OLD), expected(NEW), expected(NEWER)]
-    assert each_kill(tmp_path, apply(OLD, 10), work, allowed, (NEWER, NEWER)) > 130
+    assert each_kill(tmp_path, apply(OLD, 10), work, allowed, (NEWER, NEWER)) > 90
 
 
 def test_a_kill_at_any_step_of_a_manual_rollback(tmp_path: Path) -> None:
@@ -213,7 +213,7 @@ def test_a_kill_at_any_step_of_a_manual_rollback(tmp_path: Path) -> None:
 
     allowed = [expected(OLD), expected(NEW)]
     prepare = both(apply(OLD, 10), apply(NEW, 20))
-    assert each_kill(tmp_path, prepare, go_back, allowed, (NEW, NEW)) >= 70
+    assert each_kill(tmp_path, prepare, go_back, allowed, (NEW, NEW)) >= 50
 
 
 def test_a_second_kill_during_the_resume(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from benchmarks.agent import SETTLE_S, Agent, coalesced, latency
+from benchmarks.agent import SETTLE_S, Agent, coalesced, for_each, latency
 from benchmarks.servers import Binary, running
 
 PROGRAMS = Path(sys.executable).parent
@@ -23,4 +23,5 @@ def test_latencies_and_bursts_of_one_agent(tmp_path: Path) -> None:
         (burst,) = coalesced(agent)
         assert 1 <= int(burst.value) <= 100
         process = agent._process
+        assert len(list(for_each(Agent(agent.program, tmp_path / "each", server, 0, SETTLE_S), 3))) == 3
     assert process.returncode == 0

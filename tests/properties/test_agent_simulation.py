@@ -15,7 +15,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, cast
@@ -89,13 +89,18 @@ class MemoryFiles(FileSystem):
     def attributes(self, path: str) -> dict[str, bytes]:
         return {}
 
-    def prepare(self, path: str, state: FileState) -> None:
-        self.step("prepare", path)
-        self.files[f"{path}.new"] = state
+    def prepare(self, files: Mapping[str, FileState]) -> None:
+        for path, state in files.items():
+            self.step("prepare", path)
+            self.files[f"{path}.new"] = state
 
-    def commit(self, path: str, state: FileState, *, in_place: bool = False) -> None:
+    def sync_above(self, files: Iterable[str]) -> None:
+        self.step("sync directory", "")
+
+    def commit(self, path: str, state: FileState, *, in_place: bool = False) -> str:
         self.step("rename", path)
         self.files[path] = self.files.pop(f"{path}.new")
+        return path
 
     def remove(self, path: str) -> None:
         self.step("unlink", path)
@@ -104,17 +109,12 @@ class MemoryFiles(FileSystem):
     def discard(self, path: str) -> None:
         self.files.pop(f"{path}.new", None)
 
-    def write_new(self, path: str, content: bytes, *, durable: bool) -> None:
+    def write_new(self, path: str, content: bytes) -> None:
         self.step("create", path)
         self.files[path] = FileState(content, 0o600, 0, 0)
 
-    def make_directory(self, path: str) -> None:
+    def make_directory(self, path: str, *, durable: bool = True) -> None:
         self.step("mkdir", path)
-
-    def replace_directory(self, source: str, path: str) -> None:
-        self.step("rename", path)
-        for name in [name for name in self.files if name.startswith(f"{source}/")]:
-            self.files[path + name[len(source) :]] = self.files.pop(name)
 
     def remove_directory(self, path: str) -> None:
         for name in [name for name in self.files if name.startswith(f"{path}/")]:
@@ -559,7 +559,7 @@ def check_end(world: World) -> None:
         assert world.text(resource) == wanted == world.host.running[resource.name], resource.name
         manifest = world.agent.applier.manifest(resource)
         assert not manifest.reload_pending and manifest.target is None
-    left = [path for path in world.files.files if path.endswith((".new", ".partial")) or "/stage/" in path]
+    left = [path for path in world.files.files if path.endswith(".new") or "/stage/" in path]
     assert not left, left
 
 
