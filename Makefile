@@ -33,6 +33,9 @@ bench: setup-test ## compare with etcd on this machine: rates, latencies, CPU, m
 bench-agent: setup-test ## measure the agent: from a put to file and reload, idle CPU, a thousand watchers
 	@$(PYTHON) -m benchmarks.agent $(ARGS)
 
+wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
+	@packaging/client/build.sh build/wheels
+
 rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
 	@packaging/rpm/build.sh
 
@@ -45,4 +48,4 @@ proto: setup-test ## generate the message classes from etcd_server/api/proto/*.p
 clean: ## remove what was built
 	rm -rf .venv build wire/target benchmarks/loadgen/target $(WIRE)
 
-.PHONY: help setup demo test check sim fuzz bench bench-agent rpm test-packages proto clean
+.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm test-packages proto clean

@@ -23,11 +23,9 @@ from etcd_client.connection.transport import (
     Request,
     Response,
     TransportError,
+    causes_of,
     expected_tls,
 )
-
-# A refused connection is tried once more for its reason, for at most so long.
-_PROBE_LIMIT_S = 1.0
 
 
 class RequestsTransport:
@@ -103,15 +101,10 @@ class RequestsTransport:
         found = _translated(error)
         if not request.url.startswith("https:"):
             return found
-        from etcd_client.connection import refusals  # what connects does not pay for it
+        from etcd_client.connection.refusals import problem_of  # what connects does not pay for it
 
-        attempt = refusals.Attempt(request.url, self._tls, min(request.connect_timeout_s, _PROBE_LIMIT_S))
-        for cause in _chain(error):
-            # Nothing is sent before the handshake is done; other TLS errors may come later and prove nothing.
-            problem = refusals.handshake_problem(cause, attempt) if isinstance(cause, OSError) else None
-            if problem is not None:
-                return ConnectFailed(problem)
-        return found
+        problem = problem_of(error, request, self._tls)
+        return found if problem is None else ConnectFailed(problem)
 
     def _give_back(self, session: requests.Session) -> None:
         with self._lock:
@@ -170,7 +163,7 @@ class _RequestsResponse:
 
 def _translated(error: Exception) -> TransportError:
     """Which of our three errors a requests or urllib3 error is. Unclear means ConnectionLost."""
-    causes = list(_chain(error))
+    causes = list(causes_of(error))
     text = _innermost_text(causes)
     if isinstance(error, requests.exceptions.InvalidURL | requests.exceptions.InvalidSchema):
         return ConnectFailed(text)
@@ -193,28 +186,6 @@ def _translated(error: Exception) -> TransportError:
             words = (cause.reason or "").lower().replace("_", " ") or "unexpected end"
             return ConnectionLost(f"the TLS connection ended: {words}")
     return ConnectionLost(text)
-
-
-def _chain(error: BaseException) -> Iterator[BaseException]:
-    """The error, what it wraps and what caused it, each once."""
-    pending: list[BaseException] = [error]
-    seen: set[int] = set()
-    while pending:
-        current = pending.pop(0)
-        if id(current) in seen:
-            continue
-        seen.add(id(current))
-        yield current
-        pending.extend(
-            inner
-            for inner in (
-                current.__cause__,
-                current.__context__,
-                getattr(current, "reason", None),
-                *current.args,
-            )
-            if isinstance(inner, BaseException)
-        )
 
 
 def _innermost_text(causes: list[BaseException]) -> str:

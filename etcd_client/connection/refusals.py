@@ -25,12 +25,15 @@ from etcd_client.certificates.describe import hosts_of
 from etcd_client.certificates.issue import name_of
 from etcd_client.certificates.pem import read_certificates
 from etcd_client.connection.tls import Tls
+from etcd_client.connection.transport import Request, causes_of
 
 # OpenSSL's X509_V_ERR_...: validity, host name, and an issuer that is not among the trusted ones.
 _NOT_YET_VALID, _EXPIRED = 9, 10
 _WRONG_HOST = (62, 64)
 _UNKNOWN_ISSUER = (2, 7, 18, 19, 20, 21)
 
+# A refused connection is tried once more for its reason, for at most so long.
+_PROBE_LIMIT_S = 1.0
 _MOST_HOSTS, _LONGEST_HOST = 5, 100
 _REQUIRED, _NOT_ACCEPTED = "CERTIFICATE_REQUIRED", "BAD_CERTIFICATE"
 # Alerts by which a server refuses the client's certificate or offer (RFC 8446 section 6.2). A server sends
@@ -78,6 +81,16 @@ class Attempt:
             if not chain:
                 raise ValueError("the server has sent no certificate")
             return x509.load_der_x509_certificate(chain[0].public_bytes(_ssl.ENCODING_DER))
+
+
+def problem_of(error: BaseException, request: Request, tls: Tls) -> str | None:
+    """As `handshake_problem`, for the error of an HTTP library and its causes."""
+    attempt = Attempt(request.url, tls, min(request.connect_timeout_s, _PROBE_LIMIT_S))
+    for cause in causes_of(error):
+        # Nothing is sent before the handshake is done; other TLS errors may come later and prove nothing.
+        if isinstance(cause, OSError) and (problem := handshake_problem(cause, attempt)):
+            return problem
+    return None
 
 
 def handshake_problem(error: OSError, attempt: Attempt) -> str | None:

@@ -28,6 +28,28 @@ class IdleTimeout(ConnectionLost):
     """The peer sent nothing for `read_timeout_s`."""
 
 
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """The error, what it wraps and what caused it, each once."""
+    pending: list[BaseException] = [error]
+    seen: set[int] = set()
+    while pending:
+        current = pending.pop(0)
+        if id(current) in seen:
+            continue
+        seen.add(id(current))
+        yield current
+        pending.extend(
+            inner
+            for inner in (
+                current.__cause__,
+                current.__context__,
+                getattr(current, "reason", None),
+                *current.args,
+            )
+            if isinstance(inner, BaseException)
+        )
+
+
 def expected_tls(error: BaseException) -> ConnectFailed | None:
     """The error for an answer that `http.client` could not read because it is an alert of TLS, else None."""
     if str(getattr(error, "line", "")).startswith("\x15\x03"):

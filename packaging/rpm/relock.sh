@@ -31,5 +31,5 @@ linux='--python-platform x86_64-manylinux2014'
     pin build-requirements.txt build-requirements.in $linux
     pin cross-requirements.txt cross-requirements.in $linux $(beside build-requirements.txt)
     pin encryption-requirements.txt ../../pyproject.toml $linux --extra encryption $(beside requirements.txt)
-    pin test-requirements.txt ../../pyproject.toml $linux --extra dev $(beside requirements.txt build-requirements.txt)
+    pin test-requirements.txt ../../pyproject.toml $linux --extra dev --extra aio $(beside requirements.txt build-requirements.txt)
 }

@@ -1,0 +1,38 @@
+"""`etcd_client.registry` for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from etcd_client.aio.client import Client
+from etcd_client.aio.runtime import AsyncWith
+from etcd_client.arguments import check
+from etcd_client.registry import BaseRegistration, BaseService, Endpoint, NoEndpoint, endpoints_in
+
+__all__ = ["Endpoint", "NoEndpoint", "Registration", "Service", "find"]
+
+
+class Registration(BaseRegistration, AsyncWith):
+    """A registration that a task keeps."""
+
+    wait = BaseRegistration._wait
+    stop = BaseRegistration._stop
+
+
+class Service(BaseService, AsyncWith):
+    """The endpoints of a service. `async with` loads them; `on_change` may be a coroutine function."""
+
+    wait_for = BaseService._wait_for
+    close = BaseService._close
+
+    async def __aiter__(self) -> AsyncIterator[tuple[Endpoint, ...]]:
+        seen = -1
+        while state := await self._after(seen):
+            seen, endpoints = state
+            yield endpoints
+
+
+async def find(client: Client, prefix: str) -> tuple[Endpoint, ...]:
+    """The endpoints below `prefix` (end it with "/") now, by name. Raises as `Client.get_prefix`."""
+    check(client=client, prefix=prefix)
+    return endpoints_in((await client.get_prefix(prefix)).kvs, prefix)

@@ -1,0 +1,15 @@
+#!/bin/sh
+# build.sh FOLDER: builds the wheel etcd-py-client there, without the network. PYTHON must have pip and setuptools.
+set -eu
+output=$(realpath -m "${1:?expected the folder for the wheel}")
+cd "$(dirname "$0")/../.."
+source=$(mktemp -d)
+trap 'rm -rf "$source"' EXIT
+
+# The command etcd-pyctl and its gRPC connection are parts of etcd-py.
+tar -c --exclude __pycache__ --exclude etcd_client/ctl --exclude etcd_client/connection/grpc.py etcd_client | tar -x -C "$source"
+cp LICENSE docs/recipes.md packaging/client/pyproject.toml "$source"
+sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml >"$source/VERSION"
+"${PYTHON:-.venv/bin/python}" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
+    --wheel-dir "$output" "$source"
+ls "$output"/etcd_py_client-*.whl

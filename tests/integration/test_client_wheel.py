@@ -1,0 +1,76 @@
+"""The wheel etcd-py-client in an empty virtual environment, where it runs the examples of docs/recipes.md."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tomllib
+import venv
+from collections.abc import Iterable, Iterator
+from importlib.metadata import Distribution, distribution
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from tests.markdown import ROOT, blocks, read
+from tests.servers import start_server
+
+LIMIT_S = 300.0
+IMPORT_ALL = """
+import importlib, importlib.util, pkgutil, etcd_client
+assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "apsw", "click")))
+for module in pkgutil.walk_packages(etcd_client.__path__, "etcd_client."):
+    importlib.import_module(module.name)
+"""
+
+
+def run(*command: str | Path, **variables: str) -> str:
+    done = subprocess.run(
+        command, env=os.environ | variables, capture_output=True, text=True, timeout=LIMIT_S, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def required_by(package: Distribution, extra: str = "") -> Iterator[Distribution]:
+    """The packages of the tests' environment that pip would install with this one."""
+    for requirement in map(Requirement, package.requires or ()):
+        if requirement.marker is None or requirement.marker.evaluate({"extra": extra}):
+            yield (found := distribution(requirement.name))
+            yield from required_by(found)
+
+
+def link(packages: Iterable[Distribution], folder: Path) -> None:
+    """Stands for their installation, which would need the network."""
+    for package in {each.name: each for each in packages}.values():
+        for name in {file.parts[0] for file in package.files or ()} - {"..", "__pycache__"}:
+            (folder / name).symlink_to(str(package.locate_file(name)))
+
+
+def test_the_wheel_runs_the_documented_examples(tmp_path: Path) -> None:
+    wheel = run(ROOT / "packaging/client/build.sh", tmp_path, PYTHON=sys.executable).strip()
+    version = tomllib.loads(read("pyproject.toml"))["project"]["version"]
+    assert Path(wheel).name == f"etcd_py_client-{version}-py3-none-any.whl"
+    venv.create(tmp_path / "venv", symlinks=True)
+    python = tmp_path / "venv/bin/python"
+    [site] = tmp_path.glob("venv/lib/*/site-packages")
+    run(sys.executable, "-m", "zipfile", "--extract", wheel, site)  # all that installing a pure wheel does
+    assert (site / "etcd_client/py.typed").exists()
+    [metadata] = site.glob("*.dist-info")
+    link(required_by(Distribution.at(metadata), "aio"), site)
+
+    examples = "".join(block.text for block in blocks(read("docs/recipes.md")) if block.language == "python")
+    with start_server("etcd-py", tmp_path) as server:
+        printed = run(python, "-I", "-c", IMPORT_ALL + examples, ETCDCTL_ENDPOINTS=server.url)
+    assert printed.splitlines() == re.findall(r"# prints: (.*)", examples)
+
+
+def test_both_wheels_require_the_same_versions() -> None:
+    whole, client = (
+        tomllib.loads(read(path))["project"] for path in ("pyproject.toml", "packaging/client/pyproject.toml")
+    )
+    assert set(client["dependencies"]) <= set(whole["dependencies"])
+    assert client["optional-dependencies"]["aio"] == whole["optional-dependencies"]["aio"]
+    assert client["requires-python"] == whole["requires-python"]
