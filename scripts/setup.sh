@@ -12,6 +12,7 @@ needs='cc gcc gcc *
 curl curl curl setup,test
 etcdctl etcd-client etcd setup,test
 nginx nginx nginx demo,test
+ngx_stream_module.so libnginx-mod-stream nginx-mod-stream test
 haproxy haproxy haproxy test
 psql postgresql postgresql-server test
 pgbouncer pgbouncer pgbouncer test
@@ -39,6 +40,7 @@ esac
 missing() {
     printf '%s\n' "$needs" | while read -r tool debian el purposes; do
         case ",$purposes," in *",$purpose,"* | ",*,") ;; *) continue ;; esac
+        if [ -e "/usr/lib/nginx/modules/$tool" ] || [ -e "/usr/lib64/nginx/modules/$tool" ]; then continue; fi
         # Debian has some of them in /usr/sbin, which is not in every user's PATH.
         PATH="$PATH:/usr/sbin:/sbin" command -v "$tool" >/dev/null 2>&1 || printf '%s %s %s\n' "$tool" "$debian" "$el"
     done

@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 
@@ -86,7 +87,7 @@ class Backends:
         command = [NGINX, "-p", str(folder), "-c", str(folder / "nginx.conf"), "-e", str(folder / "log")]
         self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
         for port in self.ports.values():
-            wait_for(lambda port=port: _listens(port), "a backend listens")
+            wait_for(partial(_listens, port), "a backend listens")
 
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"

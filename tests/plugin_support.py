@@ -15,6 +15,7 @@ import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -103,19 +104,26 @@ def templates_of(plugin: str) -> dict[str, PluginTemplates]:
     return found
 
 
-def rendered(plugin: str, resource: Resource, values: Mapping[str, str], template: str) -> str:
-    """The text that the plugin's own template renders from these keys."""
+@cache
+def _renderer_of(plugin: str) -> Renderer:
+    """Shared, because compiling a template takes longer than rendering it."""
+    return Renderer("/nowhere", plugin_templates=templates_of(plugin))
+
+
+def rendered(
+    plugin: str, resource: Resource, values: Mapping[str, str], template: str, for_each: str | None = None
+) -> str:
+    """The text that the plugin's own template renders from these keys, in all its files."""
     resource = Resource(
         resource.name,
         resource.source,
         resource.prefix,
         resource.keys,
-        (Template(f"{plugin}:{template}", "/x"),),
+        (Template(f"{plugin}:{template}", "/{{ item.name }}" if for_each else "/x", for_each=for_each),),
         plugins=resource.plugins,
     )
-    renderer = Renderer("/nowhere", plugin_templates=templates_of(plugin))
-    (file,) = renderer.render(resource, snapshot_of(values), functions_of(plugin, resource))
-    return file.content.decode()
+    files = _renderer_of(plugin).render(resource, snapshot_of(values), functions_of(plugin, resource))
+    return "".join(file.content.decode() for file in files)
 
 
 class Readme:

@@ -7,8 +7,10 @@ README.md is the manual. The plugin keeps no state: the file on disk and the run
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,10 +29,11 @@ from etcd_agent import (
     templates_beside,
 )
 
-from . import check, control, model, runtime
+from .. import certificates, extra_lines
+from . import check, control, fields, model, runtime
 
 AGENT_API = ">=1,<2"
-NAME = model.PLUGIN
+NAME = fields.PLUGIN
 _ALERT = re.compile(r"\[ALERT\]\s+\(\d+\) : (?:config : )?(.*)")
 
 
@@ -44,6 +47,10 @@ class Settings:
     master_socket: str
     pid: str
     sockets: str
+    certificates: str
+    maps: str
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
     check: bool
     runtime: bool
     require_running: bool
@@ -61,6 +68,10 @@ def settings_of(resource: Resource) -> Settings | None:
         master_socket=table.take("master_socket", tables.optional(tables.absolute_path), ""),
         pid=table.take("pid", tables.absolute_path, "/run/haproxy.pid"),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
+        certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
+        maps=table.take("maps", tables.optional(tables.absolute_path), ""),
+        extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),
+        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
         check=table.take("check", tables.boolean, True),
         runtime=table.take("runtime", tables.boolean, True),
         require_running=table.take("require_running", tables.boolean, False),
@@ -76,18 +87,25 @@ def _paths(value: Any) -> tuple[str, ...]:
     return tuple(tables.absolute_path(path) for path in paths)
 
 
-agent_register_templates = templates_beside(__file__, NAME, {"haproxy.cfg.j2": syntax.HAPROXY})
+agent_register_templates = templates_beside(
+    __file__,
+    NAME,
+    {"haproxy.cfg.j2": syntax.HAPROXY, "map.j2": syntax.HAPROXY, certificates.TEMPLATE: certificates.PEM},
+)
 
 
 @hookimpl
 def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
     if resource.settings(NAME) is not None:
         register("haproxy", model.build)
+        register("haproxy_map", model.map_entries)
+        register("certificate", certificates.pem)
 
 
 @hookimpl
-def agent_check_settings(resource: Resource) -> None:
+def agent_check_settings(resource: Resource) -> Problem | None:
     settings_of(resource)
+    return certificates.exposed(resource, NAME)
 
 
 @hookimpl
@@ -97,17 +115,24 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     if settings is None or not settings.check:
         return None
     try:
-        files = check.files(settings.conf, staged)
+        with tempfile.TemporaryDirectory(
+            prefix="haproxy-check-", dir=os.path.dirname(staged.directory)
+        ) as own:
+            files = check.with_staged_data(check.files(settings.conf, staged), staged, own)
+            command = (
+                settings.binary,
+                "-c",
+                *(word for path in files.values() for word in ("-f", path)),
+            )
+            result = commands.run(command, timeout_s=resource.check.timeout_s)
     except CheckError as error:
         return Problem(str(error))
     except OSError as error:
-        return Problem(f"haproxy's files cannot be listed: {error}")
-    command = (settings.binary, "-c", "-q", *(word for path in files.values() for word in ("-f", path)))
-    result = commands.run(command, timeout_s=resource.check.timeout_s)
+        return Problem(f"haproxy's files cannot be prepared for haproxy -c: {error}")
     if result.ok:
         return None
     reason = _complaint(result, command, resource.check.timeout_s)
-    for real, path in files.items():
+    for real, path in {**files, **check.data_files(staged)}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
 

@@ -1,21 +1,27 @@
 """The files for ``haproxy -c``: the whole configuration with the staged files instead of the real ones.
 
 HAProxy has no include. It is given its files one by one, or folders whose ``*.cfg`` it reads in the order of
-their names. So nothing is copied: the command names the staged files instead of those that they will replace.
+their names. So the command names the staged files instead of those that they will replace. Only a file that
+names a staged certificate or map is copied, with that path replaced.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 
 from etcd_agent import CheckError, Staged
+
+from .. import certificates
+
+_PATH = re.compile(r"""/[^\s"'(),]+""")
 
 
 def files(conf: Sequence[str], staged: Staged) -> dict[str, str]:
     """Maps each real file to the file to check, in HAProxy's order.
 
-    Raises CheckError if HAProxy would read none of the staged files from ``conf``.
+    Raises CheckError if HAProxy would read none of the staged files of configuration from ``conf``.
     """
     paths = {os.path.realpath(file.dest): file.path for file in staged.files}
     removed = {os.path.realpath(dest) for dest in staged.removed}
@@ -25,11 +31,31 @@ def files(conf: Sequence[str], staged: Staged) -> dict[str, str]:
             if os.path.realpath(path) not in removed:
                 found[path] = paths.get(os.path.realpath(path), path)
     read = {os.path.realpath(path) for path in found}
-    if staged.files and not read & paths.keys():
-        raise CheckError(
-            f"haproxy would not read {staged.files[0].dest}: it is not among its files {', '.join(conf)}"
-        )
+    data = data_files(staged)
+    dests = [file.dest for file in staged.files if file.dest not in data]
+    if dests and not read & paths.keys():
+        raise CheckError(f"haproxy would not read {dests[0]}: it is not among its files {', '.join(conf)}")
     return found
+
+
+def data_files(staged: Staged) -> Mapping[str, str]:
+    """Maps the destinations of certificates and maps to the paths that the check reads instead."""
+    return certificates.stand_ins(staged, (certificates.SUFFIX, ".map"))
+
+
+def with_staged_data(found: Mapping[str, str], staged: Staged, directory: str) -> dict[str, str]:
+    """The result of ``files``, with copies in ``directory`` of those that name one of ``data_files``."""
+    data = data_files(staged)
+    result = dict(found)
+    for number, (real, path) in enumerate(found.items() if data else ()):
+        with open(path, encoding="utf-8", errors="surrogateescape") as file:
+            text = file.read()
+        replaced = _PATH.sub(lambda match: data.get(match.group(), match.group()), text)
+        if replaced != text:
+            result[real] = os.path.join(directory, f"{number}.cfg")
+            with open(result[real], "w", encoding="utf-8", errors="surrogateescape") as file:
+                file.write(replaced)
+    return result
 
 
 def _expanded(entry: str, staged: Mapping[str, str]) -> list[str]:

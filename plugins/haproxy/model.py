@@ -1,108 +1,39 @@
-"""HAProxy's backends and frontends, read from keys and checked value by value. Pure.
+"""HAProxy's file and maps, from keys. Pure.
 
-Each value must match a whitelist, so none can become another directive. ``structure`` is a hash of everything
-that only a reload can change. Weights, states and numeric addresses of servers are not part of it, because
-the running process accepts them through its socket (``runtime``).
+``fields.py`` checks each value; this module and ``frontend.py`` check how they fit together. ``structure`` is
+a hash of everything that only a reload can change. Weights, states and numeric addresses of servers are not
+part of it, because the running process accepts them through its socket (``runtime``).
 """
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
-import json
 import re
-from dataclasses import asdict, dataclass
-from functools import partial
-from typing import Any
+from collections.abc import Iterator
+from dataclasses import dataclass
 
 from etcd_agent import View
 
-from ..key_reader import (
-    NAME,
-    Reader,
-    address,
-    boolean,
-    choice,
-    integer,
-    listen,
-    matching,
-    several,
-    shown,
-)
+from ..directives import Directive, Keys, Values, digest, line, parameters, written
+from . import fields
+from .frontend import Frontend
 
-PLUGIN = "haproxy"
-READY, DRAIN, MAINT = "ready", "drain", "maint"
-_TIME = re.compile(r"[1-9][0-9]{0,5}(?:ms|s|m|h)")  # HAProxy reads a number without a unit as milliseconds
-_PATH = re.compile(r"/[A-Za-z0-9._~!&()*+,=:@%/-]*")
-_HOST_NAME = re.compile(r"[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*")
-_BALANCE = ("roundrobin", "leastconn", "random", "first", "source", "uri")
+_HTTP_CHECK = ("check_method", "check_host", "check_status", "check_text")
 
 
-@dataclass(frozen=True, slots=True)
-class Server:
-    """``weight`` 0 to 256; ``state`` ready, drain (no new clients) or maint (out)."""
+class _Live(str):
+    """A word that the running process can change."""
 
-    name: str
-    address: str
-    weight: int = 1
-    state: str = READY
-    backup: bool = False
-    maxconn: int = 0
-
-    @property
-    def effective_weight(self) -> int:
-        """The weight in the file and in the process: draining is weight 0, so that a restart keeps it."""
-        return 0 if self.state == DRAIN else self.weight
-
-
-@dataclass(frozen=True, slots=True)
-class Backend:
-    """``check`` is "tcp", "off" or the path of an HTTP check."""
-
-    name: str
-    mode: str
-    balance: str
-    check: str
-    connect_timeout: str
-    server_timeout: str
-    servers: tuple[Server, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    name: str
-    backend: str
-    host: str = ""
-    path: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Frontend:
-    name: str
-    mode: str
-    bind: tuple[str, ...]
-    backend: str
-    client_timeout: str
-    routes: tuple[Route, ...]
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """Everything that the template writes."""
+    """Everything that the template writes. A directive with an empty block begins a section."""
 
     variable: str
-    backends: tuple[Backend, ...]
-    frontends: tuple[Frontend, ...]
-
-    @property
-    def structure(self) -> str:
-        data = asdict(self)
-        for backend in data["backends"]:
-            for server in backend["servers"]:
-                del server["weight"], server["state"]
-                if is_numeric(server["address"]):
-                    del server["address"]
-        return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:16]
+    structure: str
+    directives: tuple[Directive, ...]
 
 
 def is_numeric(where: str) -> bool:
@@ -122,94 +53,98 @@ def variable(resource_name: str) -> str:
 
 def build(view: View) -> Model:
     """The model of the keys. RenderError names the first wrong key and what was expected."""
-    reader = _Reader(view)
-    backends = tuple(reader.backend(name) for name in reader.children("/backends"))
-    frontends = tuple(reader.frontend(name) for name in reader.children("/frontends"))
-    filled = {backend.name for backend in backends if backend.servers}
-    known = {backend.name for backend in backends}
-    for frontend in frontends:
-        for name in (frontend.backend, *(route.backend for route in frontend.routes)):
-            if name not in filled:
-                why = "has no servers" if name in known else "is not there"
-                reader.fail(f"/frontends/{frontend.name}", f"names backend {name!r}, which {why}")
+    keys = Keys(view, fields.PLUGIN, fields.LEVELS)
+    backends = {name: list(_backend(keys, name)) for name in keys.children("/backends")}
+    filled = {name: bool(section) for name, section in backends.items()}
+    found = keys.extra("/global") + [each for section in backends.values() for each in section]
+    for name in keys.children("/frontends"):
+        found += Frontend(
+            keys, name, filled, lambda each: _entries(keys, f"/maps/{each}").values()
+        ).directives()
+    found += keys.extra("/")
     return Model(
-        variable(view.resource.name), tuple(each for each in backends if each.name in filled), frontends
+        variable(view.resource.name), digest(found, lambda word: not isinstance(word, _Live)), tuple(found)
     )
 
 
-class _Reader(Reader):
-    def backend(self, name: str) -> Backend:
-        top = f"/backends/{name}"
-        self.known(top, ("servers", "mode", "balance", "check", "connect_timeout", "server_timeout"))
-        return Backend(
-            name,
-            self.value(f"{top}/mode", choice(("http", "tcp")), "http"),
-            self.value(f"{top}/balance", choice(_BALANCE), "roundrobin"),
-            self.value(f"{top}/check", _check, "tcp"),
-            self.text(f"{top}/connect_timeout", _time, "5s"),
-            self.text(f"{top}/server_timeout", _time, "30s"),
-            tuple(self._server(f"{top}/servers/{each}", each) for each in self.children(f"{top}/servers")),
-        )
-
-    def _server(self, key: str, name: str) -> Server:
-        self.leaf(key)
-        fields = self.fields(key, "address")
-        self.names(key, fields, ("address", "weight", "state", "backup", "maxconn"))
-        return Server(
-            name,
-            address=self.field(key, fields, "address", address),
-            weight=self.field(key, fields, "weight", integer(0, 256), 1),
-            state=self.field(key, fields, "state", choice((READY, DRAIN, MAINT)), READY),
-            backup=self.field(key, fields, "backup", boolean, False),
-            maxconn=self.field(key, fields, "maxconn", integer(0, 1_000_000), 0),
-        )
-
-    def frontend(self, name: str) -> Frontend:
-        top = f"/frontends/{name}"
-        self.known(top, ("bind", "mode", "backend", "client_timeout", "routes"))
-        for needed, example in (("bind", '"127.0.0.1:8080"'), ("backend", "the name of a backend")):
-            if not self.exists(f"{top}/{needed}"):
-                self.fail(f"{top}/{needed}", f"is missing; expected {example}")
-        mode = self.value(f"{top}/mode", choice(("http", "tcp")), "http")
-        routes = tuple(self._route(f"{top}/routes/{each}", each) for each in self.children(f"{top}/routes"))
-        if routes and mode != "http":
-            self.fail(f"{top}/routes", "routes need mode http")
-        return Frontend(
-            name,
-            mode,
-            self.value(f"{top}/bind", several(partial(_bind, sockets=self.sockets(PLUGIN))), ()),
-            self.text(f"{top}/backend", matching(NAME, "the name of a backend"), ""),
-            self.text(f"{top}/client_timeout", _time, "30s"),
-            routes,
-        )
-
-    def _route(self, key: str, name: str) -> Route:
-        self.leaf(key)
-        fields = self.fields(key, None)
-        self.names(key, fields, ("backend", "host", "path"))
-        if "host" not in fields and "path" not in fields:
-            self.fail(key, "expected host, path or both")
-        return Route(
-            name,
-            self.field(key, fields, "backend", matching(NAME, "the name of a backend")),
-            self.field(key, fields, "host", matching(_HOST_NAME, 'a host name such as "example.com"'), ""),
-            self.field(key, fields, "path", matching(_PATH, "a path such as /api/"), ""),
-        )
+def map_entries(view: View, top: str) -> dict[str, str]:
+    """The lines of the map whose keys are below ``top``, in the order of their IDs."""
+    keys = Keys(view, fields.PLUGIN, fields.LEVELS)
+    if view.exists(top):
+        keys.fail(top, "expected the entries of a map below this key, and no value")
+    return _entries(keys, top)
 
 
-_time = matching(_TIME, 'a time such as "10s"')
+def _entries(keys: Keys, top: str) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for name, entry in keys.entries(top, fields.MAP_ENTRY, "value").items():
+        if (match := entry.get("match", name)) in found:
+            keys.fail(f"{top}/{name}", f"another entry matches {match} already")
+        found[match] = entry["value"]
+    return found
 
 
-def _check(value: Any) -> str:
-    if value in ("tcp", "off"):
-        return str(value)
-    if not isinstance(value, str) or not _PATH.fullmatch(value):
-        raise ValueError(f"expected tcp, off or a path such as /healthz, not {shown(value)}")
-    return value
+def _backend(keys: Keys, name: str) -> Iterator[Directive]:
+    """The section; nothing if it has no servers."""
+    top = f"/backends/{name}"
+    values = keys.folder(top, fields.BACKEND, ["servers"])
+    for field in (*fields.BACKEND_HTTP, "header"):
+        if values["mode"] != "http" and (field in values or field in values.get("stick", ())):
+            keys.fail(top, f"{field} needs mode http")
+    if not (servers := keys.entries(f"{top}/servers", fields.SERVER, "address")):
+        return
+    yield line("backend {}", name).around(())
+    yield from written(fields.BACKEND, values)
+    if values["balance"] in ("source", "uri"):
+        yield line("hash-type consistent")
+    yield line("option redispatch")
+    yield from _http_check(keys, top, values)
+    if "stick" in values:
+        yield from _stick(keys, top, values["stick"])
+    if defaults := parameters(fields.SERVER_OPTIONS, values.get("default_server", {})):
+        yield line("default-server {}", defaults)
+    yield from keys.extra(top)
+    for each, server in servers.items():
+        yield _server(each, server, values, keys.extra_words(f"{top}/servers/{each}"))
 
 
-def _bind(value: Any, sockets: str) -> str:
-    where = listen(value, sockets)
-    if where.startswith("unix:"):
-        return "unix@" + where.removeprefix("unix:")
-    return f"*:{where}" if where.isdecimal() else where
+def _http_check(keys: Keys, top: str, values: Values) -> Iterator[Directive]:
+    if not values["check"].startswith("/"):
+        if unused := [name for name in _HTTP_CHECK if name in values]:
+            keys.fail(top, f"{unused[0]} needs a path in check")
+        return
+    yield line("option httpchk {} {}", values.get("check_method", "GET"), values["check"])
+    if "check_host" in values:
+        yield line("http-check send ver HTTP/1.1 hdr Host {}", values["check_host"])
+    if "check_status" in values or "check_text" in values:
+        yield line("http-check expect status {}", ",".join(values.get("check_status", ["200-399"])))
+    if "check_text" in values:
+        yield line("http-check expect string {}", values["check_text"])
+
+
+def _stick(keys: Keys, top: str, stick: Values) -> Iterator[Directive]:
+    if "cookie" in stick and "header" in stick:
+        keys.fail(f"{top}/stick", "expected only one of cookie and header")
+    kind = ("string", "len", "128") if "cookie" in stick or "header" in stick else "ipv6"
+    yield line("stick-table type {} size {} expire {}", kind, stick["size"], stick["expire"])
+    if "cookie" in stick:
+        yield line("stick match req.cook({})", stick["cookie"])
+        yield line("stick store-response res.cook({})", stick["cookie"])
+    else:
+        yield line("stick on {}", f"req.hdr({stick['header']})" if "header" in stick else "src")
+
+
+def _server(name: str, server: Values, backend: Values, extra: tuple[str, ...]) -> Directive:
+    """``runtime.wanted`` reads the words up to "disabled" back. Weight 0 drains, also after a restart."""
+    address = server["address"]
+    return line(
+        "server {} {} weight {} {} {} {} {} {}",
+        name,
+        _Live(address) if is_numeric(address) else address,
+        _Live(0 if server["state"] == fields.DRAIN else server["weight"]),
+        (_Live("disabled"),) * (server["state"] == fields.MAINT),
+        ("check",) * (backend["check"] != "off"),
+        parameters(fields.SERVER, server),
+        ("cookie", name) * ("cookie" in backend),
+        extra,
+    )

@@ -1,4 +1,4 @@
-"""nginx: upstreams, servers and locations from keys, checked as a whole, reloaded, and verified.
+"""nginx: sites and proxies for TCP and UDP from keys, checked as a whole, reloaded, and verified.
 
 Attach it with a table ``[plugins.nginx]`` in a resource file and use its template ``src =
 "nginx:http.conf.j2"``. README.md is the manual. The plugin keeps no state: after a crash, the files and /proc
@@ -11,7 +11,7 @@ import http.client
 import os
 import re
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -31,11 +31,11 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import key_reader
-from . import model, process, tree
+from .. import certificates, extra_lines, key_reader
+from . import fields, model, process, stream, tree
 
 AGENT_API = ">=1,<2"
-NAME = "nginx"
+NAME = fields.PLUGIN
 _MARKER = re.compile(rb"^# etcd-py-agent marker ([0-9a-f]{16})$", re.MULTILINE)
 _REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
 MARKER_PATH = "/etcd-py-agent/marker"
@@ -51,6 +51,11 @@ class Settings:
     pid: str
     marker: str
     sockets: str
+    certificates: str
+    caches: str
+    logs: str
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
     check: bool
     require_running: bool
 
@@ -67,6 +72,11 @@ def settings_of(resource: Resource) -> Settings | None:
         pid=table.take("pid", tables.absolute_path, "/run/nginx.pid"),
         marker=table.take("marker", tables.optional(_marker_address), ""),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
+        certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
+        caches=table.take("caches", tables.optional(tables.absolute_path), ""),
+        logs=table.take("logs", tables.optional(tables.absolute_path), ""),
+        extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),
+        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
         check=table.take("check", tables.boolean, True),
         require_running=table.take("require_running", tables.boolean, False),
     )
@@ -81,18 +91,25 @@ def _marker_address(value: Any) -> str:
     return address
 
 
-agent_register_templates = templates_beside(__file__, NAME, {"http.conf.j2": syntax.NGINX})
+agent_register_templates = templates_beside(
+    __file__,
+    NAME,
+    {"http.conf.j2": syntax.NGINX, "rows.inc": syntax.NGINX, certificates.TEMPLATE: certificates.PEM},
+)
 
 
 @hookimpl
 def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
     if resource.settings(NAME) is not None:
         register("nginx", model.build)
+        register("nginx_stream", stream.build)
+        register("certificate", certificates.pem)
 
 
 @hookimpl
-def agent_check_settings(resource: Resource) -> None:
+def agent_check_settings(resource: Resource) -> Problem | None:
     settings_of(resource)
+    return certificates.exposed(resource, NAME)
 
 
 @hookimpl

@@ -1,210 +1,251 @@
-"""nginx's upstreams, servers and locations, read from keys and checked value by value. Pure.
+"""The content of nginx's ``http`` block, from keys: upstreams, servers, locations and what they name. Pure.
 
-Every value must match a whitelist of names, addresses, paths and numbers that cannot end a directive or open
-a block, quote or comment. So a value can be wrong, but it cannot become another directive.
+``fields.py`` checks each value; this module checks how they fit together. Zones, formats and variables get
+a prefix, so that keys cannot redefine those of the main file.
 """
 
 from __future__ import annotations
 
-import hashlib
-import json
 import re
-from dataclasses import asdict, dataclass
-from functools import partial
-from typing import Any
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 
-from etcd_agent import View
+from etcd_agent import View, syntax
 
-from ..key_reader import (
-    FILE,
-    NAME,
-    Reader,
-    address,
-    boolean,
-    choice,
-    integer,
-    listen,
-    matching,
-    several,
-    shown,
+from ..directives import Directive, Keys, Values, digest, line, parameters, written
+from ..web_values import below, https_port
+from . import blocks, fields
+
+_EMPTY = syntax.Quoted("")
+_PROXY_HEADERS = {
+    "Connection": "",
+    "Host": "$host",
+    "X-Real-IP": "$remote_addr",
+    "X-Forwarded-For": "$proxy_add_x_forwarded_for",
+    "X-Forwarded-Proto": "$scheme",
+}
+_WEBSOCKET_HEADERS = {"Connection": "$etcd_py_connection", "Upgrade": "$http_upgrade"}
+_WEBSOCKET_MAP = line("map $http_upgrade $etcd_py_connection").around(
+    [line("default upgrade"), line("{} {}", _EMPTY, _EMPTY)]
 )
-
-_SERVER_NAME = re.compile(r"_|(?:\*\.)?[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*(?:\.\*)?")
-_PATH = re.compile(r"/[A-Za-z0-9._~!&()*+,=:@%/-]*")
-_URL = re.compile(r"(?:https?://[A-Za-z0-9.-]+(?::\d{1,5})?)?/[A-Za-z0-9._~&()*+,=:@%/?-]*")
-_TIME = re.compile(r"[1-9][0-9]{0,5}(?:ms|s|m|h)?")
-_METHODS = ("round_robin", "least_conn", "ip_hash", "random")
-_RETURN_CODES = (200, 204, 301, 302, 303, 307, 308, 400, 403, 404, 410, 429, 444, 500, 503)
-
-
-@dataclass(frozen=True, slots=True)
-class UpstreamServer:
-    address: str
-    weight: int = 1
-    max_fails: int = 1
-    fail_timeout: str = "10s"
-    backup: bool = False
-    down: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Upstream:
-    name: str
-    method: str
-    keepalive: int
-    servers: tuple[UpstreamServer, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Location:
-    """Exactly one of ``upstream``, ``root`` and ``return_code`` is set (the last: not 0)."""
-
-    path: str
-    exact: bool = False
-    upstream: str = ""
-    scheme: str = "http"
-    read_timeout: str = ""
-    connect_timeout: str = ""
-    root: str = ""
-    return_code: int = 0
-    return_to: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Server:
-    name: str
-    listen: tuple[str, ...]
-    server_names: tuple[str, ...]
-    default: bool
-    locations: tuple[Location, ...]
+_LOCATION_NEEDS = {
+    "upstream": ("scheme", "upstream_path", "upstream_name", "websocket", "read_timeout"),
+    "upstream_name": ("upstream_ca",),
+    "return": ("to", "text"),
+    "regex": ("ignore_case",),
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """All data for the template. Upstreams without servers are omitted."""
+    """All data for the template. ``marker`` is a hash of it, which the workers serve on ``marker_listen``."""
 
-    upstreams: tuple[Upstream, ...]
-    servers: tuple[Server, ...]
+    rows: tuple[blocks.Row, ...]
+    marker: str
     marker_listen: str
-
-    @property
-    def marker(self) -> str:
-        """A short hash of the model, which the new workers serve once they have loaded this configuration."""
-        return hashlib.sha256(json.dumps(asdict(self), sort_keys=True).encode()).hexdigest()[:16]
 
 
 def build(view: View) -> Model:
     """The model of the keys. RenderError names the first wrong key and what was expected."""
-    reader = _Reader(view)
-    upstreams = tuple(reader.upstream(name) for name in reader.children("/upstreams"))
-    servers = tuple(reader.server(name) for name in reader.children("/servers"))
-    filled = {upstream.name for upstream in upstreams if upstream.servers}
-    for server in servers:
-        for location in server.locations:
-            if location.upstream and location.upstream not in filled:
-                known = (
-                    "has no servers"
-                    if any(each.name == location.upstream for each in upstreams)
-                    else "is not there"
-                )
-                reader.fail(
-                    f"/servers/{server.name}/locations",
-                    f"location {location.path} names upstream {location.upstream!r}, which {known}",
-                )
-    settings = view.resource.settings("nginx") or {}
-    return Model(
-        tuple(upstream for upstream in upstreams if upstream.servers),
-        servers,
-        str(settings.get("marker", "")),
-    )
+    settings = view.resource.settings(fields.PLUGIN) or {}
+    directives = _Http(Keys(view, fields.PLUGIN, fields.LEVELS)).directives(settings.get("caches", ""))
+    return Model(tuple(blocks.rows(directives)), digest(directives), str(settings.get("marker", "")))
 
 
-class _Reader(Reader):
-    """The keys of nginx."""
+class _Http:
+    def __init__(self, keys: Keys) -> None:
+        self._keys = keys
+        self._limits = keys.entries("/limits", fields.LIMIT)
+        self._caches = keys.entries("/caches", fields.CACHE)
+        self._logs = {name: keys.folder(f"/logs/{name}", fields.LOG) for name in keys.children("/logs")}
+        self._upstreams = {
+            name: keys.folder(f"/upstreams/{name}", fields.UPSTREAM, ["servers"])
+            for name in keys.children("/upstreams")
+        }
+        self._filled: set[str] = set()
+        self._helpers: list[Directive] = []  # maps that WebSockets and sticky cookies need
 
-    def upstream(self, name: str) -> Upstream:
-        top = f"/upstreams/{name}"
-        self.known(top, ("servers", "method", "keepalive"))
-        return Upstream(
-            name,
-            self.value(f"{top}/method", choice(_METHODS), "round_robin"),
-            self.value(f"{top}/keepalive", integer(0, 10_000), 0),
-            tuple(self._upstream_server(f"{top}/servers/{each}") for each in self.children(f"{top}/servers")),
+    def directives(self, cache_folder: str) -> tuple[Directive, ...]:
+        upstreams = [each for name in self._upstreams for each in self._upstream(name)]
+        servers = [each for name in self._keys.children("/servers") for each in self._server(name)]
+        return (
+            *self._keys.extra("/"),
+            *self._definitions(cache_folder),
+            *map(self._map, self._keys.children("/maps")),
+            *dict.fromkeys(self._helpers),
+            *upstreams,
+            *servers,
         )
 
-    def _upstream_server(self, key: str) -> UpstreamServer:
-        self.leaf(key)
-        fields = self.fields(key, "address")
-        self.names(key, fields, ("address", "weight", "max_fails", "fail_timeout", "backup", "down"))
-        return UpstreamServer(
-            address=self.field(key, fields, "address", address),
-            weight=self.field(key, fields, "weight", integer(1, 65_535), 1),
-            max_fails=self.field(key, fields, "max_fails", integer(0, 10_000), 1),
-            fail_timeout=self.field(key, fields, "fail_timeout", _time, "10s"),
-            backup=self.field(key, fields, "backup", boolean, False),
-            down=self.field(key, fields, "down", boolean, False),
-        )
-
-    def server(self, name: str) -> Server:
-        top = f"/servers/{name}"
-        self.known(top, ("listen", "server_name", "default", "locations"))
-        if not self.exists(f"{top}/listen"):
-            self.fail(
-                f"{top}/listen", 'is missing; expected a port or address such as "80" or "127.0.0.1:8080"'
+    def _definitions(self, cache_folder: str) -> Iterator[Directive]:
+        for name, log in self._logs.items():
+            escape = "json" if log.get("json") else "default"
+            yield line("log_format log_{} escape={} {}", name, escape, log["format"])
+        for name, limit in self._limits.items():
+            self._keys.needs(f"/limits/{name}", limit, {"rate": ("burst", "nodelay")})
+            zone = (limit["key"], name, limit["size"])
+            if self._keys.one_of(f"/limits/{name}", limit, ("rate", "connections")) == "rate":
+                yield line("limit_req_zone {} zone=rate_{}:{} rate={}", *zone, limit["rate"])
+            else:
+                yield line("limit_conn_zone {} zone=connections_{}:{}", *zone)
+        for name, cache in self._caches.items():
+            try:
+                folder = below("caches")(name, cache_folder)
+            except ValueError as error:
+                self._keys.fail(f"/caches/{name}", str(error))
+            yield line(
+                "proxy_cache_path {} levels=1:2 keys_zone=cache_{}:{} max_size={} inactive={}",
+                *(folder, name, cache["size"], cache["max_size"], cache["inactive"]),
             )
-        locations = tuple(
-            self._location(f"{top}/locations/{each}") for each in self.children(f"{top}/locations")
+
+    def _map(self, name: str) -> Directive:
+        top = f"/maps/{name}"
+        if not re.fullmatch(r"[a-z0-9_]{1,32}", name):
+            self._keys.fail(top, "expected a name of at most 32 small letters, digits and '_'")
+        values = self._keys.folder(top, fields.MAP, ["entries"])
+        entries = [
+            fields.map_entry(entry.get("match", each), entry["value"])
+            for each, entry in self._keys.entries(f"{top}/entries", fields.MAP_ENTRY, "value").items()
+        ]
+        head = line("map {} {}", values["source"], syntax.Quoted(f"$map_{name}"))
+        return head.around([*written(fields.MAP, values), *entries])
+
+    def _upstream(self, name: str) -> Iterator[Directive]:
+        top, values = f"/upstreams/{name}", self._upstreams[name]
+        if cookie := values.get("sticky"):
+            if "hash" in values:
+                self._keys.fail(top, "expected only one of method, hash and sticky")
+            self._helpers += _sticky_maps(cookie)
+            values = {**values, "hash": syntax.Quoted(f"$etcd_py_route_{cookie}")}
+        if body := blocks.upstream_body(self._keys, top, values):
+            self._filled.add(name)
+            body += [*written(fields.UPSTREAM, values), *self._keys.extra(top)]
+            yield line("upstream {}", name).around(body)
+
+    def _server(self, name: str) -> Iterator[Directive]:
+        top = f"/servers/{name}"
+        values = self._keys.folder(top, fields.SERVER, ["locations"])
+        if "listen" not in values and "listen_tls" not in values:
+            self._keys.fail(f"{top}/listen", 'is missing; expected a port or address such as "80"')
+        values = blocks.with_tls_defaults(self._keys, top, values)
+        self._keys.needs(top, values, {"real_ip_from": ["real_ip_header"], "listen": ["redirect_to_https"]})
+        if "real_ip_from" in values:
+            header = "proxy_protocol" if values.get("proxy_protocol") else "X-Forwarded-For"
+            values.setdefault("real_ip_header", header)
+        names = line("server_name {}", values["server_name"])
+        plain = blocks.listeners(values, "listen")
+        if values.get("redirect_to_https"):
+            url = syntax.Quoted(f"https://$host{https_port(values['listen_tls'])}$request_uri")
+            yield line("server").around([*plain, names, line("return 301 {}", url)])
+            plain = []
+        body = [*plain, *blocks.listeners(values, "listen_tls"), names, *written(fields.SERVER, values)]
+        body += [*self._references(top, values), *_response_headers(values.get("response_headers", {}))]
+        yield line("server").around([*body, *self._keys.extra(top), *self._locations(top, values)])
+
+    def _locations(self, top: str, server: Values) -> Iterator[Directive]:
+        seen: set[tuple[str, ...]] = set()
+        for name, values in self._keys.entries(f"{top}/locations", fields.LOCATION).items():
+            key = f"{top}/locations/{name}"
+            self._keys.one_of(key, values, ("upstream", "root", "alias", "return"))
+            self._keys.needs(key, values, _LOCATION_NEEDS)
+            match = self._match(key, values)
+            if (same := tuple(word for word in match if word != "^~")) in seen:
+                self._keys.fail(f"{top}/locations", f"two locations have the path {match[-1]}")
+            seen.add(same)
+            body = [*written(fields.LOCATION, values), *self._references(key, values)]
+            headers = values.get("response_headers", {})
+            if "upstream" in values:
+                body += self._proxy(key, values, server)
+            elif "return" in values:
+                body += self._return(key, values)
+            cookie = self._upstreams.get(values.get("upstream", ""), {}).get("sticky")
+            if headers or cookie:  # one add_header in a location hides all those of the server
+                body += _response_headers(_merged(server.get("response_headers", {}), headers))
+            if cookie:
+                body.append(line("add_header Set-Cookie {} always", syntax.Quoted(f"$etcd_py_set_{cookie}")))
+            yield line("location {}", match).around([*body, *self._keys.extra(key)])
+
+    def _match(self, key: str, values: Values) -> tuple[str, ...]:
+        """The arguments of ``location``."""
+        kinds = [kind for kind in ("exact", "before_regex", "regex") if values.get(kind)]
+        if len(kinds) > 1 or ("regex" in values and "path" in values):
+            self._keys.fail(key, "expected regex, or path with at most one of exact and before_regex")
+        if "regex" in values:
+            return ("~*" if values.get("ignore_case") else "~", values["regex"])
+        return (*({"exact": "=", "before_regex": "^~"}[kind] for kind in kinds), values.get("path", "/"))
+
+    def _proxy(self, key: str, values: Values, server: Values) -> Iterator[Directive]:
+        name, scheme = values["upstream"], values.get("scheme", "http")
+        if name not in self._filled:
+            why = "has no servers" if name in self._upstreams else "is not there"
+            self._keys.fail(key, f"names upstream {name!r}, which {why}")
+        if "upstream_name" in values and scheme != "https":
+            self._keys.fail(key, 'upstream_name needs the scheme "https"')
+        yield line("proxy_pass {}://{}{}", scheme, name, values.get("upstream_path", ""))
+        yield line("proxy_http_version 1.1")
+        if values.get("websocket"):
+            self._helpers.append(_WEBSOCKET_MAP)
+        for header, value in _merged(
+            _PROXY_HEADERS,
+            server.get("request_headers", {}),
+            _WEBSOCKET_HEADERS if values.get("websocket") else {},
+            values.get("request_headers", {}),
+        ).items():
+            yield line("proxy_set_header {} {}", header, syntax.Quoted(value))
+
+    def _return(self, key: str, values: Values) -> Iterator[Directive]:
+        if ignored := [name for name in ("allow", "deny", "limits") if name in values]:
+            self._keys.fail(key, f"{ignored[0]} has no effect with return, because nginx answers first")
+        if "text" in values:
+            if "to" in values:
+                self._keys.fail(key, "expected only one of to and text")
+            yield line("default_type text/plain")
+        yield line("return {} {}", values["return"], values.get("to") or values.get("text", ()))
+
+    def _references(self, key: str, values: Values) -> Iterator[Directive]:
+        """The directives for the limits, the cache and the log that a server or location names."""
+        if "limits" in values:
+            yield from (line("limit_req_status 429"), line("limit_conn_status 429"))
+        for name in values.get("limits", ()):
+            limit = self._named(key, "/limits", self._limits, name)
+            if "connections" in limit:
+                yield line("limit_conn connections_{} {}", name, limit["connections"])
+            else:
+                yield line("limit_req zone=rate_{} {}", name, parameters(fields.LIMIT, limit))
+        if (name := values.get("cache")) == "off":
+            yield line("proxy_cache off")
+        elif name:
+            yield line("proxy_cache cache_{}", name)
+            yield from written(fields.CACHE, self._named(key, "/caches", self._caches, name))
+        if "access_log" in values:
+            name, file = values["access_log"]
+            log_format = f"log_{name}" if name in self._logs else "combined"
+            yield line("access_log {}", (file, log_format) if file else "off")
+
+    def _named(self, key: str, top: str, known: Mapping[str, Values], name: str) -> Values:
+        if name not in known:
+            self._keys.fail(key, f"names {top}/{name}, which is not there or not among the resource's keys")
+        return known[name]
+
+
+def _sticky_maps(cookie: str) -> list[Directive]:
+    """A new client is hashed by the ID of its first request, and gets this ID as its cookie."""
+    sent = syntax.Quoted(f"$cookie_{cookie}")
+    return [
+        line("map {} {}", sent, syntax.Quoted(variable)).around(
+            [line("{} {}", _EMPTY, syntax.Quoted(first)), line("default {}", later)]
         )
-        paths = [(location.path, location.exact) for location in locations]
-        for at, path in enumerate(paths):
-            if path in paths[:at]:
-                self.fail(f"{top}/locations", f"two locations have the path {path[0]}")
-        return Server(
-            name,
-            self.value(f"{top}/listen", several(partial(listen, sockets=self.sockets("nginx"))), ()),
-            self.value(f"{top}/server_name", several(_server_name), ("_",)),
-            self.value(f"{top}/default", boolean, False),
-            locations,
+        for variable, first, later in (
+            (f"$etcd_py_route_{cookie}", "$request_id", sent),
+            (f"$etcd_py_set_{cookie}", f"{cookie}=$request_id; Path=/; HttpOnly", _EMPTY),
         )
-
-    def _location(self, key: str) -> Location:
-        self.leaf(key)
-        fields = self.fields(key, None)
-        known = (
-            "path",
-            "exact",
-            "upstream",
-            "scheme",
-            "read_timeout",
-            "connect_timeout",
-            "root",
-            "return",
-            "to",
-        )
-        self.names(key, fields, known)
-        if sum(name in fields for name in ("upstream", "root", "return")) != 1:
-            self.fail(key, "expected exactly one of upstream, root and return")
-        for name, needs in (("scheme", "upstream"), ("read_timeout", "upstream"), ("to", "return")):
-            if name in fields and needs not in fields:
-                self.fail(key, f"{name} needs {needs}")
-        return Location(
-            path=self.field(key, fields, "path", matching(_PATH, "a path such as /api/"), "/"),
-            exact=self.field(key, fields, "exact", boolean, False),
-            upstream=self.field(key, fields, "upstream", matching(NAME, "the name of an upstream"), ""),
-            scheme=self.field(key, fields, "scheme", choice(("http", "https")), "http"),
-            read_timeout=self.field(key, fields, "read_timeout", _time, ""),
-            connect_timeout=self.field(key, fields, "connect_timeout", _time, ""),
-            root=self.field(key, fields, "root", matching(FILE, "an absolute directory"), ""),
-            return_code=self.field(key, fields, "return", _return_code, 0),
-            return_to=self.field(key, fields, "to", matching(_URL, "a path or URL"), ""),
-        )
+    ]
 
 
-_time = matching(_TIME, 'a time such as "10s"')
-_server_name = matching(_SERVER_NAME, 'a host name such as "example.com" or "*.example.com"')
+def _merged(*levels: Mapping[str, str]) -> dict[str, str]:
+    """Headers, of which a later one replaces an earlier one of the same name in any case."""
+    return dict({name.lower(): (name, value) for level in levels for name, value in level.items()}.values())
 
 
-def _return_code(value: Any) -> int:
-    if isinstance(value, bool) or value not in _RETURN_CODES:
-        raise ValueError(f"expected one of {', '.join(map(str, _RETURN_CODES))}, not {shown(value)}")
-    return int(value)
+def _response_headers(headers: Mapping[str, str]) -> list[Directive]:
+    return [line("add_header {} {} always", *each) for each in headers.items()]

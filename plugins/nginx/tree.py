@@ -2,8 +2,9 @@
 
 A staged snippet can only be checked as part of the whole. Starting at the main file, every ``include`` is
 followed as if the staged files were at their destinations and the removed ones gone. Each file is copied,
-with its includes pointing at the copies. The other entries of the configuration folder become symlinks, so
-that relative paths (certificates, password files) work. This needs no privileges and no mounts.
+with its includes pointing at the copies. The paths of staged certificates are replaced too. The other entries
+of the configuration folder become symlinks, so that relative paths (certificates, password files) work. This
+needs no privileges and no mounts.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from etcd_agent import CheckError, Staged
+
+from .. import certificates
 
 _TOKEN = re.compile(
     r"""\s+|\#[^\n]*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|[{};]|(?:\\.|\$\{|[^\s{};"'#\\])+""", re.DOTALL
@@ -40,13 +43,13 @@ class Tree:
 def copy_tree(conf: str, staged: Staged, directory: str) -> Tree:
     """Copy the configuration whose main file is ``conf`` into the empty ``directory``.
 
-    Raises CheckError if a file cannot be read or includes itself, or if a staged file is not
-    included from ``conf``.
+    Raises CheckError if a file cannot be read or includes itself, or if a staged file other than a
+    certificate is not included from ``conf``.
     """
     copier = _Copier(conf, staged, directory)
     tree = copier.run()
     for file in staged.files:
-        if _real(file.dest) not in copier.copies:
+        if _real(file.dest) not in copier.copies and not file.dest.endswith(certificates.SUFFIX):
             raise CheckError(f"nginx would not read {file.dest}: nothing includes it, starting from {conf}")
     return tree
 
@@ -60,7 +63,9 @@ class _Copier:
         self._dests = {_real(file.dest): file.dest for file in staged.files}
         self._removed = {_real(dest) for dest in staged.removed}
         self._open: list[str] = []
-        self._tree = Tree()
+        stand_ins = certificates.stand_ins(staged)
+        self._certificates = {_real(dest): path for dest, path in stand_ins.items()}
+        self._tree = Tree(originals={path: dest for dest, path in stand_ins.items()})
         self.copies: dict[str, str] = {}
 
     def run(self) -> Tree:
@@ -86,10 +91,19 @@ class _Copier:
         self._tree.originals[copy] = path
         self._open.append(real)
         text = "".join(self._rewritten(self._read(path)))
+        if self._certificates:
+            text = _TOKEN.sub(self._with_staged_certificate, text)
         self._open.pop()
         with open(copy, "w", encoding="utf-8", errors="surrogateescape") as file:
             file.write(text)
         return copy
+
+    def _with_staged_certificate(self, token: re.Match[str]) -> str:
+        word = _unquoted(token.group())
+        if not word.endswith(certificates.SUFFIX):
+            return token.group()
+        path = self._certificates.get(_real(os.path.join(self._conf_dir, word)))
+        return token.group() if path is None else f'"{path}"'
 
     def _read(self, path: str) -> str:
         try:

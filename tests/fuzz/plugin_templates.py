@@ -23,8 +23,10 @@ from typing import Any
 import yaml
 
 from etcd_agent import RenderError
+from tests.fuzz import web_keys
 from tests.fuzz.frame import Fault
 from tests.plugin_support import installed_plugins, rendered, resource_of
+from tests.web_site import LOAD_STREAM
 
 MARK = "pwned"
 _BREAKS = (
@@ -45,6 +47,7 @@ class Case:
     keys: Mapping[str, str]
     is_injected: Callable[[str], bool]
     settings: Mapping[str, Any]
+    for_each: str | None = None
 
 
 def _begins_a_line(text: str) -> bool:
@@ -60,6 +63,16 @@ def _has_other_fields(text: str) -> bool:
     """For pgpass, whose lines start with a value: whether the text is more than one line of five fields."""
     value = r"(?:[^:\\\n]|\\.)*"
     return re.fullmatch(rf"{value}(?::{value}){{4}}\n", text) is None
+
+
+def _is_no_map(text: str) -> bool:
+    """For HAProxy's maps: whether a line has other than two words."""
+    return any(len(line.split()) != 2 for line in text.splitlines() if not line.startswith("# Written"))
+
+
+def _is_no_certificate(text: str) -> bool:
+    """Whether there is anything but one block of PEM."""
+    return re.fullmatch(r"-+BEGIN CERTIFICATE-+\n[A-Za-z0-9+/=\n]+-+END CERTIFICATE-+\n", text) is None
 
 
 def _reported_by(complaint: str, *command: str, head: str = "", tail: str = "") -> Callable[[str], bool]:
@@ -96,9 +109,12 @@ def _ini(text: str) -> dict[str, Any]:
     return {name: None for section in parser.sections() for name in (section, *parser[section])}
 
 
-_NGINX = _reported_by(
-    f'unknown directive "{MARK}', shutil.which("nginx") or "nginx", "-t", "-g", "error_log stderr;", "-c",
-    head="events {}\nhttp {\n", tail="\n}\n",
+_NGINX, _NGINX_STREAM = (
+    _reported_by(
+        f'unknown directive "{MARK}', shutil.which("nginx") or "nginx", "-t", "-g", "error_log stderr;", "-c",
+        head=f"{LOAD_STREAM}events {{}}\n{block} {{\n", tail="\n}\n",
+    )
+    for block in ("http", "stream")
 )  # fmt: skip
 _HAPROXY = _reported_by(
     f"unknown keyword '{MARK}", shutil.which("haproxy") or "haproxy", "-c", "-f",
@@ -127,35 +143,13 @@ _TARGETS = {"/targets/node/a": '{"address": "10.0.0.1:9100", "labels": {"zone": 
 _TREE = {"/app/name": "web", "/app/port": "80", "/app/list": '["a", {"b": "c"}]'}
 
 CASES = (
-    Case(
-        "nginx", "http.conf.j2",
-        {
-            "/upstreams/app/servers/a": '{"address": "10.0.0.1:80", "weight": 2, "fail_timeout": "3s"}',
-            "/upstreams/app/servers/b": "[::1]:80",
-            "/upstreams/app/method": "least_conn",
-            "/upstreams/app/keepalive": "4",
-            "/servers/web/listen": '["127.0.0.1:18080", "unix:/run/web/a"]',
-            "/servers/web/server_name": "example.com *.example.org",
-            "/servers/web/locations/a": '{"path": "/", "upstream": "app", "read_timeout": "5s"}',
-            "/servers/web/locations/b": '{"path": "/b", "exact": true, "return": 301, "to": "https://example.com/b"}',
-            "/servers/web/locations/c": '{"path": "/c", "root": "/srv/www"}',
-        },
-        _NGINX, {"sockets": "/run/web"},
-    ),
-    Case(
-        "haproxy", "haproxy.cfg.j2",
-        {
-            "/backends/app/servers/a": '{"address": "10.0.0.1:80", "state": "ready", "maxconn": 3}',
-            "/backends/app/servers/b": "[::1]:80",
-            "/backends/app/servers/c": "unix:/run/app",
-            "/backends/app/check": "/health",
-            "/backends/app/balance": "uri",
-            "/backends/app/connect_timeout": "5s",
-            "/frontends/web/bind": "127.0.0.1:18080 unix:/run/web/a",
-            "/frontends/web/backend": "app",
-            "/frontends/web/routes/a": '{"backend": "app", "host": "example.com", "path": "/a"}',
-        },
-        _HAPROXY, {"sockets": "/run/web"},
+    Case("nginx", "http.conf.j2", web_keys.NGINX_HTTP, _NGINX, web_keys.FOLDERS),
+    Case("nginx", "stream.conf.j2", web_keys.NGINX_STREAM, _NGINX_STREAM, web_keys.FOLDERS),
+    Case("haproxy", "haproxy.cfg.j2", web_keys.HAPROXY, _HAPROXY, web_keys.FOLDERS),
+    Case("haproxy", "map.j2", web_keys.HAPROXY_MAPS, _is_no_map, {}, "/maps/*"),
+    *(
+        Case(plugin, "certificate.pem.j2", web_keys.CERTIFICATES, _is_no_certificate, {}, "/certificates/*")
+        for plugin in ("nginx", "haproxy")
     ),
     Case(
         "hosts", "hosts.j2",
@@ -216,7 +210,7 @@ def spoiled(choose: random.Random, keys: Mapping[str, str]) -> dict[str, str]:
         parts[at] = hostile(choose, parts[at])
         return {("/".join(parts) if each == key else each): value for each, value in keys.items()}
     value = keys[key]
-    if kind == "inside" and value.startswith(("{", '["')):
+    if kind == "inside" and value.startswith(("{", '["', "[{")):
         return {**keys, key: json.dumps(_spoiled_inside(choose, json.loads(value)))}
     return {**keys, key: hostile(choose, value)}
 
@@ -237,7 +231,7 @@ def attempt(case: Case, keys: Mapping[str, str]) -> str | None:
     """Render the template; returns the text if a value became syntax, else None."""
     resource = resource_of(case.plugin, case.settings, keys=("",))
     try:
-        text = rendered(case.plugin, resource, keys, case.template)
+        text = rendered(case.plugin, resource, keys, case.template, case.for_each)
     except RenderError:
         return None
     return text if MARK in text and case.is_injected(text) else None

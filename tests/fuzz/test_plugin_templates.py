@@ -33,7 +33,9 @@ def test_every_template_is_tried() -> None:
 @pytest.mark.parametrize("case", CASES, ids=name_of)
 def test_no_value_becomes_syntax(case: Case) -> None:
     resource = resource_of(case.plugin, case.settings, keys=("",))
-    assert rendered(case.plugin, resource, case.keys, case.template)  # otherwise nothing is tested
+    assert rendered(
+        case.plugin, resource, case.keys, case.template, case.for_each
+    )  # otherwise nothing is tested
     choose = random.Random(name_of(case))
     for _ in range(ATTEMPTS):
         keys = spoiled(choose, case.keys)

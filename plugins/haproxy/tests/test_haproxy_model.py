@@ -67,7 +67,8 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
         "    server c unix@/run/app.sock weight 0 check",
         "    bind *:80",
         "    bind unix@/run/web/http.sock",
-        "    use_backend app if { hdr(host),field(1,:),lower -m str files.example.com } { path_beg /f/ }",
+        "    acl routes:x:host hdr(host),field(1,:),lower -m str -- files.example.com",
+        "    use_backend app if routes:x:host routes:x:path",
     ):
         assert f"{line}\n" in text
     assert "unused" not in text
@@ -102,9 +103,17 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
         ("/backends/app/server_timeout", "10 s", 'expected a time such as "10s"'),
         ("/frontends/web/bind", "80\n    acl", "expected a port or address:port"),
         ("/frontends/web/backend", "other", "names backend 'other', which is not there"),
-        ("/frontends/web/routes/x", '{"backend": "app"}', "expected host, path or both"),
+        ("/frontends/web/routes/x", '{"backend": "app"}', "expected host, path or another condition"),
         ("/frontends/web/routes/x", '{"backend": "app", "path": "/ }"}', "path: expected a path"),
         ("/frontends/web/routes/x", '{"backend": "none", "path": "/"}', "names backend 'none'"),
+        ("/frontends/web/routes/x", '{"backend": "app", "if": "!a"}', "/frontends/web/acls/a is not there"),
+        ("/frontends/web/routes/x", '{"backend": "app", "sni": "a"}', "sni needs mode tcp"),
+        ("/frontends/web/routes/x", '{"map": "a"}', "the plugin's setting maps names no folder"),
+        ("/frontends/web/acls/x", '{"host": "a", "path": "/"}', "expected exactly one of source"),
+        ("/frontends/web/bind_tls", "443", "bind_tls needs certificate"),
+        ("/frontends/web/users", '{"ann": "secret"}', "expected a hash"),
+        ("/backends/app/check_host", "a", "check_host needs a path in check"),
+        ("/backends/app/default_server", '{"weight": 2}', "unknown field 'weight'"),
         ("/frontends/other/bind", "81", "/frontends/other/backend: is missing"),
         ("/backends/a b/servers/x", "a:1", "expected a name of letters"),
     ],

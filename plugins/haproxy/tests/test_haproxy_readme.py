@@ -11,6 +11,7 @@ import pytest
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.results import Applied
 from tests.plugin_support import SECTIONS, Readme, installed_plugins, plugin_module, resource_of
+from tests.web_site import field_names
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -23,12 +24,16 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     readme = Readme("haproxy")
     assert readme.sections == SECTIONS
     assert readme.settings == {field.name for field in dataclasses.fields(plugin_module("haproxy").Settings)}
-    for field in dataclasses.fields(plugin_module("haproxy.model").Server):
-        assert field.name == "name" or f"`{field.name}`" in readme.text
-    (text,) = readme.render(tmp_path, monkeypatch).values()
+    assert [name for name in field_names("haproxy") if f"`{name}`" not in readme.text] == []
+    files = readme.render(tmp_path, monkeypatch)
+    assert files["/etc/haproxy/maps/hosts.map"].endswith("\nshop.example.com shop\n")
+    assert (
+        "    bind *:443 ssl crt /etc/haproxy/certificates/shop.pem\n" in files["/etc/haproxy/conf.d/edge.cfg"]
+    )
+    text = files["/etc/haproxy/conf.d/etcd-py-agent.cfg"]
     assert "    server a 10.0.0.1:8080 weight 1 check\n" in text
     assert "    server b 10.0.0.2:8080 weight 5 disabled check\n" in text
-    assert "    use_backend files if { path_beg /files/ }\n" in text
+    assert "    use_backend files if routes:files:path\n" in text
 
 
 def test_without_a_socket_it_renders_and_checks_only() -> None:

@@ -13,10 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError, View
-from etcd_agent.apply.render import Renderer
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import templates_of
+from tests.plugin_support import rendered
 from tests.unit.agent.support import nginx_module, plugin_packages
 
 BASE = {
@@ -54,11 +53,7 @@ def build(values: Mapping[str, str]) -> Any:
 
 
 def render(values: Mapping[str, str], settings: Mapping[str, Any] | None = None) -> str:
-    model = nginx_module("model")
-
-    renderer = Renderer("/nowhere", plugin_templates=templates_of("nginx"))
-    (file,) = renderer.render(resource(settings), snapshot(values), {"nginx": model.build})
-    return file.content.decode()
+    return rendered("nginx", resource(settings), values, "http.conf.j2")
 
 
 def test_a_small_site() -> None:
@@ -120,9 +115,9 @@ def test_the_marker_depends_only_on_the_content() -> None:
 
 def test_an_upstream_without_servers_matters_only_if_it_is_used() -> None:
     values = {**BASE, "/nginx/upstreams/spare/method": "ip_hash"}
-    assert [upstream.name for upstream in build(values).upstreams] == ["app"]
+    assert "spare" not in render(values)
     values["/nginx/servers/web/locations/spare"] = '{"path": "/spare", "upstream": "spare"}'
-    with pytest.raises(RenderError, match="location /spare names upstream 'spare', which has no servers"):
+    with pytest.raises(RenderError, match="locations/spare: names upstream 'spare', which has no servers"):
         build(values)
 
 
@@ -138,7 +133,7 @@ def test_an_upstream_without_servers_matters_only_if_it_is_used() -> None:
 )
 def test_good_addresses(address: str, wanted: str) -> None:
     values = {**BASE, "/nginx/upstreams/app/servers/a": address}
-    assert build(values).upstreams[0].servers[0].address == wanted
+    assert f"    server {wanted} weight=1 " in render(values)
 
 
 @pytest.mark.parametrize(
@@ -208,10 +203,14 @@ def test_bad_addresses(address: str) -> None:
         ("servers/web/listen", '["80"', "listen: not JSON"),
         ("servers/web/listen", "80 80", "a value is there twice"),
         ("servers/web/server_name", "a;b", "expected a host name"),
-        ("servers/web/server_name", "~^regex$", "expected a host name"),
+        ("servers/web/server_name", "^regex$", "expected a host name"),
         ("servers/web/default", "yes", "expected true or false, not 'yes'"),
         ("servers/bare/server_name", "x", "key /nginx/servers/bare/listen: is missing"),
-        ("servers/web/locations/root", '{"path": "/"}', "expected exactly one of upstream, root and return"),
+        (
+            "servers/web/locations/root",
+            '{"path": "/"}',
+            "expected exactly one of upstream, root, alias and return",
+        ),
         ("servers/web/locations/root", '{"path": "/", "upstream": "app", "root": "/x"}', "exactly one of"),
         ("servers/web/locations/root", '{"upstream": "app"}', "upstream"),
         ("servers/web/locations/root", '{"path": "/ {", "upstream": "app"}', "path: expected a path"),
@@ -226,16 +225,31 @@ def test_bad_addresses(address: str) -> None:
             '{"path": "/", "return": 301, "to": "$evil"}',
             "to: expected a path or URL",
         ),
-        ("servers/web/locations/root", '{"path": "/", "return": 600}', "return: expected one of 200"),
+        (
+            "servers/web/locations/root",
+            '{"path": "/", "return": 600}',
+            "return: expected an integer from 200",
+        ),
         ("servers/web/locations/root", '{"path": "/", "root": "/x", "to": "/y"}', "to needs return"),
         ("servers/web/locations/two", '{"path": "/", "root": "/x"}', "two locations have the path /"),
         ("servers/web/locations/root", "[]", "expected a JSON object"),
+        ("servers/web/locations/root", '{"regex": "a", "path": "/", "root": "/x"}', "expected regex, or"),
+        ("servers/web/locations/root", '{"return": 200, "allow": "::1"}', "allow has no effect with return"),
+        ("servers/web/locations/root", '{"upstream": "app", "upstream_name": "a"}', 'the scheme "https"'),
+        ("servers/web/listen_tls", "443", "listen_tls needs certificate"),
+        ("servers/web/http2", "true", "http2 needs listen_tls"),
+        ("servers/web/certificate", "a.pem", "the plugin's setting certificates names no folder"),
+        ("servers/web/access_log", "a", "the plugin's setting logs names no folder"),
+        ("servers/web/limits", "none", "names /limits/none, which is not there"),
+        ("servers/web/allow", "10.0.0.1/8", "expected an address or a network"),
+        ("servers/web/rewrites", '[{"regex": "a"}]', "the field 'to' is missing"),
+        ("servers/web/request_headers", '{"A": "b\\nc"}', "expected one line"),
     ],
 )
 def test_wrong_keys_name_the_key_and_what_was_expected(key: str, value: str, message: str) -> None:
     values = {**BASE, f"/nginx/{key}": value}
     if message == "upstream":  # a location without a path is the one for "/"
-        assert build(values).servers[0].locations[0].path == "/"
+        assert "location / {" in render(values)
         return
     with pytest.raises(RenderError) as caught:
         build(values)

@@ -1,0 +1,62 @@
+"""The parts that nginx's ``http`` and ``stream`` have in common: upstreams, listeners, rows. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from ..directives import Directive, Keys, Values, line, parameters
+from . import fields
+
+Row = tuple[int, tuple[str, ...], str]
+
+
+def rows(directives: Iterable[Directive], depth: int = 0) -> Iterator[Row]:
+    """The lines for the template: depth, words, and one of "simple", "extra", "open" and "close"."""
+    for each in directives:
+        if each.block is None:
+            yield depth, each.words, "extra" if each.is_extra else "simple"
+        else:
+            yield depth, each.words, "open"
+            yield from rows(each.block, depth + 1)
+            yield depth, (), "close"
+
+
+def upstream_body(keys: Keys, top: str, values: Values) -> list[Directive]:
+    """The method of balancing and the servers below ``top``; nothing if there are no servers."""
+    method = values.get("method", "round_robin")
+    if "hash" in values and "method" in values:
+        keys.fail(top, "expected only one of method, hash and sticky")
+    servers = [
+        line("server {}", parameters(fields.UPSTREAM_SERVER, server))
+        for server in keys.entries(f"{top}/servers", fields.UPSTREAM_SERVER, "address").values()
+    ]
+    if servers and "hash" in values:
+        return [line("hash {} {}", values["hash"], ("consistent",) * values["consistent"]), *servers]
+    return [line("{}", method), *servers] if servers and method != "round_robin" else servers
+
+
+def with_tls_defaults(keys: Keys, top: str, values: Values) -> Values:
+    """Check the fields of ``fields.LISTENER``. The private key is in the certificate's file by default."""
+    tls = ("certificate", "certificate_key", "client_ca", "tls_protocols", "tls_ciphers")
+    keys.needs(
+        top, values, {"listen_tls": (*tls, "http2", "redirect_to_https"), "certificate": ["listen_tls"]}
+    )
+    if "listen_tls" not in values:
+        return values
+    if "client_ca" in values and "listen" in values and not values.get("redirect_to_https"):
+        keys.fail(top, "client_ca does not protect the addresses of listen; expected listen_tls only")
+    return {"certificate_key": values["certificate"], "tls_protocols": ("TLSv1.2", "TLSv1.3"), **values}
+
+
+def listeners(values: Values, name: str) -> list[Directive]:
+    """The directives for the addresses of the field ``name``: "listen" or "listen_tls"."""
+    tls = name == "listen_tls"
+    flags = {
+        "default_server": values.get("default"),
+        "udp": values.get("udp"),
+        "ssl": tls,
+        "http2": tls and values.get("http2"),
+        "proxy_protocol": values.get("proxy_protocol"),
+    }
+    words = tuple(word for word, wanted in flags.items() if wanted)
+    return [line("listen {} {}", address, words) for address in values.get(name, ())]
