@@ -77,6 +77,12 @@ def schema_of(convert: Callable[[Any], Any]) -> dict[str, Any]:
     return dict(getattr(convert, "schema", {}))
 
 
+class _Decoder(toml.TomlDecoder):  # type: ignore[type-arg]
+    def get_empty_inline_table(self) -> Any:
+        """The library's own class cannot be pickled, but settings are sent to the process that renders."""
+        return {}
+
+
 def read_toml(path: str) -> Table:
     """The root table of the file at ``path``. Raises ConfigError: unreadable, not UTF-8, not TOML."""
     try:
@@ -94,7 +100,7 @@ def read_toml(path: str) -> Table:
 def parse_toml(text: str, path: str) -> Table:
     """The root table of ``text``; ``path`` is only for messages. Raises ConfigError."""
     try:
-        data = toml.loads(text)
+        data = toml.loads(text, decoder=_Decoder())
     except toml.TomlDecodeError as error:
         reason = str(error).split(" (line ")[0]
         raise ConfigError(f"{path}:{error.lineno}:{error.colno}: not TOML: {reason}") from error
