@@ -29,12 +29,19 @@ def setting(levels: Sequence[str]) -> Callable[[Any], dict[str, Lines]]:
             raise ValueError(f'expected a table such as {{"{levels[0]}" = ["LINE"]}}')
         for place in value:
             _check_place(place, levels)
-        return {
-            place: _lines(text if isinstance(text, str) else "\n".join(tables.strings(text)))
-            for place, text in value.items()
-        }
+        return named(value)
 
     return convert
+
+
+def named(value: Any) -> dict[str, Lines]:
+    """The converter of a setting that is a table from names to a text or a list of lines."""
+    if not isinstance(value, Mapping):
+        raise ValueError(f"expected a table, not {tables.describe(value)}")
+    return {
+        name: _lines(text if isinstance(text, str) else "\n".join(tables.strings(text)))
+        for name, text in value.items()
+    }
 
 
 class Extra:

@@ -18,6 +18,13 @@ psql postgresql postgresql-server test
 pgbouncer pgbouncer pgbouncer test
 dnsmasq dnsmasq-base dnsmasq test
 my_print_defaults mariadb-client-core mariadb test
+keepalived keepalived keepalived test
+logrotate logrotate logrotate test
+rsyslogd rsyslog rsyslog test
+unbound unbound unbound test
+nsd-checkzone nsd nsd test
+redis-server redis-server redis test
+ruby ruby ruby test
 php php-cli php-cli test
 etcd etcd-server etcd test,packages
 strace strace strace test

@@ -35,6 +35,7 @@ from tests.markdown import ROOT
 from tests.unit.agent.support import write_tree
 
 LIMIT_S = 60.0
+HOST_ID = "lb1"
 SECTIONS = ["Name", "Description", "Settings", "Examples", "Failure"]
 
 
@@ -105,9 +106,9 @@ def templates_of(plugin: str) -> dict[str, PluginTemplates]:
 
 
 @cache
-def _renderer_of(plugin: str) -> Renderer:
+def renderer_of(plugin: str, host_id: str = HOST_ID) -> Renderer:
     """Shared, because compiling a template takes longer than rendering it."""
-    return Renderer("/nowhere", plugin_templates=templates_of(plugin))
+    return Renderer("/nowhere", plugin_templates=templates_of(plugin), host_id=host_id)
 
 
 def rendered(
@@ -122,7 +123,7 @@ def rendered(
         (Template(f"{plugin}:{template}", "/{{ item.name }}" if for_each else "/x", for_each=for_each),),
         plugins=resource.plugins,
     )
-    files = _renderer_of(plugin).render(resource, snapshot_of(values), functions_of(plugin, resource))
+    files = renderer_of(plugin).render(resource, snapshot_of(values), functions_of(plugin, resource))
     return "".join(file.content.decode() for file in files)
 
 

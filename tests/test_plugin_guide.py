@@ -103,6 +103,12 @@ def test_every_first_party_plugin_is_listed() -> None:
     assert re.findall(r"\]\(\.\./plugins/(\w+)/README\.md\)", GUIDE) == names
 
 
+def test_the_excerpts_are_those_of_logrotate() -> None:
+    source = "".join(path.read_text() for path in (ROOT / "plugins/logrotate").glob("*.py"))
+    excerpts = [block.text for block in blocks(section(GUIDE, "A first-party plugin: logrotate"))]
+    assert excerpts and all(like(text).search(source) for text in excerpts)
+
+
 def test_a_skeleton_is_written_once_and_only_with_a_valid_name(tmp_path: Path) -> None:
     target = tmp_path / "deep" / "demo"
     written = skeleton.new("demo", str(target))

@@ -82,7 +82,7 @@ Requires(postun): systemd
 Follows keys of an etcd-compatible store, renders them into configuration
 files, checks the files, swaps them in, reloads the service, proves it healthy,
 and otherwise puts the old files back. With plugins for nginx, HAProxy,
-databases and files.
+databases, DNS servers, keepalived, rsyslog, logrotate, systemd and files.
 
 %prep
 %setup -q

@@ -23,7 +23,8 @@ from etcd_agent import (
     templates_beside,
 )
 
-from . import formats, model, pool
+from .. import extra_lines
+from . import drivers, formats, model, pool
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -39,11 +40,14 @@ class Settings:
     name: str
     driver: str
     env_prefix: str
+    environment: str
     pgbouncer: str
     passfile: str
     psql: str
     settle_s: float
     require_running: bool
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
 
     @property
     def console(self) -> pool.Console:
@@ -59,11 +63,14 @@ def settings_of(resource: Resource) -> Settings | None:
         name=table.take("name", tables.string, ""),
         driver=table.take("driver", tables.string, ""),
         env_prefix=table.take("env_prefix", _env_prefix, "DATABASE_"),
+        environment=table.take("environment", tables.string, "production"),
         pgbouncer=table.take("pgbouncer", _conninfo, ""),
         passfile=table.take("passfile", tables.optional(tables.absolute_path), ""),
         psql=table.take("psql", tables.absolute_path, "/usr/bin/psql"),
         settle_s=table.take("settle", tables.duration, 2.0),
         require_running=table.take("require_running", tables.boolean, False),
+        extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
+        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
     )
     table.finish()
     return settings
@@ -117,6 +124,12 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "jdbc_properties": single(formats.jdbc_properties),
         "my_cnf": single(formats.my_cnf),
         "django_databases": lambda view: formats.django_databases(model.databases(view), settings.name),
+        "mysql_url": single(formats.mysql_url),
+        "redis_url": single(formats.redis_url),
+        "go_dsn": single(drivers.go_dsn),
+        "dotnet_string": single(drivers.dotnet_string),
+        "dotnet_settings": single(drivers.dotnet_settings),
+        "rails_yaml": lambda view, name="": drivers.rails_yaml(one(view, name), settings.environment),
         "php_array": single(formats.php_array),
         "database_env": lambda view, name="": formats.database_env(one(view, name), settings.env_prefix),
         "database_json": single(formats.as_json),

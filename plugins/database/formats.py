@@ -14,7 +14,7 @@ from urllib.parse import quote
 from etcd_agent import RenderError
 
 from .. import envfile
-from .model import MYSQL, POSTGRESQL, Database
+from .model import MYSQL, POSTGRESQL, REDIS, Database
 
 # libpq's names -> pgjdbc's, where they differ; options without an equivalent are refused.
 _JDBC_NAMES = {"application_name": "ApplicationName", "connect_timeout": "connectTimeout"}
@@ -25,41 +25,44 @@ _DRIVER = re.compile(r"[a-z0-9_]+(?:\+[a-z0-9_]+)?")
 _DEFAULT_SOCKET_FOLDERS = ("/tmp", "/run/postgresql", "/var/run/postgresql")
 
 
-def _encoded(text: str) -> str:
+def encoded(text: str) -> str:
+    """Percent-encoded, for any part of a URL."""
     return quote(text, safe="")
 
 
-def _query(pairs: Iterable[tuple[str, str]]) -> str:
-    text = "&".join(f"{_encoded(name)}={_encoded(value)}" for name, value in pairs)
+def query(pairs: Iterable[tuple[str, str]]) -> str:
+    """``?name=value&...``; "" without pairs."""
+    text = "&".join(f"{encoded(name)}={encoded(value)}" for name, value in pairs)
     return f"?{text}" if text else ""
 
 
 def _credentials(database: Database) -> str:
-    password = "" if database.password is None else f":{_encoded(database.password)}"
-    return f"{_encoded(database.user)}{password}@"
+    password = "" if database.password is None else f":{encoded(database.password)}"
+    return f"{encoded(database.user)}{password}@" if database.user or password else ""
 
 
-def _bracketed(host: str) -> str:
+def bracketed(host: str) -> str:
+    """An IPv6 address in brackets; any other host as it is."""
     return f"[{host}]" if ":" in host else host
 
 
 def libpq_uri(database: Database) -> str:
     """``postgresql://...`` for libpq and everything built on it (PostgreSQL, "Connection URIs")."""
-    database.need(POSTGRESQL, "libpq_uri")
+    database.need("libpq_uri", POSTGRESQL)
     hosts = ",".join(
-        f"{_encoded(host) if host.startswith('/') else _bracketed(host)}:{port}"
+        f"{encoded(host) if host.startswith('/') else bracketed(host)}:{port}"
         for host, port in database.hosts
     )
-    path = f"{hosts}/{_encoded(database.database)}"
-    return f"postgresql://{_credentials(database)}{path}{_query(database.options.items())}"
+    path = f"{hosts}/{encoded(database.database)}"
+    return f"postgresql://{_credentials(database)}{path}{query(database.options.items())}"
 
 
 def libpq_dsn(database: Database) -> str:
     """``host='...' port='...'`` (PostgreSQL, "Keyword/Value Connection Strings")."""
-    database.need(POSTGRESQL, "libpq_dsn")
+    database.need("libpq_dsn", POSTGRESQL)
     fields = {
-        "host": ",".join(host for host, _ in database.hosts),
-        "port": ",".join(str(port) for _, port in database.hosts),
+        "host": database.host_list,
+        "port": database.port_list,
         "dbname": database.database,
         "user": database.user,
         **({} if database.password is None else {"password": database.password}),
@@ -77,7 +80,7 @@ def pgpass(databases: Iterable[Database]) -> str:
     """``host:port:database:user:password`` for each host (PostgreSQL, "The Password File")."""
     lines: list[str] = []
     for database in databases:
-        if database.engine != POSTGRESQL or database.password is None:
+        if database.engine != POSTGRESQL or database.password is None or database.is_pool_only:
             continue
         for host, port in database.hosts:
             # libpq uses "localhost" for its default folder, which depends on how it was built.
@@ -90,17 +93,18 @@ def pgpass(databases: Iterable[Database]) -> str:
 
 def sqlalchemy_url(database: Database, driver: str = "") -> str:
     """The URL for ``sqlalchemy.create_engine``; ``driver`` as ``postgresql+asyncpg``."""
+    database.need("sqlalchemy_url", POSTGRESQL, MYSQL)
     driver = driver or _DRIVERS[database.engine]
     if not _DRIVER.fullmatch(driver):
         raise RenderError(f"sqlalchemy_url: expected a driver such as postgresql+psycopg, not {driver!r}")
     # SQLAlchemy's versions differ in whether they decode the path.
-    if _encoded(database.database) != database.database:
+    if encoded(database.database) != database.database:
         raise RenderError(
             f"database {database.name}: SQLAlchemy's URL cannot hold the database name {database.database!r}"
         )
     pairs = list(database.options.items())
     first, port = database.hosts[0]
-    where = f"{_bracketed(first)}:{port}"
+    where = f"{bracketed(first)}:{port}"
     if first.startswith("/") and len(database.hosts) == 1:
         where = ""
         if database.engine == MYSQL:
@@ -111,18 +115,18 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
         if database.engine != POSTGRESQL or any(host.startswith("/") for host, _ in database.hosts):
             database.only_host("sqlalchemy_url")
         where = ""
-        pairs[:0] = [("host", f"{_bracketed(host)}:{number}") for host, number in database.hosts]
-    return f"{driver}://{_credentials(database)}{where}/{database.database}{_query(pairs)}"
+        pairs[:0] = [("host", f"{bracketed(host)}:{number}") for host, number in database.hosts]
+    return f"{driver}://{_credentials(database)}{where}/{database.database}{query(pairs)}"
 
 
 def jdbc_url(database: Database) -> str:
     """``jdbc:postgresql://...`` or ``jdbc:mysql://...``, without user and password."""
+    database.need("jdbc_url", POSTGRESQL, MYSQL)
     if any(host.startswith("/") for host, _ in database.hosts):
         raise RenderError(f"database {database.name}: JDBC knows no Unix sockets")
-    hosts = ",".join(f"{_bracketed(host)}:{port}" for host, port in database.hosts)
+    hosts = ",".join(f"{bracketed(host)}:{port}" for host, port in database.hosts)
     options = {**_jdbc_options(database), **database.jdbc}
-    query = _query(sorted(options.items()))
-    return f"jdbc:{database.engine}://{hosts}/{_encoded(database.database)}{query}"
+    return f"jdbc:{database.engine}://{hosts}/{encoded(database.database)}{query(sorted(options.items()))}"
 
 
 def _jdbc_options(database: Database) -> dict[str, str]:
@@ -165,7 +169,7 @@ def _utf16(character: str) -> list[int]:
 
 def my_cnf(database: Database) -> str:
     """``[client]`` of an option file (MySQL, "Using Option Files")."""
-    database.need(MYSQL, "my_cnf")
+    database.need("my_cnf", MYSQL)
     host, port = database.only_host("my_cnf")
     where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
     client = {**where, "user": database.user, **database.options}
@@ -183,14 +187,16 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
     """A Python module with ``DATABASES``; ``default`` names the database for Django's "default"."""
     found: dict[str, dict[str, object]] = {}
     for database in databases:
+        if database.engine == REDIS or database.is_pool_only:
+            continue
         options: dict[str, object] = dict(database.options)
         alias = "default" if database.name == default else database.name
         entry: dict[str, object] = {
             "ENGINE": _DJANGO[database.engine],
             "NAME": database.database,
             "USER": database.user,
-            "HOST": ",".join(host for host, _ in database.hosts),
-            "PORT": ",".join(str(port) for _, port in database.hosts),
+            "HOST": database.host_list,
+            "PORT": database.port_list,
         }
         if database.engine == MYSQL:
             database.only_host("django_databases")
@@ -214,6 +220,7 @@ def _python(value: object, depth: int = 0) -> str:
 
 def php_array(database: Database) -> str:
     """A PHP file that returns ``dsn``, ``username`` and ``password`` for PDO."""
+    database.need("php_array", POSTGRESQL, MYSQL)
     fields = {"dsn": _pdo(database), "username": database.user}
     if database.password is not None:
         fields["password"] = database.password
@@ -229,8 +236,8 @@ def _pdo(database: Database) -> str:
     """PDO's drivers split at semicolons first, so no value may contain one."""
     if database.engine == POSTGRESQL:
         fields = {
-            "host": ",".join(host for host, _ in database.hosts),
-            "port": ",".join(str(port) for _, port in database.hosts),
+            "host": database.host_list,
+            "port": database.port_list,
             "dbname": database.database,
             **database.options,
         }
@@ -247,11 +254,11 @@ def _pdo(database: Database) -> str:
 
 def database_env(database: Database, prefix: str = "DATABASE_") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
-    url = libpq_uri(database) if database.engine == POSTGRESQL else _plain_url(database)
+    url = {POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url}[database.engine](database)
     fields = {
         "URL": url,
-        "HOST": ",".join(host for host, _ in database.hosts),
-        "PORT": ",".join(str(port) for _, port in database.hosts),
+        "HOST": database.host_list,
+        "PORT": database.port_list,
         "NAME": database.database,
         "USER": database.user,
     }
@@ -262,13 +269,13 @@ def database_env(database: Database, prefix: str = "DATABASE_") -> str:
 
 def libpq_env(database: Database) -> str:
     """``PGHOST``, ``PGPASSWORD`` and the others that libpq itself reads."""
-    database.need(POSTGRESQL, "libpq_env")
+    database.need("libpq_env", POSTGRESQL)
     names = {"sslmode": "PGSSLMODE", "connect_timeout": "PGCONNECT_TIMEOUT", "application_name": "PGAPPNAME",
              "sslrootcert": "PGSSLROOTCERT", "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY",
              "target_session_attrs": "PGTARGETSESSIONATTRS", "options": "PGOPTIONS"}  # fmt: skip
     fields = {
-        "PGHOST": ",".join(host for host, _ in database.hosts),
-        "PGPORT": ",".join(str(port) for _, port in database.hosts),
+        "PGHOST": database.host_list,
+        "PGPORT": database.port_list,
         "PGDATABASE": database.database,
         "PGUSER": database.user,
     }
@@ -281,13 +288,29 @@ def libpq_env(database: Database) -> str:
     return envfile.lines(fields)
 
 
-def _plain_url(database: Database) -> str:
-    host, port = database.only_host("database_env")
+def mysql_url(database: Database) -> str:
+    """``mysql://...`` (MySQL, "Connecting to the Server Using URI-Like Strings")."""
+    database.need("mysql_url", MYSQL)
+    host, port = database.only_host("mysql_url")
     if host.startswith("/"):
-        query = _query([("socket", host), *database.options.items()])
-        return f"mysql://{_credentials(database)}localhost/{_encoded(database.database)}{query}"
-    where = f"{_bracketed(host)}:{port}/{_encoded(database.database)}"
-    return f"mysql://{_credentials(database)}{where}{_query(database.options.items())}"
+        options = query([("socket", host), *database.options.items()])
+        return f"mysql://{_credentials(database)}localhost/{encoded(database.database)}{options}"
+    where = f"{bracketed(host)}:{port}/{encoded(database.database)}"
+    return f"mysql://{_credentials(database)}{where}{query(database.options.items())}"
+
+
+def redis_url(database: Database) -> str:
+    """``redis://...``; ``rediss://...`` with the option ``ssl``; ``unix://...`` for a socket."""
+    database.need("redis_url", REDIS)
+    host, port = database.only_host("redis_url")
+    options = dict(database.options)
+    scheme = {"false": "redis", "true": "rediss"}.get(options.pop("ssl", "false"))
+    if scheme is None:
+        raise RenderError(f"database {database.name}: option 'ssl': expected true or false")
+    if host.startswith("/"):
+        return f"unix://{_credentials(database)}{host}{query([('db', database.database), *options.items()])}"
+    where = f"{bracketed(host)}:{port}/{database.database}"
+    return f"{scheme}://{_credentials(database)}{where}{query(options.items())}"
 
 
 def as_json(database: Database) -> str:

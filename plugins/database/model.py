@@ -15,14 +15,22 @@ from typing import Any
 
 from etcd_agent import RenderError, View, syntax
 
-from ..key_reader import FILE, HOST, NAME, Reader, choice, port, shown
+from ..extra_lines import Extra, Lines
+from ..key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
+from . import patroni
 
 PLUGIN = "database"
-POSTGRESQL, MYSQL = "postgresql", "mysql"
-_PORTS = {POSTGRESQL: 5432, MYSQL: 3306}
-_FIELDS = ("engine", "host", "port", "user", "password", "database")
-_GROUPS = ("options", "jdbc", "pgbouncer")
+POSTGRESQL, MYSQL, REDIS = "postgresql", "mysql", "redis"
+FALLBACK = "*"
+"""The name of pgbouncer's entry for all databases that have no entry of their own."""
+_PORTS = {POSTGRESQL: 5432, MYSQL: 3306, REDIS: 6379}
+_FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role")
+_GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails")
+_SECTIONS = ("users", "peers")
+LEVELS = ("/pgbouncer", "/pgbouncer/users", "/pgbouncer/peers", "/databases")
 _OPTION = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,99}")
+_CLUSTER = matching(re.compile(r"(?:/[^/\s]+)+"), "the key of a cluster, such as /service/main")
+_NUMBER = re.compile(r"[0-9]{1,5}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
@@ -30,7 +38,7 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 class Database:
     """The connection data for all formats.
 
-    ``hosts`` are names, IP addresses without brackets, or socket folders.
+    ``hosts`` are names, IP addresses without brackets, or socket folders. ``user`` is "" if there is none.
     """
 
     name: str
@@ -42,6 +50,22 @@ class Database:
     options: Mapping[str, str] = field(default_factory=dict)
     jdbc: Mapping[str, str] = field(default_factory=dict)
     pgbouncer: Mapping[str, str] = field(default_factory=dict)
+    go: Mapping[str, str] = field(default_factory=dict)
+    dotnet: Mapping[str, str] = field(default_factory=dict)
+    rails: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def host_list(self) -> str:
+        return ",".join(host for host, _ in self.hosts)
+
+    @property
+    def port_list(self) -> str:
+        return ",".join(str(port) for _, port in self.hosts)
+
+    @property
+    def is_pool_only(self) -> bool:
+        """Whether this is only an entry of pgbouncer, whose clients bring the user or the database's name."""
+        return self.engine == POSTGRESQL and not (self.user and self.database)
 
     def only_host(self, form: str) -> tuple[str, int]:
         """The host for a format that supports only one. RenderError if there are several."""
@@ -49,65 +73,118 @@ class Database:
             raise RenderError(f"database {self.name}: {form} knows one host, not {len(self.hosts)}")
         return self.hosts[0]
 
-    def need(self, engine: str, form: str) -> None:
-        if self.engine != engine:
-            raise RenderError(f"database {self.name}: {form} is for {engine}, not for {self.engine}")
+    def need(self, form: str, *engines: str) -> None:
+        """RenderError if the format is for other engines."""
+        if self.engine not in engines:
+            raise RenderError(
+                f"database {self.name}: {form} is for {' and '.join(engines)}, not for {self.engine}"
+            )
 
 
 @dataclass(frozen=True, slots=True)
 class Pool:
-    """pgbouncer's own part: ``[pgbouncer]`` settings, and the users that log in to it (with passwords)."""
+    """pgbouncer's own part: settings, passwords of clients, users, peers, and extra lines by section."""
 
     settings: Mapping[str, str]
     clients: Mapping[str, str]
+    users: Mapping[str, Mapping[str, str]]
+    peers: Mapping[str, Mapping[str, str]]
+    extra: Mapping[str, Lines]
 
 
 def databases(view: View) -> tuple[Database, ...]:
     """All databases, by name. RenderError names the first wrong key."""
     reader = _Reader(view)
-    return tuple(reader.database(name) for name in reader.children("/databases"))
+    return tuple(reader.database(name) for name in reader.database_names())
 
 
 def database(view: View, name: str) -> Database:
     """The database ``name``; "" for the only one."""
-    found = {each.name: each for each in databases(view)}
-    if not name and len(found) == 1:
-        return next(iter(found.values()))
-    if name not in found:
-        known = ", ".join(found) or "none"
+    reader = _Reader(view)
+    names = reader.database_names()
+    if not name and len(names) == 1:
+        (name,) = names
+    if name not in names:
+        known = ", ".join(names) or "none"
         wanted = f"there is no database {name!r}" if name else "which database? (setting name)"
         raise RenderError(f"{wanted}; known below {view.resource.prefix}/databases: {known}")
-    return found[name]
+    found = reader.database(name)
+    if found.is_pool_only:
+        missing = "database" if found.user else "user"
+        reader.fail(f"/databases/{name}", f"the field {missing!r} is missing; only pgbouncer needs none")
+    return found
 
 
 def pool(view: View) -> Pool:
     """The settings below ``/pgbouncer`` and ``/clients``."""
     reader = _Reader(view)
-    settings = {name: reader.setting(f"/pgbouncer/{name}") for name in reader.children("/pgbouncer")}
+    names = [name for name in reader.children("/pgbouncer") if name not in _SECTIONS]
+    settings = {name: reader.setting(f"/pgbouncer/{name}") for name in names}
     clients = {name: reader.text(f"/clients/{name}", _text, "") for name in reader.children("/clients")}
-    return Pool(settings, clients)
+    users, peers = (reader.section(f"/pgbouncer/{name}") for name in _SECTIONS)
+    extra = Extra(view, PLUGIN, LEVELS)
+    return Pool(
+        settings, clients, users, peers, {place.rpartition("/")[2]: extra.at(place) for place in LEVELS}
+    )
 
 
 class _Reader(Reader):
+    def database_names(self) -> list[str]:
+        names = self._view.ls("/databases") if self._view.resource.covers("/databases") else []
+        for name in names:
+            if name != FALLBACK and not NAME.fullmatch(name):
+                self.fail(
+                    f"/databases/{name}", "expected a name of letters, digits, '_', '.' and '-', or '*'"
+                )
+        return names
+
     def database(self, name: str) -> Database:
         top = f"/databases/{name}"
         data = self._object(top) if self.exists(top) else self._tree(top)
         self.names(top, data, (*_FIELDS, *_GROUPS))
-        engine = self.field(top, data, "engine", choice((POSTGRESQL, MYSQL)), POSTGRESQL)
-        try:
-            hosts = _hosts(data.get("host", "localhost"), data.get("port", _PORTS[engine]))
-        except ValueError as error:
-            self.fail(top, str(error))
-        user = self.field(top, data, "user", _filled)
+        engine = self.field(top, data, "engine", choice(tuple(_PORTS)), POSTGRESQL)
+        if engine != POSTGRESQL and (name == FALLBACK or "patroni" in data):
+            self.fail(top, f"'*' and patroni are for {POSTGRESQL}, not for {engine}")
+        needs_user = engine == MYSQL or (engine == POSTGRESQL and "password" in data)
+        user = self.field(top, data, "user", _filled, None if needs_user else "")
+        if engine == REDIS:
+            database = self.field(top, data, "database", _number, "0")
+        else:
+            database = self.field(top, data, "database", _filled, "" if name == FALLBACK else name)
         return Database(
             name,
             engine,
-            hosts,
+            self._servers(top, data, _PORTS[engine]),
             user,
             self.field(top, data, "password", _text) if "password" in data else None,
-            self.field(top, data, "database", _filled, name),
-            *(self._options(top, data, group) for group in _GROUPS),
+            database,
+            *(self._options(top, data.get(group, {}), group) for group in _GROUPS),
         )
+
+    def _servers(self, top: str, data: Mapping[str, Any], default_port: int) -> tuple[tuple[str, int], ...]:
+        if ("host" if "patroni" in data else "role") in data:
+            self.fail(top, "expected either host, or patroni and perhaps role")
+        try:
+            if "patroni" not in data:
+                return _hosts(data.get("host", "localhost"), data.get("port", default_port))
+            cluster = self.field(top, data, "patroni", _CLUSTER)
+            role = self.field(top, data, "role", choice(patroni.ROLES), "leader")
+            servers = patroni.servers(self._view, cluster, role)
+            return tuple((_host(host), port(str(data.get("port", number)))) for host, number in servers)
+        except ValueError as error:
+            self.fail(top, str(error))
+
+    def section(self, top: str) -> dict[str, dict[str, str]]:
+        """The entries of ``[users]`` or ``[peers]``: each a JSON object, or one key for each setting."""
+        if self.exists(top):
+            self.fail(top, "expected a key below it for each entry")
+        found = {}
+        for name in self.children(top):
+            key = f"{top}/{name}"
+            found[name] = self._options(
+                key, self._object(key) if self.exists(key) else self._leaves(key), name
+            )
+        return found
 
     def setting(self, key: str) -> str:
         """A setting of pgbouncer, which reads the rest of the line and trims it."""
@@ -130,14 +207,16 @@ class _Reader(Reader):
             if name in _GROUPS:
                 if self.exists(key):
                     self.fail(key, "expected an object of names and values, or a key below it for each")
-                data[name] = {each: self._view.getv(f"{key}/{each}") for each in self.children(key)}
+                data[name] = self._leaves(key)
             else:
                 self.leaf(key)
                 data[name] = self._view.getv(key)
         return data
 
-    def _options(self, top: str, data: Mapping[str, Any], group: str) -> dict[str, str]:
-        given = data.get(group, {})
+    def _leaves(self, top: str) -> dict[str, str]:
+        return {name: self._view.getv(f"{top}/{name}") for name in self.children(top)}
+
+    def _options(self, top: str, given: Any, group: str) -> dict[str, str]:
         if not isinstance(given, dict):
             self.fail(top, f"{group}: expected an object of names and values")
         found: dict[str, str] = {}
@@ -188,10 +267,13 @@ def _filled(value: Any) -> str:
     return text
 
 
+def _number(value: Any) -> str:
+    if not _NUMBER.fullmatch(str(value)):
+        raise ValueError(f"expected the number of a database, not {shown(value)}")
+    return str(value)
+
+
 def _scalar(value: Any) -> str:
     if isinstance(value, bool | int | float):
         return json.dumps(value)
     return _text(value)
-
-
-__all__ = ["MYSQL", "NAME", "PLUGIN", "POSTGRESQL", "Database", "Pool", "database", "databases", "pool"]

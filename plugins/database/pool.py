@@ -18,11 +18,11 @@ from functools import lru_cache
 
 from etcd_agent import ReloadError, RenderError, commands, idle
 
-from .model import POSTGRESQL, Database, Pool
+from .model import FALLBACK, POSTGRESQL, Database, Pool
 
 MARKER = "etcd_py_agent"
 _MARKER_LINE = re.compile(rf"^{MARKER} = .* dbname=([0-9a-f]{{16}})\b", re.MULTILINE)
-_DATABASE_LINE = re.compile(rf"^(?!{MARKER} )([A-Za-z0-9_.-]+) = (host=.*)$", re.MULTILINE)
+_DATABASE_LINE = re.compile(rf"^(?!{MARKER} )([A-Za-z0-9_.*-]+) = (host=.*)$", re.MULTILINE)
 _FIELD = re.compile(r"(\w+)=('(?:[^']|'')*'|\S*)")
 _AWAY = re.compile(r"Connection refused|No such file or directory")
 _POLL_S = 0.05
@@ -33,6 +33,15 @@ DATABASE_SETTINGS = (
     "datestyle", "load_balance_hosts", "max_db_client_connections", "max_db_connections", "min_pool_size",
     "pool_mode", "pool_size", "reserve_pool", "reserve_pool_size", "server_lifetime", "timezone",
 )  # fmt: skip
+# The same for the entries of the sections [users] and [peers].
+_SECTION_SETTINGS = {
+    "users": (
+        "client_idle_timeout", "idle_transaction_timeout", "max_user_client_connections",
+        "max_user_connections", "pool_mode", "pool_size", "query_timeout", "query_wait_timeout",
+        "reserve_pool_size", "transaction_timeout",
+    ),
+    "peers": ("host", "port", "pool_size"),
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,38 +57,58 @@ class Console:
 
 def ini(databases: Iterable[Database], pool: Pool) -> str:
     """pgbouncer.ini; without settings only its ``[databases]``, to be included at the end of another file."""
+    sections = {
+        "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],
+        "users": [_entry("users", name, each) for name, each in pool.users.items()],
+        "peers": [_entry("peers", name, each) for name, each in pool.peers.items()],
+    }
     lines: list[str] = []
-    if pool.settings:
-        lines += ["[pgbouncer]", *(f"{name} = {value}" for name, value in sorted(pool.settings.items())), ""]
+    for section, entries in sections.items():
+        if entries or pool.extra[section]:
+            lines += [f"[{section}]", *entries, *pool.extra[section], ""]
     lines.append("[databases]")
     pooled = [each for each in databases if each.engine == POSTGRESQL]
     for database in pooled:
         if database.name == MARKER:
             raise RenderError(f"the database name {MARKER} is taken by the marker")
         lines.append(f"{database.name} = {_connection(database)}")
+    lines += pool.extra["databases"]
     lines.append(f"{MARKER} = host=127.0.0.1 port=1 dbname={_hash(_canonical(pooled, pool))} pool_size=1")
     return "\n".join(lines) + "\n"
 
 
+def _entry(section: str, name: str, settings: Mapping[str, str]) -> str:
+    where = f"/pgbouncer/{section}/{name}"
+    _refuse_unknown(where, settings, _SECTION_SETTINGS[section])
+    if section == "peers" and not (name.isdecimal() and "host" in settings):
+        raise RenderError(f"{where}: expected the peer_id as the name, and a host")
+    return f"{name} = {_pairs(settings)}"
+
+
+def _refuse_unknown(where: str, settings: Iterable[str], known: Sequence[str]) -> None:
+    for name in settings:
+        if name not in known:
+            raise RenderError(f"{where}: unknown setting {name!r}; known: {', '.join(known)}")
+
+
 def _connection(database: Database) -> str:
-    """One connection string with pgbouncer's quoting: a quote is doubled, a backslash is literal."""
+    """Without ``dbname`` or ``user``, pgbouncer uses those of each client."""
     ports = {port for _, port in database.hosts}
     if len(ports) != 1:
         raise RenderError(f"database {database.name}: pgbouncer knows one port for all hosts")
     fields = {
-        "host": ",".join(host for host, _ in database.hosts),
+        "host": database.host_list,
         "port": str(ports.pop()),
-        "dbname": database.database,
-        "user": database.user,
+        **({"dbname": database.database} if database.database else {}),
+        **({"user": database.user} if database.user else {}),
         **({} if database.password is None else {"password": database.password}),
     }
-    for name, value in database.pgbouncer.items():
-        if name not in DATABASE_SETTINGS:
-            raise RenderError(
-                f"database {database.name}: pgbouncer: unknown setting {name!r}; "
-                f"known: {', '.join(DATABASE_SETTINGS)}"
-            )
-        fields[name] = value
+    _refuse_unknown(f"database {database.name}: pgbouncer", database.pgbouncer, DATABASE_SETTINGS)
+    return _pairs({**fields, **database.pgbouncer})
+
+
+def _pairs(fields: Mapping[str, str]) -> str:
+    """``name=value ...`` with pgbouncer's quoting: a quote is doubled, a backslash is literal."""
     return " ".join(f"{name}={_quoted(value)}" for name, value in fields.items())
 
 
@@ -182,12 +211,14 @@ def shown(table: str) -> Shown:
 
 def moved(before: Shown, text: str) -> list[str]:
     """The databases whose server connections a reload of this file would replace."""
+    entries = dict(_DATABASE_LINE.findall(text.rpartition("[databases]\n")[2]))
     found: list[str] = []
-    for line in _DATABASE_LINE.finditer(text):
-        fields = {name: _unquoted(value) for name, value in _FIELD.findall(line.group(2))}
-        wanted = tuple(fields.get(name, "") for name in ("host", "port", "dbname", "user"))
-        if before.servers.get(line.group(1), wanted) != wanted:
-            found.append(line.group(1))
+    for database, server in before.servers.items():
+        if (entry := entries.get(database, entries.get(FALLBACK))) is None:
+            continue
+        fields = {"dbname": database} | {name: _unquoted(value) for name, value in _FIELD.findall(entry)}
+        if server != tuple(fields.get(name, "") for name in ("host", "port", "dbname", "user")):
+            found.append(database)
     return found
 
 

@@ -1,4 +1,4 @@
-"""systemd: drop-ins from keys, verified; reload or restart of a unit, and a check of its health.
+"""systemd: drop-ins and environment files from keys; reload or restart of a unit, and a check of its health.
 
 Attach it with a table ``[plugins.systemd]``; README.md is the manual. It can be attached only for the unit's
 health, beside another plugin or a ``[reload]``. The plugin keeps no state.
@@ -7,20 +7,17 @@ health, beside another plugin or a ``[reload]``. The plugin keeps no state.
 from __future__ import annotations
 
 import os
-import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
     Applied,
     Problem,
-    ReloadError,
     Resource,
     Staged,
     attached,
-    commands,
     hookimpl,
     idle,
     syntax,
@@ -28,15 +25,12 @@ from etcd_agent import (
     templates_beside,
 )
 
+from .. import extra_lines, units
 from . import check, model
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
-_UNIT = re.compile(
-    r"[A-Za-z0-9:_.\\@-]+\.(?:service|socket|timer|path|mount|automount|swap|slice|scope|target|device)"
-)
-_BROKEN = ("failed", "activating")
-_VERBS = {"reload": "try-reload-or-restart", "restart": "try-restart"}
+_VERBS = {"reload": units.RELOAD, "restart": units.RESTART}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +45,8 @@ class Settings:
     require_active: bool
     systemctl: str
     analyze: str
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -59,7 +55,7 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     settings = Settings(
-        unit=table.require("unit", _unit),
+        unit=table.require("unit", units.name),
         action=table.take("action", tables.choice("reload", "restart", "none"), "reload"),
         top=table.take("top", tables.key_path, ""),
         verify=table.take("verify", tables.boolean, True),
@@ -67,15 +63,11 @@ def settings_of(resource: Resource) -> Settings | None:
         require_active=table.take("require_active", tables.boolean, False),
         systemctl=table.take("systemctl", tables.string, "systemctl"),
         analyze=table.take("analyze", tables.string, "systemd-analyze"),
+        extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
+        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
     )
     table.finish()
     return settings
-
-
-def _unit(value: Any) -> str:
-    if not isinstance(value, str) or not _UNIT.fullmatch(value) or value.startswith("-"):
-        raise ValueError(f'expected a unit such as "app.service", not {tables.describe(value)}')
-    return value
 
 
 agent_register_templates = templates_beside(__file__, NAME, {"drop-in.conf.j2": syntax.SYSTEMD})
@@ -86,6 +78,7 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
     settings = settings_of(resource)
     if settings is not None:
         register("drop_in", lambda view, top=None: model.build(view, settings.top if top is None else top))
+        register("environment_file", lambda view: model.environment(view, settings.top))
 
 
 @hookimpl
@@ -117,22 +110,20 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     settings = settings_of(resource)
     if settings is None or resource.reload.configured or settings.action == "none":
         return None
+    timeout_s = resource.reload.timeout_s
     if any(check.is_unit_file(path, settings.unit) for path in (*applied.files, *applied.changed)):
-        _systemctl(settings, resource, "daemon-reload")
-    verb = _VERBS[settings.action]
-    if applied.rollback and _show(settings, resource.reload.timeout_s).get("ActiveState") in _BROKEN:
-        # The new files broke the unit, and the try- verbs do not start one that is not running.
-        _systemctl(settings, resource, "reset-failed", "--", settings.unit)
-        verb = "restart"
-    _systemctl(settings, resource, verb, "--", settings.unit)
-    return f"{settings.unit}: {verb}"
+        units.run(settings.systemctl, ("--no-ask-password", "daemon-reload"), timeout_s)
+    # A process gets its environment only at its start.
+    verb = units.RESTART if _environment_files(resource, applied.changed) else _VERBS[settings.action]
+    return units.act(settings.systemctl, settings.unit, verb, rollback=applied.rollback, timeout_s=timeout_s)
 
 
-def _systemctl(settings: Settings, resource: Resource, *arguments: str) -> None:
-    command = (settings.systemctl, "--no-ask-password", *arguments)
-    result = commands.run(command, timeout_s=resource.reload.timeout_s)
-    if not result.ok:
-        raise ReloadError(result.reason(command, resource.reload.timeout_s))
+def _environment_files(resource: Resource, paths: Sequence[str]) -> list[str]:
+    return [
+        each.dest
+        for each in resource.templates
+        if each.src == f"{NAME}:environment.j2" and each.dest in paths
+    ]
 
 
 @hookimpl
@@ -151,12 +142,10 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         path for path in applied.files if check.is_drop_in(path, settings.unit) and os.path.exists(path)
     ]
     reason = model.problem(settings.unit, first, then, drop_ins, settings.require_active)
+    for path in _environment_files(resource, applied.files):
+        reason = reason or model.unread(settings.unit, then, path)
     return Problem(reason) if reason else None
 
 
 def _show(settings: Settings, timeout_s: float) -> dict[str, str]:
-    command = (settings.systemctl, "show", f"--property={','.join(model.PROPERTIES)}", "--", settings.unit)
-    result = commands.run(command, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(result.reason(command, timeout_s))
-    return model.parse(result.output)
+    return units.show(settings.systemctl, settings.unit, model.PROPERTIES, timeout_s)

@@ -1,4 +1,4 @@
-"""Reads drop-ins from keys and the output of ``systemctl show``, and decides whether a unit is healthy.
+"""Reads drop-ins and environment files from keys, and decides by a unit's properties whether it is healthy.
 
 Pure.
 """
@@ -10,19 +10,23 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_agent import View
+from etcd_agent import RenderError, View
 
+from .. import envfile
+from ..extra_lines import TOP, Extra, Lines
 from ..key_reader import Reader
 
 PLUGIN = "systemd"
 SECTIONS = (
     "Automount", "Install", "Mount", "Path", "Scope", "Service", "Slice", "Socket", "Swap", "Timer", "Unit",
 )  # fmt: skip
+_ENVIRONMENT = "Environment"
+LEVELS = tuple(f"/{name}" for name in (*SECTIONS, _ENVIRONMENT))
 _DIRECTIVE = re.compile(r"[A-Z][A-Za-z0-9]{1,79}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 PROPERTIES = (
     "LoadState", "ActiveState", "SubState", "Result", "NRestarts", "MainPID", "NeedDaemonReload",
-    "DropInPaths",
+    "DropInPaths", "EnvironmentFiles",
 )  # fmt: skip
 
 
@@ -32,6 +36,7 @@ class Section:
 
     name: str
     directives: tuple[tuple[str, str], ...]
+    extra: Lines
 
 
 def build(view: View, top: str = "") -> tuple[Section, ...]:
@@ -39,15 +44,15 @@ def build(view: View, top: str = "") -> tuple[Section, ...]:
     reader = _Reader(view)
     top = top.rstrip("/")
     for name in view.ls(top or "/"):
-        if name not in SECTIONS:
+        if name not in (*SECTIONS, _ENVIRONMENT) and f"{top}/{name}" != TOP:
             reader.fail(f"{top}/{name}", f"expected the name of a section: {', '.join(SECTIONS)}")
-    return tuple(
-        section for name in SECTIONS if (section := reader.section(f"{top}/{name}", name)).directives
-    )
+    extra = Extra(view, PLUGIN, LEVELS)
+    sections = (Section(name, reader.directives(f"{top}/{name}"), extra.at(f"/{name}")) for name in SECTIONS)
+    return tuple(section for section in sections if section.directives or section.extra)
 
 
 class _Reader(Reader):
-    def section(self, key: str, name: str) -> Section:
+    def directives(self, key: str) -> tuple[tuple[str, str], ...]:
         found: list[tuple[str, str]] = []
         for directive in self.children(key):
             at = f"{key}/{directive}"
@@ -58,7 +63,7 @@ class _Reader(Reader):
                 if _CONTROL.search(value) or value != value.strip() or value.endswith("\\"):
                     self.fail(at, "expected one line without white space or a backslash at its end")
                 found.append((directive, value))
-        return Section(name, tuple(found))
+        return tuple(found)
 
 
 def _values(text: str) -> list[str]:
@@ -73,9 +78,27 @@ def _values(text: str) -> list[str]:
     return [text]
 
 
-def parse(output: str) -> dict[str, str]:
-    """The properties in the output of ``systemctl show``."""
-    return dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
+def environment(view: View, top: str = "") -> str:
+    """A file for ``EnvironmentFile=``: each key ``/Environment/NAME`` is a variable."""
+    reader, at = Reader(view), f"{top.rstrip('/')}/{_ENVIRONMENT}"
+    lines = []
+    for name in view.ls(at):
+        reader.leaf(f"{at}/{name}")
+        value = view.getv(f"{at}/{name}")
+        try:
+            lines.append(envfile.lines({name: value}))
+        except RenderError as error:
+            reader.fail(f"{at}/{name}", str(error))
+    return "".join(lines) + "".join(
+        f"{line}\n" for line in Extra(view, PLUGIN, LEVELS).at(f"/{_ENVIRONMENT}")
+    )
+
+
+def unread(unit: str, state: Mapping[str, str], path: str) -> str | None:
+    """A message if the unit with this state does not read the environment file."""
+    if f" {path} (" in f" {state.get('EnvironmentFiles', '')}":
+        return None
+    return f"{unit}: does not read {path}; it needs EnvironmentFile={path}"
 
 
 def problem(

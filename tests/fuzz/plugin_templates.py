@@ -20,12 +20,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import dns.zone
 import yaml
 
 from etcd_agent import RenderError
 from tests.fuzz import web_keys
 from tests.fuzz.frame import Fault
-from tests.plugin_support import installed_plugins, rendered, resource_of
+from tests.plugin_support import HOST_ID, installed_plugins, rendered, resource_of
 from tests.web_site import LOAD_STREAM
 
 MARK = "pwned"
@@ -33,7 +34,7 @@ _BREAKS = (
     "\n", "\r", "\r\n", "\n\n", "\x00", "\x0b", "\x0c", "\x85", "\u2028", "\u2029", " ", "\t", ";", "{",
     "}", "} ", "; ", "#", '"', "'", "`", "\\", "\\\n", "$", "$(", "%", "%\n", "::1%x\n", "::1%1]:80\n",
     "/", ",", "=", "]\n", "[", "*/", "?>", ")", ":", "|", "&", "&&", '"\n', "'\n", '";', "';", "\udcff",
-    "\u212a", "=\n", "10.0.0.1:80\n", "unix:/run/x\n",
+    "\u212a", "=\n", "10.0.0.1:80\n", "unix:/run/x\n", "<%", "?", "/../", "\n}\n",
 )  # fmt: skip
 _ENDS = (" x", " x;", "=1", " = 1\n", ": 1", "\n", "", " #", " x {}", "('x')", " ]:80", '"', "'", "]:81")
 
@@ -57,6 +58,35 @@ def _begins_a_line(text: str) -> bool:
 def _is_a_word(text: str) -> bool:
     """For hosts files: whether the mark is an address or a name."""
     return any(MARK in line.partition("#")[0].split() for line in re.split(r"[\n\r]", text))
+
+
+def _is_a_first_word(text: str) -> bool:
+    """For files of lines and blocks: whether the mark starts a line or follows a brace."""
+    return re.search(rf"(?:^|[{{}}])\s*{MARK} ", text, re.MULTILINE) is not None
+
+
+def _is_outside_of_quotes(text: str) -> bool:
+    return MARK in re.sub(r'"(?:[^"\\]|\\.)*"', "", text)
+
+
+def _is_an_owner(text: str) -> bool:
+    """For zone files: whether the mark is the name of a record. Raises if the file cannot be parsed."""
+    return any(str(name) == MARK for name in dns.zone.from_text(text).nodes)
+
+
+def _is_a_go_parameter(text: str) -> bool:
+    """go-sql-driver/mysql reads its parameters after the last slash."""
+    return _begins_a_line(text.partition("\n")[2]) or bool(re.search(f"[?&]{MARK}=", text.rpartition("/")[2]))
+
+
+def _is_a_dotnet_keyword(text: str) -> bool:
+    (string,) = json.loads(text)["ConnectionStrings"].values()
+    return re.search(rf";\s*{MARK}\s*=", re.sub(r'"(?:[^"]|"")*"', "", string)) is not None
+
+
+def _is_in_rails(text: str) -> bool:
+    tree = yaml.safe_load(text)
+    return "<%" in text or MARK in tree or MARK in tree["production"]
 
 
 def _has_other_fields(text: str) -> bool:
@@ -139,6 +169,57 @@ _MYSQL = {
         "options/ssl-mode": "x",
     }.items()
 }
+_POOL = {
+    **_DATABASE, "/databases/*": '{"patroni": "/main", "role": "all", "pgbouncer": {"pool_size": 2}}',
+    "/main/leader": "a", "/main/members/a": '{"conn_url": "postgres://10.0.0.1:5432/postgres"}',
+    "/pgbouncer/pool_mode": "session", "/pgbouncer/users/u/pool_mode": "session",
+    "/pgbouncer/peers/1": '{"host": "/run/a", "port": 1}',
+}  # fmt: skip
+_DRIVERS = {
+    "/databases/app": '{"engine": "mysql", "host": "a", "user": "u", "password": "p", "database": "d", '
+    '"options": {"ssl-mode": "REQUIRED"}, "go": {"a": "b"}, "dotnet": {"a": "b"}, "rails": {"a": "b"}}'
+}
+_REDIS = {
+    "/databases/app": '{"engine": "redis", "user": "u", "password": "p", "database": 1, "options": {"a": 1}}'
+}
+_ZONES = {
+    "/zones/a.test/ttl": "60", "/zones/a.test/contact": "me", "/zones/a.test/serial": "1",
+    **{
+        f"/zones/a.test/records/{name}": value
+        for name, value in {
+            "@/NS": "ns", "@/MX": "10 mail", "@/TXT": '["a", "b"]', "@/CAA": '0 issue "ca.test"',
+            "ns/A": '{"values": ["10.0.0.1"], "ttl": 1}', "*.b/AAAA": "::1", "c/CNAME": "ns", "1/PTR": "ns",
+            "_a._tcp/SRV": "1 1 1 ns", "d/NAPTR": '1 1 "u" "a" "!a!b!" .', "d/HTTPS": '1 . alpn="h2"',
+            "d/SVCB": "1 ns port=1", "d/SSHFP": "1 9 ab", "d/TLSA": "3 1 9 ab", "d/DS": "1 13 200 ab",
+        }.items()
+    },
+}  # fmt: skip
+_KEEPALIVED = {
+    "/global": '{"vrrp_version": 2, "vrrp_garp_master_refresh": 5}',
+    "/scripts/s": '{"script": "s", "interval": 1, "timeout": 1, "weight": 1, "rise": 1, "fall": 1}',
+    "/groups/g": '{"group": ["i"], "notify": "s"}',
+    "/instances/i": '{"interface": "eth0", "virtual_router_id": 1, "advert_int": 1, "nopreempt": true, '
+    '"preempt_delay": 1, "virtual_ipaddress": ["10.0.0.1/24", "::1"], "track_interface": ["eth1"], '
+    '"track_script": ["s"], "auth_pass": "a", "notify": "s"}',
+    f"/instances/i/hosts/{HOST_ID}": '{"address": "10.0.0.2", "priority": 1, "state": "BACKUP"}',
+    "/instances/i/hosts/other/address": "10.0.0.3",
+    "/services/w": '{"address": "10.0.0.1:80", "protocol": "TCP", "lb_algo": "rr", "lb_kind": "DR", '
+    '"delay_loop": 1, "persistence_timeout": 1, "sorry_server": "[::1]:80", "check": "/a"}',
+    "/services/w/servers/a": '{"address": "10.0.0.4:80", "weight": 1}',
+}
+_LOGROTATE = {
+    "/logs/a": '{"paths": ["a/*.log", "b"], "frequency": "daily", "rotate": 1, "maxage": 1, "size": "1k", '
+    '"minsize": "1k", "maxsize": "1k", "compress": true, "missingok": true, "postrotate": "s"}',
+    "/logs/b/paths": "c", "/logs/b/create": "0640 root root", "/logs/b/su": "root root",
+    "/logs/b/dateformat": "-%Y", "/logs/b/olddir": "old",
+}  # fmt: skip
+_RSYSLOG = {
+    "/inputs/a": '{"protocol": "udp", "port": 514, "address": "::1"}',
+    "/files/a": '{"path": "a/*.log", "tag": "a", "facility": "user", "severity": "err"}',
+    "/rules/a": '{"selector": "*.info", "input": "a", "program": ["a"], "from": ["::1"], "forward": "a:1", '
+    '"protocol": "udp", "queue_megabytes": 1, "format": "json", "stop": true, "file": "a"}',
+    "/rules/b/contains": "a", "/rules/b/matches": "a", "/rules/b/file": "a/{host}",
+}  # fmt: skip
 _TARGETS = {"/targets/node/a": '{"address": "10.0.0.1:9100", "labels": {"zone": "eu"}}'}
 _TREE = {"/app/name": "web", "/app/port": "80", "/app/list": '["a", {"b": "c"}]'}
 
@@ -170,6 +251,13 @@ CASES = (
         {"/Service/Environment": '["A=b", "C=d"]', "/Service/MemoryMax": "1G", "/Unit/Description": "web"},
         _begins_a_line, {"unit": "app.service"},
     ),
+    Case("systemd", "environment.j2", {"/Environment/A": "b c"}, _SHELL, {"unit": "app.service"}),
+    Case("keepalived", "keepalived.conf.j2", _KEEPALIVED, _is_a_first_word, {"scripts": {"s": "/bin/true"}}),
+    Case("logrotate", "logrotate.conf.j2", _LOGROTATE, _is_a_first_word, {"scripts": {"s": "true"}}),
+    Case("rsyslog", "rsyslog.conf.j2", _RSYSLOG, _is_outside_of_quotes, {}),
+    Case("zones", "zone.j2", _ZONES, _is_an_owner, {}, for_each="/zones/*"),
+    Case("zones", "unbound.conf.j2", _ZONES, _is_outside_of_quotes, {}),
+    Case("zones", "dnsmasq.conf.j2", _ZONES, _begins_a_line, {}),
     Case("prometheus", "file_sd.json.j2", _TARGETS, _loaded(json.loads), {}),
     Case("prometheus", "file_sd.yml.j2", _TARGETS, _loaded(yaml.safe_load), {}),
     Case("files", "json.j2", _TREE, _loaded(json.loads), {}),
@@ -181,12 +269,18 @@ CASES = (
         Case("database", template, _DATABASE, check, {"name": "app"})
         for template, check in (
             ("libpq.uri.j2", _begins_a_line), ("libpq.env.j2", _SHELL), ("pgpass.j2", _has_other_fields),
-            ("pgbouncer.ini.j2", _begins_a_line), ("sqlalchemy.url.j2", _begins_a_line),
+            ("sqlalchemy.url.j2", _begins_a_line),
             ("jdbc.properties.j2", _begins_a_line), ("django.py.j2", _begins_a_line), ("env.j2", _SHELL),
             ("json.j2", _loaded(json.loads)),
         )
     ),
     Case("database", "my.cnf.j2", _MYSQL, _begins_a_line, {"name": "app"}),
+    Case("database", "pgbouncer.ini.j2", _POOL, _begins_a_line, {}),
+    Case("database", "mysql.url.j2", _MYSQL, _begins_a_line, {}),
+    Case("database", "redis.url.j2", _REDIS, _begins_a_line, {}),
+    Case("database", "go.dsn.j2", _DRIVERS, _is_a_go_parameter, {}),
+    Case("database", "dotnet.json.j2", _DRIVERS, _is_a_dotnet_keyword, {}),
+    Case("database", "rails.yml.j2", _DRIVERS, _is_in_rails, {}),
     Case("database", "php.j2", _MYSQL, _PHP, {"name": "app"}),
 )  # fmt: skip
 

@@ -12,7 +12,9 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
@@ -20,7 +22,14 @@ from psycopg import sql
 
 from etcd_client import Client
 from tests import postgres
-from tests.plugin_support import AgentProcess, installed_plugins, plugin_module, wait_for
+from tests.plugin_support import (
+    AgentProcess,
+    installed_plugins,
+    plugin_module,
+    rendered,
+    resource_of,
+    wait_for,
+)
 from tests.postgres import Cluster, Pgbouncer
 from tests.servers import Server, available_servers, free_ports, start_server
 
@@ -354,3 +363,175 @@ def _logs_in(port: int, dbname: str, user: str, password: str) -> bool:
     except psycopg.OperationalError as error:
         assert "refused" in str(error), error
         return False
+
+
+SERVER = {"host": "127.0.0.1", "port": "ONE"}
+# Keys, in which ONE and TWO are the servers' ports; the database that blue asks for; who answers.
+KINDS: dict[str, tuple[dict[str, Any], str, str]] = {
+    "clients' own users": ({"databases/app": SERVER}, "app", "one blue"),
+    "every database": ({"databases/*": SERVER, "pgbouncer/pool_mode": "transaction"}, "app", "one blue"),
+    "one user for all": (
+        {"databases/app": {**SERVER, "user": "green", "password": "green's"}},
+        "app",
+        "one green",
+    ),
+    "a name for reads": (
+        {"databases/*": SERVER, "databases/reads": {**SERVER, "port": "TWO", "database": "app"}},
+        "reads",
+        "two blue",
+    ),
+    "passwords from the server": (
+        {
+            "databases/*": {**SERVER, "pgbouncer": {"auth_user": postgres.SUPERUSER}},
+            "clients/blue": None,
+            f"clients/{postgres.SUPERUSER}": postgres.PASSWORD,
+        },
+        "app",
+        "one blue",
+    ),
+    "limits of a user": (
+        {
+            "databases/app": SERVER,
+            "pgbouncer/users/blue": {"pool_mode": "statement", "max_user_connections": 2},
+        },
+        "app",
+        "one blue",
+    ),
+    "sizes of a pool": (
+        {
+            "databases/app": {
+                **SERVER,
+                "pgbouncer": {"pool_size": 5, "reserve_pool": 1, "max_db_connections": 9},
+            },
+            "pgbouncer/max_client_conn": "500",
+            "pgbouncer/ignore_startup_parameters": "extra_float_digits, geqo",
+        },
+        "app",
+        "one blue",
+    ),
+    "a query at each connection": (
+        {
+            "databases/app": {
+                **SERVER,
+                "pgbouncer": {"connect_query": "SET timezone = 'UTC'", "datestyle": "ISO"},
+            }
+        },
+        "app",
+        "one blue",
+    ),
+    "several hosts": ({"databases/app": {**SERVER, "host": "127.0.0.1,127.0.0.1"}}, "app", "one blue"),
+    "Patroni's replica": (
+        {
+            "databases/*": {"patroni": "/main", "role": "replicas"},
+            "main/members/b": {
+                "conn_url": "postgres://127.0.0.1:TWO/postgres",
+                "state": "running",
+                "role": "replica",
+            },
+        },
+        "app",
+        "two blue",
+    ),
+}
+
+
+@pytest.fixture
+def shared_folder() -> Iterator[Path]:
+    """A folder that pgbouncer's account can read."""
+    with tempfile.TemporaryDirectory(prefix="etcd-py-pgbouncer-") as name:
+        postgres.give(Path(name))
+        yield Path(name)
+
+
+def own_settings(folder: Path, port: int) -> dict[str, str]:
+    settings = {
+        "listen_addr": "127.0.0.1", "listen_port": str(port), "unix_socket_dir": "", "admin_users": "blue",
+        "auth_type": "scram-sha-256", "auth_file": f"{folder}/userlist.txt",
+    }  # fmt: skip
+    return {"/clients/blue": "blue's", **{f"/pgbouncer/{name}": value for name, value in settings.items()}}
+
+
+def who(port: int, dbname: str) -> str:
+    """The server and the role that blue reaches, or the error."""
+    try:
+        with psycopg.connect(
+            host="127.0.0.1", port=port, user="blue", password="blue's", dbname=dbname, autocommit=True
+        ) as connection:
+            return "".join(connection.execute("SELECT name || ' ' || current_user FROM who").fetchone() or ())
+    except psycopg.Error as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_pgbouncer_serves(
+    kind: str, clusters: tuple[Cluster, Cluster], shared_folder: Path, tmp_path: Path
+) -> None:
+    given, dbname, expected = KINDS[kind]
+    (port,) = free_ports(1)
+    keys = own_settings(shared_folder, port)
+    for key, value in given.items():
+        text = value if isinstance(value, str) else json.dumps(value)
+        keys[f"/{key}"] = text.replace("ONE", str(clusters[0].port)).replace("TWO", str(clusters[1].port))
+    keys = {key: value for key, value in keys.items() if value != "null"}
+    with installed_plugins(tmp_path / "packages"):
+        for name in ("pgbouncer.ini", "userlist.txt"):
+            (shared_folder / name).write_text(
+                rendered("database", resource_of("database"), keys, f"{name}.j2")
+            )
+            postgres.give(shared_folder / name)
+    pool = Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log")
+    try:
+        wait_for(lambda: who(port, dbname) == expected, lambda: (tmp_path / "log").read_text())
+    finally:
+        pool.stop()
+    assert " ERROR " not in (tmp_path / "log").read_text()
+
+
+@pytest.mark.parametrize("backend", ["etcdv3", "etcd"])
+def test_pgbouncer_follows_patroni(
+    backend: str, clusters: tuple[Cluster, Cluster], shared_folder: Path, tmp_path: Path
+) -> None:
+    """The leader's key disappears, and the other member takes it."""
+    (port,) = free_ports(1)
+    (tmp_path / "passfile").write_text("*:*:*:blue:blue's\n")
+    (tmp_path / "passfile").chmod(0o600)
+    resource = '[resource]\nkeys = ["/databases", "/pgbouncer", "/clients", "/main"]\n'
+    for name in ("pgbouncer.ini", "userlist.txt"):
+        resource += f'[[template]]\nsrc = "database:{name}.j2"\ndest = "{shared_folder}/{name}"\n'
+        resource += f'mode = "0640"\nsensitive = true\n{GROUP}\n'
+    resource += f'[plugins.database]\npassfile = "{tmp_path}/passfile"\n'
+    resource += f'pgbouncer = "host=127.0.0.1 port={port} user=blue dbname=pgbouncer"\n'
+    keys = {**own_settings(shared_folder, port), "/databases/*/patroni": "/main", "/main/leader": "one"}
+    for name, cluster in zip(("one", "two"), clusters, strict=True):
+        keys[f"/main/members/{name}"] = json.dumps(
+            {"conn_url": f"postgres://127.0.0.1:{cluster.port}/postgres"}
+        )
+    with ExitStack() as stack:
+        store = stack.enter_context(start_server(STORES[-1], tmp_path, flags=["--enable-v2"]))
+        client = stack.enter_context(Client(store.url, timeout_s=30.0))
+
+        def write(key: str, value: str | None) -> None:
+            if backend == "etcd":
+                client.keys_v2().request("DELETE" if value is None else "PUT", f"/demo{key}", value=value)
+            elif value is None:
+                client.delete(f"/demo{key}")
+            else:
+                client.put(f"/demo{key}", value)
+
+        for key, value in keys.items():
+            write(key, value)
+        agent = AgentProcess(tmp_path, stack.enter_context(installed_plugins(tmp_path / "packages")))
+        stack.callback(agent.close)
+        agent.write(store.url, {"pool": resource})
+        config = tmp_path / "etc/agent.toml"
+        config.write_text(config.read_text().replace("[backend]", f'[backend]\ntype = "{backend}"'))
+        agent.start()
+        agent.wait_status("pool", state="APPLIED")
+        stack.callback(Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log").stop)
+        wait_for(lambda: who(port, "app") == "one blue", agent.tail)
+        write("/main/leader", None)
+        agent.wait_status("pool", state="FAILED")
+        assert who(port, "app") == "one blue"
+        write("/main/leader", "two")
+        wait_for(lambda: who(port, "app") == "two blue", agent.tail)
+        agent.wait_status("pool", state="APPLIED")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import hashlib
 import json
 import shutil
 import subprocess
@@ -18,7 +19,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from tests.plugin_support import installed_plugins, plugin_module
+from tests.plugin_support import installed_plugins, plugin_module, wait_for
+from tests.servers import free_ports
+from tests.service_support import running
 
 HARD = [
     "plain", "p@ss:w/ord?#&=%+", "it's", 'say "hi"', "back\\slash", "\\", "'", '"', "''", "$HOME `id` ${x}",
@@ -236,6 +239,96 @@ def test_mysql_urls_in_the_environment() -> None:
             form(made)
     with pytest.raises(RenderError, match="reads 'gssencmode' from no environment"):
         formats().libpq_env(database(options={"gssencmode": "disable"}))
+
+
+def drivers() -> Any:
+    return plugin_module("database.drivers")
+
+
+RUBY = """
+require "erb"; require "json"; require "yaml"
+ARGV.each { |path| puts JSON.generate(YAML.safe_load(ERB.new(File.read(path, encoding: "UTF-8")).result)) }
+"""
+
+
+def test_ruby_reads_the_file_as_rails_does(tmp_path: Path) -> None:
+    texts = [*HARD, "<%= 6 * 7 %>", "<%% a", "007", "123", "true", "null", "a: b", "\u2028\x85"]
+    paths, expected = [], []
+    for number, text in enumerate(texts):
+        made = database(text, user="u" + text, options={"sslmode": "require"}, rails={"pool": "5"})
+        paths.append(tmp_path / f"{number}.yml")
+        paths[-1].write_text(drivers().rails_yaml(made, "production"))
+        fields = {"adapter": "postgresql", "host": "db.example", "port": 5432, "database": "d", "pool": 5}
+        expected.append(
+            {"production": {**fields, "username": "u" + text, "password": text, "sslmode": "require"}}
+        )
+    read = subprocess.check_output([need("ruby"), "-e", RUBY, *paths], timeout=60)
+    assert [json.loads(line) for line in read.splitlines()] == expected
+
+
+def test_the_drivers_of_mysql() -> None:
+    options = {"ssl-mode": "VERIFY_IDENTITY", "connect-timeout": "3"}
+    made = database('p@:/";', engine="mysql", hosts=(("::1", 1),), options=options, go={"loc": "Europe/Rome"})
+    assert drivers().go_dsn(made) == 'u:p@:/";@tcp([::1]:1)/d?tls=true&timeout=3s&loc=Europe%2FRome'
+    assert drivers().dotnet_string(made) == (
+        'Server=::1;Port=1;Database=d;Username=u;Password="p@:/"";";SslMode=VerifyFull;Connection Timeout=3'
+    )
+    assert drivers().rails_yaml(made, "a").endswith('  ssl_mode: "verify_identity"\n  connect_timeout: 3\n')
+    local = database(None, engine="mysql", hosts=(("/run/my", 1),))
+    assert drivers().go_dsn(local) == "u@unix(/run/my)/d"
+    assert drivers().dotnet_string(local) == "Server=/run/my;Protocol=Unix;Database=d;Username=u"
+    assert '  adapter: "mysql2"\n  socket: "/run/my"\n' in drivers().rails_yaml(local, "a")
+    with pytest.raises(RenderError, match="cannot read a user with a colon"):
+        drivers().go_dsn(database(user="a:b", engine="mysql"))
+
+
+def test_npgsql_and_pgx() -> None:
+    made = database(
+        "a b", hosts=(("a", 1), ("::1", 2)), options={"sslmode": "verify-full"}, go={"pool_max_conns": "3"}
+    )
+    assert json.loads(drivers().dotnet_settings(made))["ConnectionStrings"] == {
+        "app": 'Host="a:1,[::1]:2";Database=d;Username=u;Password="a b";SSL Mode=VerifyFull'
+    }
+    assert drivers().go_dsn(made).endswith("password='a b' sslmode='verify-full' pool_max_conns='3'")
+
+
+def test_an_option_is_never_dropped_silently() -> None:
+    for options in ({"ssl-ca": "/a"}, {"ssl-mode": "VERIFY_CA"}):
+        with pytest.raises(RenderError, match="cannot be translated; give it an empty value under go"):
+            drivers().go_dsn(database(engine="mysql", options=options, go={"parseTime": "true"}))
+    made = database(engine="mysql", options={"ssl-ca": "/a"}, go={"ssl-ca": "", "tls": "own"})
+    assert drivers().go_dsn(made).endswith("/d?tls=own")
+
+
+def test_redis_accepts_its_url(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    passwords = [text for text in HARD if text]
+    hashes = " ".join(f"#{hashlib.sha256(text.encode()).hexdigest()}" for text in passwords)
+    (tmp_path / "conf").write_text(f'port {port}\nbind 127.0.0.1\nsave ""\nuser a@b on +@all {hashes}\n')
+
+    def info(password: str) -> str:
+        made = database(password, user="a@b", name="3", engine="redis", hosts=(("127.0.0.1", port),))
+        command = [need("redis-cli"), "-u", formats().redis_url(made), "client", "info"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
+
+    with running(need("redis-server"), tmp_path / "conf"):
+        wait_for(lambda: info("plain"), "Redis answers")
+        for password in passwords:
+            assert {"db=3", "user=a@b"} <= set(info(password).split()), password
+
+
+def test_the_other_urls_of_redis() -> None:
+    def url(password: str | None, **more: Any) -> Any:
+        return drivers().go_dsn(database(password, user="", name="0", engine="redis", **more))
+
+    assert url(None, hosts=(("::1", 1),)) == "redis://[::1]:1/0"
+    assert url("@", options={"ssl": "true", "a": "b"}) == "rediss://:%40@db.example:5432/0?a=b"
+    assert url("p", hosts=(("/run/redis", 1),)) == "unix://:p@/run/redis?db=0"
+    with pytest.raises(RenderError, match="'ssl': expected true or false"):
+        url(None, options={"ssl": "yes"})
+    for form in (formats().sqlalchemy_url, formats().jdbc_url, formats().php_array, drivers().dotnet_string):
+        with pytest.raises(RenderError, match="is for postgresql and mysql, not for redis"):
+            form(database(engine="redis"))
 
 
 def test_json_has_every_field() -> None:

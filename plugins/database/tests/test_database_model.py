@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -55,7 +56,7 @@ def test_json_and_single_keys_are_equivalent() -> None:
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({"app": '{"host": "a"}'}, "the field 'user' is missing"),
+        ({"app": '{"password": "secret"}'}, "the field 'user' is missing"),
         ({"app": '{"user": "u", "pasword": "x"}'}, "unknown field 'pasword'; did you mean 'password'"),
         ({"app": '{"user": "u", "password": 5}'}, "password: expected a text, not int"),
         ({"app__user": "u", "app__password": "secret\n"}, "is there a line feed at its end"),
@@ -70,6 +71,11 @@ def test_json_and_single_keys_are_equivalent() -> None:
         ({"app": '{"user": "u", "options": {"a b": "x"}}'}, "options: expected the name of an option"),
         ({"app": '{"user": "u", "options": {"a": []}}'}, "options.a: expected a text"),
         ({"app": '{"user": "u"}', "app__host": "a"}, "expected one value here"),
+        ({"app": '{"engine": "redis", "database": "a"}'}, "expected the number of a database"),
+        ({"app": '{"engine": "mysql"}'}, "the field 'user' is missing"),
+        ({"app": '{"patroni": "/main"}'}, "/main is not among the resource's keys"),
+        ({"app": '{"patroni": "/main", "host": "a"}'}, "expected either host, or patroni"),
+        ({"app": '{"patroni": "/main", "engine": "redis"}'}, "patroni are for postgresql"),
     ],
 )
 def test_wrong_values_name_their_key_and_no_password(values: dict[str, str], message: str) -> None:
@@ -88,6 +94,51 @@ def test_which_database() -> None:
         find(two, "")
     with pytest.raises(RenderError, match="there is no database 'web'; known below /p/databases: app, log"):
         find(two, "web")
+
+
+def test_an_entry_without_user_is_only_for_pgbouncer() -> None:
+    keys = {"/p/databases/*/host": "a", "/p/databases/app/host": "b", "/p/databases/cache/engine": "redis"}
+    assert rendered("database", RESOURCE, keys, "pgbouncer.ini.j2").splitlines()[2:-1] == [
+        "* = host=a port=5432",
+        "app = host=b port=5432 dbname=app",
+    ]
+    assert "ENGINE" not in rendered("database", RESOURCE, keys, "django.py.j2")
+    with pytest.raises(RenderError, match="/p/databases/app: the field 'user' is missing"):
+        plugin_module("database.model").database(view_of(RESOURCE, keys), "app")
+
+
+def member(host: str, role: str = "replica", state: str = "running", **tags: bool) -> str:
+    return json.dumps({"conn_url": f"postgres://{host}/postgres", "role": role, "state": state, "tags": tags})
+
+
+CLUSTER = {
+    "leader": "pg2", "sync": '{"leader": "pg2", "sync_standby": "PG3, pg5"}',
+    "members/pg1": member("a:1"), "members/pg2": member("[::1]:2", "primary"), "members/pg3": member("c"),
+    "members/pg4": member("d", state="starting"), "members/pg5": member("e", noloadbalance=True),
+    "members/pg6": member("old-leader", "master"), "members/pg7": "{", "members/pg8": member("f:port"),
+}  # fmt: skip
+
+
+def followed(cluster: dict[str, str], **fields: Any) -> Any:
+    keys = {f"/service/main/{key}": value for key, value in cluster.items()}
+    keys["/databases/app"] = json.dumps({"patroni": "/service/main", **fields})
+    return plugin_module("database.model").databases(view_of(resource_of("database"), keys))[0].hosts
+
+
+def test_the_roles_of_patroni() -> None:
+    assert followed(CLUSTER) == (("::1", 2),)
+    assert followed(CLUSTER, role="replicas") == (("a", 1), ("c", 5432))
+    assert followed(CLUSTER, role="synchronous") == (("c", 5432),)
+    assert followed(CLUSTER, role="all", port=6432) == (("::1", 6432), ("a", 6432), ("c", 6432))
+    assert followed({**CLUSTER, "sync": "{}"}, role="synchronous") == (("::1", 2),)
+    assert followed({**CLUSTER, "leader": ""}, role="replicas") == (("a", 1), ("c", 5432))
+    for changes, message in (
+        ({"leader": ""}, "no server in the cluster /service/main: it has no leader"),
+        ({"leader": "pg9"}, "its leader 'pg9' has published no address"),
+        ({"members/pg2": member("a user=b")}, "expected a host name"),
+    ):
+        with pytest.raises(RenderError, match=message):
+            followed({**CLUSTER, **changes})
 
 
 POOL = {
@@ -122,6 +173,28 @@ def test_pgbouncer_ini_ends_with_its_marker() -> None:
     assert rendered("database", RESOURCE, alone, "pgbouncer.ini.j2").splitlines()[1] == "[databases]"
 
 
+def test_users_peers_and_extra_lines() -> None:
+    keys = {
+        "/p/pgbouncer/users/batch": '{"pool_mode": "session", "max_user_connections": 2}',
+        "/p/pgbouncer/peers/1/host": "/run/pool1",
+        "/p/pgbouncer/peers/2": '{"host": "10.0.0.2", "port": 6432}',
+    }
+    extra = {
+        "/pgbouncer": "peer_id = 1",
+        "/pgbouncer/users": "a =",
+        "/pgbouncer/peers": "3 =",
+        "/databases": "b =",
+    }
+    resource = dataclasses.replace(RESOURCE, plugins={"database": {"extra": extra}})
+    *lines, marker = rendered("database", resource, keys, "pgbouncer.ini.j2").splitlines()
+    assert lines[1:] == [
+        "[pgbouncer]", "peer_id = 1", "",
+        "[users]", "batch = max_user_connections=2 pool_mode=session", "a =", "",
+        "[peers]", "1 = host=/run/pool1", "2 = host=10.0.0.2 port=6432", "3 =", "", "[databases]", "b =",
+    ]  # fmt: skip
+    assert marker not in rendered("database", RESOURCE, keys, "pgbouncer.ini.j2")
+
+
 def test_userlist() -> None:
     assert rendered("database", RESOURCE, POOL, "userlist.txt.j2") == '"a b" "it\'s"\n'
     clients = {**POOL, "/p/clients/web": 'w"eb', "/p/clients/adm": "\\"}
@@ -139,6 +212,9 @@ def test_userlist() -> None:
         ("databases/etcd_py_agent", '{"user": "u"}', "taken by the marker"),
         ("pgbouncer/x", "a\n[databases]", "without control characters"),
         ("pgbouncer/x", " a", "without white space at its ends"),
+        ("pgbouncer/users/a/password", "b", "unknown setting 'password'"),
+        ("pgbouncer/users", "a", "expected a key below it"),
+        ("pgbouncer/peers/a/host", "b", "expected the peer_id as the name"),
         ("pgbouncer/X", "a", "expected the name of a setting"),
     ],
 )
@@ -159,6 +235,8 @@ def test_moved_databases_are_found_with_the_console_and_the_file() -> None:
     assert pool.moved(before, text) == []
     assert pool.moved(pool.shown(table.replace("10.0.0.1", "10.0.0.2")), text) == ["app"]
     assert pool.moved(pool.shown(table.replace("a b", "a c")), text) == ["app"]
+    fallback = "[databases]\n* = host=10.0.0.1 port=5432 user='a b'\n"
+    assert pool.moved(before, fallback) == [] and pool.moved(before, fallback.replace(".1", ".2")) == ["app"]
     assert pool.moved(pool.shown(""), text) == [], "a new database has no clients"
     assert pool.logins("database\tuser\tsv_login\napp\ta\t2\napp\tb\t1\nlog\tc\t0\n") == {"app": 3, "log": 0}
 
@@ -267,3 +345,5 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         "stats = host=db1.example,db2.example port=5432 dbname=stats user=reader password='it''s' pool_size=5"
     )
     assert f"{expected}\n" in pool
+    following = "* = host=10.0.0.1 port=5432\nreports = host=10.0.0.2 port=5432 dbname=app\n"
+    assert following in files["/etc/pgbouncer/databases.ini"]

@@ -4,7 +4,10 @@ systemctl."""
 from __future__ import annotations
 
 import dataclasses
+import json
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -225,6 +228,58 @@ def test_settings() -> None:
         assert (module.agent_check_settings(resource=resource) is not None) == refused, dest
 
 
+# The variables of environment files as distributions and projects have them.
+ENVIRONMENTS = {
+    "Java": {"JAVA_OPTS": "-Xmx2g -Dname=\"a b\" -XX:OnError='kill -9 %p'"},
+    "proxy": {"http_proxy": "http://me:p%40ss@proxy:3128", "no_proxy": "localhost,.example.com,10.0.0.0/8"},
+    "cluster": {"ETCD_INITIAL_CLUSTER": "a=https://10.0.0.1:2380,b=https://[fd00::2]:2380"},
+    "options": {"OPTIONS": "", "ARGS": " --collector.ignore=^/(dev|proc)($|/) "},
+    "database": {"DATABASE_URL": "postgresql://u:p@db/app?sslmode=require&a=b#c"},
+    "password hash": {"ADMIN_HASH": "$2y$10$abc/${HOME}.`id`"},
+    "key": {"TLS_KEY": "-----BEGIN KEY-----\n# abc\nOTHER=1\n-----END KEY-----\n"},
+    "JSON": {"FEATURES": '{"a": ["b\\n", "it\'s $5"]}'},
+    "locale": {"LANG": "de_DE.UTF-8", "TITLE": "Grüße; 漢字"},
+    "share": {"SHARE": "\\\\server\\folder\\", "PATH": "/opt/app/bin:/usr/bin"},
+}
+# systemd has no command that reads an environment file, so this calls the function behind EnvironmentFile=.
+LOAD = """
+import ctypes, itertools, json, sys
+found = ctypes.POINTER(ctypes.c_char_p)()
+assert ctypes.CDLL(sys.argv[1]).load_env_file(None, sys.argv[2].encode(), ctypes.byref(found)) >= 0
+print(json.dumps(dict(each.decode().split("=", 1) for each in itertools.takewhile(bool, found))))
+"""
+
+
+def test_systemd_reads_the_environment_file(tmp_path: Path) -> None:
+    libraries = [
+        path for at in ("lib*", "lib/*") for path in Path("/usr").glob(f"{at}/systemd/libsystemd-shared-*.so")
+    ]
+    if not libraries:
+        pytest.skip("systemd is not installed")
+    variables = {name: value for kind in ENVIRONMENTS.values() for name, value in kind.items()}
+    keys = {f"/app/Environment/{name}": value for name, value in variables.items()}
+    resource = resource_of(
+        "systemd", {"unit": "a.service", "top": "/app", "extra": {"/Environment": "MORE=1"}}
+    )
+    (tmp_path / "file").write_text(rendered("systemd", resource, keys, "environment.j2"))
+    read = subprocess.check_output([sys.executable, "-c", LOAD, libraries[0], tmp_path / "file"], timeout=60)
+    assert json.loads(read) == {**variables, "MORE": "1"}
+    for name, value in (("A-B", "c"), ("A", "\0"), ("A/B", "c")):
+        with pytest.raises(RenderError, match="key /app/Environment/A"):
+            rendered("systemd", resource, {f"/app/Environment/{name}": value}, "environment.j2")
+
+
+def test_an_environment_file_needs_a_restart_and_a_reader(unit: Unit) -> None:
+    templates = (Template("systemd:environment.j2", "/etc/app"),)
+    unit.resource = dataclasses.replace(unit.resource, templates=templates)
+    unit.shows(EnvironmentFiles="/etc/app (ignore_errors=no)\nEnvironmentFiles=/etc/b (ignore_errors=yes)")
+    assert unit.reload("/etc/other") == "app.service: try-reload-or-restart"
+    assert unit.reload("/etc/app") == "app.service: try-restart"
+    assert unit.health("/etc/app") == "None"
+    unit.shows(EnvironmentFiles="/usr/etc/app (ignore_errors=no)")
+    assert "it needs EnvironmentFile=/etc/app" in unit.health("/etc/app")
+
+
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("systemd")
     assert readme.sections == SECTIONS
@@ -238,3 +293,6 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         "[Service]", "Environment=LEVEL=info", "Environment=REGION=eu", "ExecStart=",
         "ExecStart=/usr/bin/app --port 8080", "TimeoutStopSec=20s",
     ]  # fmt: skip
+    assert """JAVA_OPTS='-Xmx2g -Dname="a b"'\n""" in files["/etc/default/worker"]
+    drop_in = files["/etc/systemd/system/worker.service.d/50-etcd.conf"]
+    assert drop_in.endswith("[Service]\nEnvironmentFile=/etc/default/worker\n")

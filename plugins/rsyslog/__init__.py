@@ -1,0 +1,97 @@
+"""rsyslog: inputs, filters, log files and forwarding from keys, checked by ``rsyslogd -N1``.
+
+Attach it with a table ``[plugins.rsyslog]``; README.md is the manual. The plugin keeps no state.
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from etcd_agent import (
+    Applied,
+    Problem,
+    Resource,
+    Staged,
+    attached,
+    hookimpl,
+    syntax,
+    tables,
+    templates_beside,
+)
+
+from .. import extra_lines, service, units
+from . import model
+
+AGENT_API = ">=1,<2"
+NAME = "rsyslog"
+_LEVELS = ("/", "/inputs/*", "/files/*", "/rules/*", "/rules/*/file", "/rules/*/forward")
+
+
+def _escaped(text: str) -> str:
+    """The template has the quotes. Octal escapes are the only ones that all of rsyslog's strings have."""
+    return re.sub(r"""["'$\\]""", lambda found: f"\\{ord(found[0]):03o}", text)
+
+
+SYNTAX = syntax.Syntax(
+    NAME, re.compile(r"[!%*+,./0-9:;=?@A-Z_a-z-]+"), "letters, digits and '!%*+,./:;=?@_-'", _escaped
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Settings(service.Settings):
+    """``[plugins.rsyslog]``: the folder of the files that keys can name."""
+
+    folder: str
+
+
+def settings_of(resource: Resource) -> Settings | None:
+    """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
+    table = attached(resource, NAME)
+    if table is None:
+        return None
+    settings = Settings(
+        **service.take(table, "/usr/sbin/rsyslogd", "rsyslog.service", _LEVELS),
+        folder=table.take("folder", tables.absolute_path, "/var/log"),
+    )
+    table.finish()
+    return settings
+
+
+agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": SYNTAX})
+
+
+@hookimpl
+def agent_check_settings(resource: Resource) -> None:
+    settings_of(resource)
+
+
+@hookimpl
+def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
+    if settings := settings_of(resource):
+        register("rsyslog", lambda view: model.build(view, settings.folder))
+        register("rsyslog_extra", lambda view: extra_lines.Extra(view, NAME, _LEVELS).at)
+
+
+@hookimpl
+def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
+    """The files are included by a minimal main file, because rsyslogd needs a work folder and an action."""
+    settings = settings_of(resource)
+    files = service.files_of(resource, staged, f"{NAME}:rsyslog.conf.j2")
+    if settings is None or not files:
+        return None
+    with tempfile.TemporaryDirectory(prefix="rsyslog-check-") as folder:
+        included = "".join(f'include(file="{_escaped(file.path)}")\n' for file in files)
+        main = Path(folder, "rsyslog.conf")
+        main.write_text(f'$WorkDirectory {folder}\n{included}action(type="omfile" file="/dev/null")\n')
+        return service.check(resource, staged, (settings.program, "-N1", "-f", str(main)), "rsyslog.com/e/")
+
+
+@hookimpl
+def agent_reload(resource: Resource, applied: Applied) -> str | None:
+    """rsyslogd reads its configuration only at its start; SIGHUP only reopens the log files."""
+    return service.reload(settings_of(resource), resource, applied, units.RESTART)

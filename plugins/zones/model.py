@@ -1,0 +1,137 @@
+"""DNS zones below ``/zones``, read from keys. dnspython parses each record and writes it again. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+import zlib
+from dataclasses import dataclass
+from typing import Any
+
+import dns.exception
+import dns.name
+import dns.rdata
+import dns.rdataclass
+import dns.rdatatype
+from dns.rdtypes.ANY.TXT import TXT
+
+from etcd_agent import View
+
+from ..extra_lines import Extra
+from ..key_reader import integer, shown
+from ..records import Fields, Records, pattern
+
+PLUGIN = "zones"
+LEVELS = ("/zones/*", "/unbound", "/unbound/*", "/dnsmasq")
+TYPES = (
+    "A", "AAAA", "CAA", "CNAME", "DS", "HTTPS", "MX", "NAPTR", "NS", "PTR", "SRV", "SSHFP", "SVCB", "TLSA",
+    "TXT",
+)  # fmt: skip
+_DOMAIN = r"(?=.{1,200}\Z)[a-z0-9_][a-z0-9_-]{0,62}(?:\.[a-z0-9_][a-z0-9_-]{0,62})*"
+_OWNER = re.compile(rf"@|\*|(?:\*\.)?{_DOMAIN}")
+_SECONDS = integer(0, 2**31 - 1)
+_TIMES = {"refresh": 7200, "retry": 900, "expire": 1_209_600, "minimum": 60}
+_ZONE: Fields = {
+    "ttl": _SECONDS, "serial": integer(1, 2**32 - 1), **dict.fromkeys(_TIMES, _SECONDS),
+    "contact": pattern(rf"{_DOMAIN}\.?", "a mailbox as a name, such as hostmaster.example.com."),
+}  # fmt: skip
+_STRING_BYTES = 255
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """Names end in a dot. ``number`` and ``wire`` (hexadecimal) are the type and the data as sent."""
+
+    name: str
+    ttl_s: int
+    type: str
+    data: str
+    number: int
+    wire: str
+
+
+def names(view: View) -> list[str]:
+    """The names of the zones."""
+    return Records(view).children("/zones")
+
+
+def zone(view: View, name: str) -> list[Record]:
+    """The records of a zone, the SOA first. RenderError names the first wrong key."""
+    reader, top = _Reader(view), f"/zones/{name}"
+    if not re.fullmatch(_DOMAIN, name):
+        reader.fail(top, "expected a domain in lower case, without a dot at its end")
+    fields = {"ttl": 300, "contact": "hostmaster", **_TIMES, **reader.record(top, _ZONE, below=("records",))}
+    origin = dns.name.from_text(name)
+    records = [
+        record
+        for owner in view.ls(f"{top}/records")
+        for record in reader.records(f"{top}/records/{owner}", origin, fields["ttl"])
+    ]
+    servers = [each.data for each in records if each.type == "NS" and each.name == f"{name}."]
+    if not servers:
+        servers = ["localhost."]
+        records.insert(0, _record(origin, fields["ttl"], "NS", servers[0], origin))
+    # A revision of the keys would not do: it does not grow when a key is deleted.
+    serial = fields.get("serial") or zlib.crc32(
+        repr((fields, records, Extra(view, PLUGIN, LEVELS).at(top))).encode()
+    )
+    soa = " ".join(map(str, (servers[0], fields["contact"], serial, *(fields[time] for time in _TIMES))))
+    return [_record(origin, fields["ttl"], "SOA", soa, origin), *records]
+
+
+def for_dnsmasq(view: View, name: str) -> list[Record]:
+    """As ``zone``, and RenderError for records that dnsmasq would not answer as a name server does."""
+    records = zone(view, name)
+    for record in records:
+        is_wildcard = record.name.startswith("*.") and record.type not in ("A", "AAAA")
+        if is_wildcard or (record.type == "NS" and record.name != f"{name}."):
+            message = (
+                f"{record.name} {record.type}: dnsmasq has no delegations, and wildcards only for addresses"
+            )
+            Records(view).fail(f"/zones/{name}", message)
+    return records
+
+
+class _Reader(Records):
+    def records(self, top: str, origin: dns.name.Name, default_ttl_s: int) -> list[Record]:
+        owner = top.rpartition("/")[2]
+        if not _OWNER.fullmatch(owner) or len(owner) + len(str(origin)) > 253:
+            self.fail(top, "expected @, or a name in lower case that is relative to the zone")
+        self.known(top, TYPES)
+        found = []
+        for kind in self.children(top):
+            key = f"{top}/{kind}"
+            self.leaf(key)
+            fields = self.fields(key, "values")
+            self.names(key, fields, ("values", "ttl"))
+            ttl_s = self.field(key, fields, "ttl", _SECONDS, default_ttl_s)
+            for text in self.field(key, fields, "values", _values):
+                try:
+                    found.append(_record(dns.name.from_text(owner, origin), ttl_s, kind, text, origin))
+                except (dns.exception.DNSException, ValueError):
+                    self.fail(key, f"expected the data of a record of type {kind}, not {shown(text)}")
+        if any(each.type == "CNAME" for each in found) and (len(found) > 1 or owner == "@"):
+            self.fail(top, "a name with a CNAME can have no other record")
+        return list(dict.fromkeys(found))
+
+
+def _values(value: Any) -> list[str]:
+    """A list, as JSON or with one record in each line."""
+    if isinstance(value, str):
+        value = json.loads(value) if value.startswith('["') else value.split("\n")
+    if not isinstance(value, list) or not all(isinstance(each, str) and each.isprintable() for each in value):
+        raise ValueError("expected one record in each line, or a list of texts")
+    return value
+
+
+def _record(name: dns.name.Name, ttl_s: int, kind: str, text: str, origin: dns.name.Name) -> Record:
+    data: dns.rdata.Rdata
+    if kind == "TXT":
+        raw = text.encode()
+        strings = [raw[at : at + _STRING_BYTES] for at in range(0, len(raw) or 1, _STRING_BYTES)]
+        data = TXT(dns.rdataclass.IN, dns.rdatatype.TXT, strings)
+    else:
+        data = dns.rdata.from_text("IN", kind, text, origin, relativize=False)
+        if data.rdcomment is not None:
+            raise ValueError("a semicolon outside of quotes")
+    return Record(str(name), ttl_s, kind, data.to_text(), int(data.rdtype), data.to_digestable().hex())
