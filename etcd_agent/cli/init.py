@@ -55,6 +55,7 @@ _SETTINGS = {
     "report": "report.enabled",
     "group": "rollout.group",
     "listen": "http.listen",
+    "metrics_listen": "http.metrics_listen",
 }
 """Option: the setting of agent.toml that gets its value."""
 _PATHS = ("cacert", "cert", "key", "password_file")
@@ -153,6 +154,7 @@ def _plugins() -> dict[str, Sample]:
 )
 @click.option("--group", metavar="NAME", help="the rollout group: its hosts change one after the other")
 @click.option("--listen", metavar="ADDRESS", help="serve /metrics and /status, for example on 127.0.0.1:9479")
+@click.option("--metrics-listen", metavar="ADDRESS", help="serve /metrics to other hosts, as on 0.0.0.0:9480")
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
 @click.pass_context

@@ -101,7 +101,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
         render=_render(root.table("render")),
         services=load_services(confdir, host_id),
         credentials=_credentials(root, instance),
-        listen=_listen(root.table("http")),
+        **_listen(root.table("http")),
         schema_prefix=_schema_prefix(root.table("schema")),
         runtime_dir=root.take("runtime_dir", tables.absolute_path, _runtime_dir(state_dir)),
     )
@@ -227,10 +227,13 @@ def srv_of(domain: str | None, record: str | None) -> Srv:
     return Srv(converters.domain(domain))
 
 
-def _listen(table: Table) -> str:
-    listen: str = table.take("listen", tables.loopback, "")
+def _listen(table: Table) -> dict[str, Any]:
+    addresses = {
+        "listen": table.take("listen", tables.loopback, ""),
+        "metrics_listen": table.take("metrics_listen", tables.socket_address, ""),
+    }
     table.finish()
-    return listen
+    return addresses
 
 
 def _schema_prefix(table: Table) -> str:

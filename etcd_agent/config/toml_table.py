@@ -401,17 +401,29 @@ def loopback(value: Any) -> str:
     text = string(value)
     if text.startswith("unix:/") and len(text) > len("unix:/"):
         return text
-    parts = urlsplit(f"//{text}")
-    try:
-        address = ipaddress.ip_address(parts.hostname or "")
-        port = parts.port
-    except ValueError:
-        address, port = None, None
-    if address is None or not address.is_loopback or port is None:
+    address = _address_with_port(text)
+    if address is None or not address.is_loopback:
         raise ValueError(
             f'expected a loopback address such as "127.0.0.1:9479", or "unix:/PATH", not {text!r}'
         )
     return text
+
+
+@accepts(type="string", description="An IP address and a port, such as 0.0.0.0:9480.")
+def socket_address(value: Any) -> str:
+    """``HOST:PORT`` of any IP address."""
+    text = string(value)
+    if _address_with_port(text) is None:
+        raise ValueError(f'expected an IP address and a port such as "0.0.0.0:9480", not {text!r}')
+    return text
+
+
+def _address_with_port(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        parts = urlsplit(f"//{text}")
+        return None if parts.port is None else ipaddress.ip_address(parts.hostname or "")
+    except ValueError:
+        return None
 
 
 @accepts(type="string", description="A key, such as /app.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import queue
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Protocol
@@ -57,8 +58,8 @@ class Endpoints:
 
     def __init__(self, agent: RunningAgent) -> None:
         self._agent = agent
-        self._pages: Listener | None = None
-        self._listen = ""
+        self._pages: dict[tuple[str, str], Listener] = {}
+        """By setting and address."""
         self._control: Listener | None = None
 
     def open(self, config: AgentConfig) -> None:
@@ -78,18 +79,27 @@ class Endpoints:
         )
 
     def change(self, config: AgentConfig) -> None:
-        """Listen on the address of another configuration. Raises ConfigError; the old address
-        then stays open.
+        """Listen on the addresses of another configuration. Raises ConfigError; the old addresses
+        then stay open.
         """
-        if config.listen == self._listen:
-            return
-        pages = Listener(config.listen, self._answers()) if config.listen else None
-        if self._pages is not None:
-            self._pages.close()
-        self._pages, self._listen = pages, config.listen
+        answers = self._answers()
+        wanted = {
+            ("listen", config.listen): answers,
+            ("metrics_listen", config.metrics_listen): {"/metrics": answers["/metrics"]},
+        }
+        opened = {}
+        with ExitStack() as undo:
+            for (setting, address), pages in wanted.items():
+                if address and (setting, address) not in self._pages:
+                    opened[setting, address] = Listener(address, pages, setting=setting)
+                    undo.callback(opened[setting, address].close)
+            undo.pop_all()
+        for former in self._pages.keys() - wanted.keys():
+            self._pages.pop(former).close()
+        self._pages |= opened
 
     def close(self) -> None:
-        for listener in (self._pages, self._control):
+        for listener in (*self._pages.values(), self._control):
             if listener is not None:
                 listener.close()
 

@@ -2,7 +2,7 @@
 
 Both are the standard library's HTTP server in a thread of its own. The control socket is in the state
 directory (0700) and also accepts the orders of ``etcd-py-agent apply``, ``rollback`` and ``accept-cluster``.
-No page contains a value from the store.
+No page contains a value from the store. Other hosts can reach only ``/metrics``, on an address of its own.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import logging
 import os
 import socket
 import socketserver
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ from etcd_agent.errors import AgentError, ConfigError, FilesError
 logger = logging.getLogger(__name__)
 
 CONTROL = "control.sock"
+MAX_CONNECTIONS = 32
+"""Of one TCP address; each has a thread."""
 _LIMIT_S = 5.0
 _TEXT = "text/plain; charset=utf-8"
 
@@ -46,8 +49,10 @@ Orders = Mapping[str, Callable[[Mapping[str, str]], Mapping[str, Any]]]
 class Listener:
     """Serves ``pages`` (and ``orders``, by POST) until ``close``."""
 
-    def __init__(self, listen: str, pages: Pages, orders: Orders | None = None) -> None:
-        """``listen``: HOST:PORT or unix:PATH. Raises ConfigError if it cannot be listened on."""
+    def __init__(
+        self, listen: str, pages: Pages, orders: Orders | None = None, setting: str = "listen"
+    ) -> None:
+        """``listen``: HOST:PORT or unix:PATH, from ``setting``. Raises ConfigError if it is not usable."""
         handler = _handler(pages, orders or {})
         self._path = listen.removeprefix("unix:") if listen.startswith("unix:") else ""
         try:
@@ -58,7 +63,7 @@ class Listener:
                 address = (parts.hostname or "", parts.port or 0)
                 self._server = _Server(address, handler, ipv6=":" in address[0])
         except OSError as error:
-            raise ConfigError(f"http.listen {listen}: cannot be listened on: {error.strerror}") from error
+            raise ConfigError(f"http.{setting} {listen}: cannot be listened on: {error.strerror}") from error
         self.port: int = 0 if self._path else self._server.socket.getsockname()[1]
         threading.Thread(target=self._server.serve_forever, name="pages", daemon=True).start()
 
@@ -76,7 +81,21 @@ class _Server(socketserver.ThreadingMixIn, socketserver.TCPServer):
     def __init__(self, address: tuple[str, int], handler: Any, *, ipv6: bool) -> None:
         if ipv6:
             self.address_family = socket.AF_INET6
+        self._free = threading.Semaphore(MAX_CONNECTIONS)
         super().__init__(address, handler)
+
+    def verify_request(self, request: Any, client_address: Any) -> bool:
+        return self._free.acquire(blocking=False)
+
+    def process_request_thread(self, request: Any, client_address: Any) -> None:
+        try:
+            super().process_request_thread(request, client_address)
+        finally:
+            self._free.release()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Strangers cannot fill the log by broken requests."""
+        logger.debug("pages: a request failed: %r", sys.exception())
 
 
 class _UnixServer(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):

@@ -321,6 +321,8 @@ class AgentConfig:
     services: tuple[ServiceConfig, ...] = ()
     credentials: Credentials = Credentials()
     listen: str = ""
+    metrics_listen: str = ""
+    """HOST:PORT of any address, for /metrics alone; "": none."""
     schema_prefix: str = ""
     runtime_dir: str = "/run/etcd-py-agent"
     srv: Srv | None = None

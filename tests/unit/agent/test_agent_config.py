@@ -132,6 +132,7 @@ reload_cmd = "/usr/bin/systemctl try-reload-or-restart myapp"
         ("[rollout]\nmax_concurrent = 0", "rollout.max_concurrent: expected an integer from 1"),
         ('[report]\nttl = "10ms"', "report.ttl: expected a duration of a second or more"),
         ('[http]\nlisten = "0.0.0.0:9479"', "http.listen: expected a loopback address such as"),
+        ('[http]\nmetrics_listen = "web:9480"', "http.metrics_listen: expected an IP address and a port"),
         ("[http]\nlisten = 9479", "http.listen: expected a string"),
         ("[safety]\nmax_removed_ratio = 2", "safety.max_removed_ratio: expected a number from 0 to 1"),
         ('[schema]\nprefix = "x"', "schema.prefix: expected a key that starts with '/'"),

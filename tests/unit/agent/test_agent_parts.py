@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import threading
 import time
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from dataclasses import replace
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, cast
 
@@ -16,7 +19,7 @@ import pytest
 from etcd_agent.apply import audit as audit_module
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.daemon import passes
-from etcd_agent.daemon.http import CONTROL, Listener, Page, order
+from etcd_agent.daemon.http import CONTROL, MAX_CONNECTIONS, Listener, Page, order
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Content, FileRecord
 from etcd_agent.errors import AgentError, ConfigError, FilesError, LockedError, SchemaError
@@ -353,3 +356,36 @@ def test_a_pass_far_beyond_its_limits_stops_the_watchdog_messages(
         agent._scheduler._running["one"] = now - limit_s - 61
         assert not agent.healthy and agent._stuck(now)
         del agent._scheduler._running["one"]
+
+
+def test_strangers_get_few_threads_and_no_lines_in_the_log(capfd: pytest.CaptureFixture[str]) -> None:
+    entered, leave = threading.Semaphore(0), threading.Event()
+
+    def slow() -> Page:
+        entered.release()
+        leave.wait(60)
+        return Page(b"x")
+
+    def ask(target: bytes) -> socket.socket:
+        connection = stack.enter_context(socket.create_connection(("127.0.0.1", listener.port), 60))
+        connection.sendall(b"GET %s HTTP/1.0\r\n\r\n" % target)
+        return connection
+
+    with ExitStack() as stack:
+        listener = Listener("127.0.0.1:0", {"/slow": slow})
+        stack.callback(listener.close)
+        stack.callback(leave.set)
+        held = []
+        for _ in range(MAX_CONNECTIONS):
+            held.append(ask(b"/slow"))
+            assert entered.acquire(timeout=60)
+        with (
+            pytest.raises(ConnectionError),
+            closing(HTTPConnection("127.0.0.1", listener.port, timeout=60)) as extra,
+        ):
+            extra.request("GET", "/other")
+            extra.getresponse()
+        leave.set()
+        assert all(each.makefile("rb").read().endswith(b"x") for each in held)
+        assert ask(b"http://[").recv(1) == b""
+    assert capfd.readouterr().err == ""
