@@ -200,7 +200,7 @@ def settings_read(monkeypatch: pytest.MonkeyPatch, folder: Path, resource: str) 
     for name in ("take", "require"):
         watched(name)
     (folder / "conf.d").mkdir()
-    (folder / "agent.toml").write_text("")
+    (folder / "agent.toml").write_text('[reloads.NAME]\ncmd = "true"')
     if resource:
         (folder / "web.toml").write_text(resource)
         load_resource(str(folder / "web.toml"))
@@ -235,6 +235,7 @@ def test_every_setting_of_a_resource(tmp_path: Path, monkeypatch: pytest.MonkeyP
     # Settings that exclude each other are in the comments of the example or in the text.
     elsewhere = {
         "reload.cmd",
+        "reload.use",
         "reload.timeout",
         "health.cmd",
         "template.sensitive",
@@ -243,7 +244,7 @@ def test_every_setting_of_a_resource(tmp_path: Path, monkeypatch: pytest.MonkeyP
         "template.gid",
     }
     assert asked - documented == elsewhere
-    for key in ("cmd = ...", "cmd = [...]", "sensitive = true", "uid gid"):
+    for key in ("cmd = ...", 'use = "nginx"', "cmd = [...]", "sensitive = true", "uid gid"):
         assert key in text, key
 
 
@@ -256,7 +257,7 @@ def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.M
     assert confd is not None
     documented = {f"template.{key}" for names in code(confd[1].replace("\n", " ")) for key in names.split()}
     minimal = '[template]\nsrc = "a.j2"\ndest = "/a"\nkeys = ["/a"]\n'
-    ours = {f"template.{key}" for key in OURS}
+    ours = {f"template.{key}" for key in OURS} | {"backend.backend", "backend.scheme"}
     assert settings_read(monkeypatch, tmp_path, minimal) - ours == documented
 
 

@@ -17,7 +17,7 @@ from functools import partial
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.isolation import Isolated
-from etcd_agent.apply.plan import Plan, go_back, make_plan, record_of
+from etcd_agent.apply.plan import Plan, awaits_trigger, go_back, make_plan, record_of
 from etcd_agent.apply.redact import Secrets, cleaned, concealed
 from etcd_agent.apply.render import Renderer
 from etcd_agent.disk.generations import Generation
@@ -273,7 +273,13 @@ class ResourceApplier:
     def _pass(
         self, resource: Resource, snapshot: Snapshot | None, *, noop: bool, defer: bool, force: bool
     ) -> PassOutcome:
-        if snapshot is None:
+        waits = False
+        if snapshot is not None and resource.trigger is not None and not force:
+            manifest = self._executor.manifest(resource)
+            waits = awaits_trigger(resource, snapshot, manifest)
+            if waits and defer and manifest.phase is Phase.WRITTEN:
+                return PassOutcome(WRITTEN, snapshot.revision)
+        if snapshot is None or waits:
             settled = None if noop else self._executor.settle(resource, defer=defer)
             current = self._executor.manifest(resource).current
             return settled or PassOutcome(UNCHANGED, current.revision, hash=current.hash)

@@ -69,7 +69,7 @@ def make_plan(
     GuardError if a guard refuses the change; ``force`` skips the guards about content. ``default_owner`` is
     the uid and gid of new files whose template names none.
     """
-    if not safety.accept_cluster:
+    if resource.ranges and not safety.accept_cluster:
         guard_cluster(snapshot, manifest)
         guard_revision(snapshot, manifest)
     if not force:
@@ -149,6 +149,15 @@ def go_back(
         if disk[dest] is not None:  # a later apply created it
             actions.append(Action(ActionKind.REMOVE, dest, disk[dest], None, sensitive.get(dest, False)))
     return Plan(resource.name, content, tuple(files), tuple(actions), manifest.reload_pending)
+
+
+def awaits_trigger(resource: Resource, snapshot: Snapshot, manifest: Manifest) -> bool:
+    """Whether the resource has a trigger key that has not been put since its files were rendered."""
+    standing = manifest.target or manifest.current
+    if resource.trigger is None or not standing.hash or snapshot.cluster_id != standing.cluster_id:
+        return False
+    key = resource.prefix + resource.trigger
+    return key not in snapshot.entries or snapshot.entries[key].mod_revision == standing.keys.get(key)
 
 
 def guard_revision(snapshot: Snapshot, manifest: Manifest) -> None:

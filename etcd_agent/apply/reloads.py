@@ -4,6 +4,9 @@ Two resources may configure one service. A second reload that starts during the 
 files, or be lost, so each one waits for the running one. Resources that wait for the same command or unit
 share the next reload, because all of their files are written before it starts. A failure is not shared,
 because only one resource's files may have caused it: each of the others then runs its own reload.
+
+A named reload also waits for the passes of its other resources that are under way, so that one transaction
+causes one reload.
 """
 
 from __future__ import annotations
@@ -18,6 +21,9 @@ from dataclasses import dataclass, field, replace
 from etcd_agent.model.results import Applied
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import commands, workers
+
+# A named reload waits this long, at most, for the files of its other resources.
+_GATHER_S = 30.0
 
 
 def targets(resource: Resource) -> tuple[str, ...]:
@@ -52,8 +58,25 @@ class Reloads:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        self._arrived = threading.Condition(self._lock)
+        self._expected: dict[str, str] = {}  # names of resources, and of their reloads
         self._services: dict[str, threading.Lock] = {}
         self._coming: dict[tuple[str, str | None, bool], _Round] = {}
+
+    def expect(self, resource: Resource) -> None:
+        """A pass starts: the resource's named reload waits until it calls ``run``, or for ``dismiss``."""
+        if resource.reload.name:
+            with self._lock:
+                self._expected[resource.name] = resource.reload.name
+
+    def dismiss(self, resource: Resource) -> None:
+        """The pass has ended."""
+        with self._lock:
+            self._arrive(resource)
+
+    def _arrive(self, resource: Resource) -> None:
+        if self._expected.pop(resource.name, None):
+            self._arrived.notify_all()
 
     def run(
         self, resource: Resource, applied: Applied, reload: Callable[[Applied], str | None]
@@ -68,6 +91,7 @@ class Reloads:
         key = (names[0], applied.action, applied.rollback) if shared else None
         while True:
             with self._lock:
+                self._arrive(resource)
                 coming = self._coming.get(key) if key else None
                 if coming is not None:
                     coming.applied = _together(coming.applied, applied)
@@ -76,11 +100,17 @@ class Reloads:
                     if key:
                         self._coming[key] = mine
             if coming is None:
+                self._gather(resource.reload.name)
                 return self._begin(names, key, mine, reload)
             with workers.idle():
                 coming.ended.wait()
             if coming.is_done:
                 return coming.detail
+
+    def _gather(self, name: str) -> None:
+        if name:
+            with workers.idle(), self._lock:
+                self._arrived.wait_for(lambda: name not in self._expected.values(), _GATHER_S)
 
     def _begin(
         self,

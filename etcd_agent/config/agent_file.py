@@ -10,9 +10,15 @@ import os
 import socket
 from typing import Any
 
-from etcd_agent.config import converters
+from etcd_agent.config import confd_file, converters
 from etcd_agent.config import toml_table as tables
-from etcd_agent.config.resource_file import ResourceDefaults, load_resources, rollout_settings, wait_settings
+from etcd_agent.config.resource_file import (
+    ResourceDefaults,
+    load_resources,
+    named_reloads,
+    rollout_settings,
+    wait_settings,
+)
 from etcd_agent.config.services_file import load_services
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.errors import ConfigError
@@ -49,7 +55,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
 
     Raises ConfigError: one line, ``FILE:LINE:COLUMN: what, and what was expected``.
     """
-    root = read_toml(path)
+    root = confd_file.settings(read_toml(path))
     root.take("config_version", _version, 1)
     confdir = root.take("confdir", tables.absolute_path, _confdir(path, instance))
     prefix = root.take("prefix", tables.key_path, "")
@@ -71,14 +77,18 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     state_dir = root.take("state_dir", tables.absolute_path, _state_dir(instance))
     rollout = rollout_settings(root.table("rollout"), Rollout(), labels)
     srv = _srv(root)
+    nodes: tuple[str, ...] = root.take(
+        "nodes", converters.endpoints, () if srv else ("http://127.0.0.1:2379",)
+    )
+    reloads = named_reloads(root.table("reloads"), reload_timeout_s)
     defaults = ResourceDefaults(
-        prefix, wait, check_timeout_s, reload_timeout_s, rollback, plugin_settings, rollout
+        prefix, wait, check_timeout_s, reload_timeout_s, rollback, plugin_settings, rollout, nodes, reloads
     )
     config = AgentConfig(
         source=path,
         confdir=confdir,
         state_dir=state_dir,
-        nodes=root.take("nodes", converters.endpoints, () if srv else ("http://127.0.0.1:2379",)),
+        nodes=nodes,
         srv=srv,
         prefix=prefix,
         watch=root.take("watch", tables.boolean, True),

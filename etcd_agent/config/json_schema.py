@@ -24,7 +24,7 @@ _ANY_NAME = "NAME"
 """In a minimal file: a table whose name the user chooses."""
 _TEMPLATE = 'src = "a"\ndest = "/a"\n'
 FILES: dict[str, tuple[str, Callable[[str], object], tuple[str, ...]]] = {
-    "agent": ("Settings of etcd-py-agent", load, ("", 'backend = "etcd"')),
+    "agent": ("Settings of etcd-py-agent", load, (f'[reloads.{_ANY_NAME}]\ncmd = "a"', 'backend = "etcd"')),
     "resource": (
         "A resource of etcd-py-agent: conf.d/*.toml",
         load_resource,

@@ -1,7 +1,7 @@
 """Loads ``conf.d/*.toml``: each file is a resource with its templates, check, reload and health.
 
-A file with a single ``[template]`` table is a confd resource and is accepted unchanged. A key that this
-version does not support is refused, not ignored.
+A file with a single ``[template]`` table is a confd resource and is accepted unchanged (``confd_file``).
+In other files an unknown key is refused, not ignored.
 """
 
 from __future__ import annotations
@@ -10,16 +10,17 @@ import glob
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from etcd_agent.config import converters
+from etcd_agent.config import confd_file, converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Check, Health, Reload, Resource, Rollback, Rollout, Template, Wait
+from etcd_agent.process import commands
 
 _RESOURCE_TABLES = ("template", "resource", "check", "reload", "health", "rollback", "rollout", "plugins")
 
@@ -35,6 +36,8 @@ class ResourceDefaults:
     rollback: bool = True
     plugins: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     rollout: Rollout = field(default_factory=Rollout)
+    nodes: tuple[str, ...] = ()
+    reloads: Mapping[str, Reload] = field(default_factory=dict)
 
 
 def load_resources(confdir: str, defaults: ResourceDefaults) -> tuple[Resource, ...]:
@@ -44,7 +47,7 @@ def load_resources(confdir: str, defaults: ResourceDefaults) -> tuple[Resource, 
     """
     resources: list[Resource] = []
     owners: dict[str, str] = {}
-    for path in sorted(glob.glob(f"{glob.escape(confdir)}/conf.d/*.toml")):
+    for path in _files(f"{confdir}/conf.d"):
         resource = load_resource(path, defaults)
         if any(other.name == resource.name for other in resources):
             raise ConfigError(f"{path}: the resource name {resource.name!r} is taken by another file")
@@ -56,6 +59,20 @@ def load_resources(confdir: str, defaults: ResourceDefaults) -> tuple[Resource, 
         resources.append(resource)
     _check_requirements(resources)
     return tuple(resources)
+
+
+def _files(folder: str) -> list[str]:
+    """``*.toml`` of the folder. As in confd, its resources may also be hidden, or in subfolders."""
+    plain = set(glob.glob(f"{glob.escape(folder)}/*.toml"))
+    more = {
+        path
+        for name in ("*", ".*")
+        for path in glob.glob(f"{glob.escape(folder)}/**/{name}.toml", recursive=True)
+    }
+    return sorted(
+        plain
+        | {path for path in more - plain if os.path.isfile(path) and confd_file.is_resource(read_toml(path))}
+    )
 
 
 def _check_requirements(resources: Sequence[Resource]) -> None:
@@ -85,14 +102,24 @@ def load_resource(path: str, defaults: ResourceDefaults | None = None) -> Resour
     """
     root = read_toml(path)
     defaults = defaults or ResourceDefaults()
+    if confd_file.is_resource(root):
+        resource = _confd_resource(confd_file.resource(root), path, defaults)
+    else:
+        resource = _resource(root, path, defaults)
+    # A rollout follows a change of keys from host to host, so it needs keys.
+    return resource if resource.ranges else replace(resource, rollout=Rollout())
+
+
+def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     stem = os.path.basename(path).removesuffix(".toml")
-    if "resource" not in root and isinstance(root.raw.get("template"), dict):
-        return _confd_resource(root, stem, path, defaults)
     root.expect_tables(*_RESOURCE_TABLES)
     head = root.table("resource")
     name = head.take("name", converters.name, stem)
     resource_prefix = head.take("prefix", tables.key_path, "")
     keys = _keys(head)
+    trigger = head.take("trigger", tables.key_path, None)
+    if trigger == "":
+        raise head.error('resource.trigger: expected a key such as "/version"', "trigger")
     requires: tuple[str, ...] = head.take("requires", tables.strings, ())
     drift = head.take("drift", tables.choice("report", "repair", "ignore"), "repair")
     wait = wait_settings(head.table("wait"), defaults.wait)
@@ -105,7 +132,8 @@ def load_resource(path: str, defaults: ResourceDefaults | None = None) -> Resour
         name=name,
         source=path,
         prefix=defaults.prefix + resource_prefix,
-        keys=keys,
+        keys=keys if trigger is None or trigger in keys else (*keys, trigger),
+        trigger=trigger,
         templates=templates,
         wait=wait,
         requires=requires,
@@ -123,44 +151,52 @@ def load_resource(path: str, defaults: ResourceDefaults | None = None) -> Resour
     return resource
 
 
-def _confd_resource(root: Table, stem: str, path: str, defaults: ResourceDefaults) -> Resource:
-    if not converters.NAME.fullmatch(stem):
-        raise root.error(f"the file's name {stem!r} cannot name a resource: letters, digits, '.', '_', '-'")
-    root.expect_tables("template")
+def _confd_resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
+    for key, value in root.raw.items():
+        if key in _RESOURCE_TABLES[1:]:
+            raise root.error(f"[{key}] is not a table of confd: expected [resource] in this file", key)
+        if key in ("src", "dest", "keys") and not isinstance(value, Mapping):
+            raise root.error(f"{key!r} stands before any header: expected [template] above it", key)
+    confd_file.check_backend(root.table("backend"), defaults.nodes)
     table = root.table("template")
-    keys = _keys(table)
-    resource_prefix = table.take("prefix", tables.key_path, "")
+    prefix = defaults.prefix + table.take("prefix", tables.key_path, "")
+    keys, outside_keys = confd_file.split_keys(prefix, table.take("keys", tables.strings, ()))
+    if "keys" not in table and (near := tables.nearest("keys", table.raw, cutoff=0.8)):
+        raise table.error(f"unknown key 'template.{near}'; did you mean 'keys'?", near)
     check = Check(
         cmd=table.take("check_cmd", tables.command, None),
         format=table.take("output_format", converters.file_format, "none"),
-        timeout_s=table.take("check_cmd_timeout", tables.duration, defaults.check_timeout_s),
+        timeout_s=table.take("check_cmd_timeout", tables.duration, 0.0) or defaults.check_timeout_s,
     )
     reload = Reload(
         cmd=table.take("reload_cmd", tables.command, None),
-        timeout_s=table.take("reload_cmd_timeout", tables.duration, defaults.reload_timeout_s),
+        timeout_s=table.take("reload_cmd_timeout", tables.duration, 0.0) or defaults.reload_timeout_s,
         min_interval_s=table.take("min_reload_interval", tables.duration, 0.0),
     )
+    debounce_s = table.take("debounce", tables.duration, None)
     interval_s = table.take("interval", converters.positive_duration, None)
-    template = _template(table)
-    root.finish()
+    template = _template(table, lenient=True)
+    root.finish(lenient=True)
     resource = Resource(
-        name=stem,
+        name=confd_file.resource_name(path),
         source=path,
-        prefix=defaults.prefix + resource_prefix,
+        prefix=prefix,
         keys=keys,
         templates=(template,),
-        wait=defaults.wait,
+        wait=defaults.wait if debounce_s is None else Wait(debounce_s, 4 * debounce_s),
         check=check,
         reload=reload,
         rollback=Rollback(enabled=defaults.rollback),
         rollout=defaults.rollout,
         interval_s=interval_s,
+        is_confd=True,
+        outside_keys=outside_keys,
     )
     _check_destinations(root, resource)
     return resource
 
 
-def _template(table: Table) -> Template:
+def _template(table: Table, *, lenient: bool = False) -> Template:
     owner = table.take("owner", tables.account, None)
     group = table.take("group", tables.account, None)
     contents = table.take("contents", tables.string, None)
@@ -194,7 +230,7 @@ def _template(table: Table) -> Template:
         )
     if "{{" in os.path.dirname(template.dest):
         raise table.error("dest may hold {{ item.name }} only in its last part, not in the directory", "dest")
-    table.finish()
+    table.finish(lenient=lenient)
     return template
 
 
@@ -214,8 +250,6 @@ def _keys(table: Table) -> tuple[str, ...]:
     @tables.accepts(type="array", items={"type": "string"}, description="Keys, relative to the prefix.")
     def convert(value: Any) -> tuple[str, ...]:
         keys = tables.strings(value)
-        if not keys:
-            raise ValueError('expected at least one key; ["/"] means everything under the prefix')
         return tuple(
             dict.fromkeys(tables.key_path(key if key.startswith("/") else f"/{key}") for key in keys)
         )
@@ -247,13 +281,39 @@ def _check(table: Table, defaults: ResourceDefaults) -> Check:
 
 
 def _reload(table: Table, defaults: ResourceDefaults) -> Reload:
+    name = table.take("use", converters.name, None)
+    if name is None:
+        return _own_reload(table, defaults.reload_timeout_s)
+    if name not in defaults.reloads:
+        known = ", ".join(defaults.reloads) or "none"
+        raise table.error(f"reload.use: agent.toml has no [reloads.{name}]; known: {known}", "use")
+    if len(table.raw) > 1:
+        raise table.error(f"reload.use: expected the other settings in [reloads.{name}] of agent.toml", "use")
+    return defaults.reloads[name]
+
+
+def named_reloads(table: Table, timeout_s: float) -> dict[str, Reload]:
+    """``[reloads.NAME]`` of agent.toml: reloads that several resources share."""
+    found: dict[str, Reload] = {}
+    for name in table.keys():  # noqa: SIM118 (Table is no dict)
+        reload = found[name] = replace(_own_reload(table.table(name), timeout_s), name=name)
+        if not reload.configured:
+            raise table.error(f"reloads.{name}: expected cmd or unit", name)
+        if reload.cmd is not None and any(commands.uses(reload.cmd, each) for each in ("src", "dest")):
+            raise table.error(
+                f"reloads.{name}: expected a command for all files, without a file's path", name
+            )
+    return found
+
+
+def _own_reload(table: Table, timeout_s: float) -> Reload:
     reload = Reload(
         cmd=table.take("cmd", tables.command, None),
         unit=table.take("unit", tables.string, None),
         action=table.take("action", converters.action, "reload"),
         splay_s=table.take("splay", tables.duration, 0.0),
         min_interval_s=table.take("min_interval", tables.duration, 0.0),
-        timeout_s=table.take("timeout", converters.positive_duration, defaults.reload_timeout_s),
+        timeout_s=table.take("timeout", converters.positive_duration, timeout_s),
     )
     table.finish()
     if reload.cmd is not None and reload.unit is not None:

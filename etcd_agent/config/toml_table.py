@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import difflib
 import ipaddress
+import logging
 import re
+import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import urlsplit
@@ -19,6 +21,8 @@ from urllib.parse import urlsplit
 import toml
 
 from etcd_agent.errors import ConfigError
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Callable[[Any], Any])
@@ -86,7 +90,7 @@ class _Decoder(toml.TomlDecoder):  # type: ignore[type-arg]
 def read_toml(path: str) -> Table:
     """The root table of the file at ``path``. Raises ConfigError: unreadable, not UTF-8, not TOML."""
     try:
-        with open(path, encoding="utf-8") as file:
+        with open(path, encoding="utf-8-sig") as file:
             text = file.read()
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
@@ -99,7 +103,9 @@ def read_toml(path: str) -> Table:
 
 def parse_toml(text: str, path: str) -> Table:
     """The root table of ``text``; ``path`` is only for messages. Raises ConfigError."""
-    try:
+    with suppress(ValueError, RecursionError):
+        return Table(tomllib.loads(text), path=path, text=text)
+    try:  # this parser misreads some valid files, but it accepts what was TOML before version 1.0
         data = toml.loads(text, decoder=_Decoder())
     except toml.TomlDecodeError as error:
         reason = str(error).split(" (line ")[0]
@@ -165,6 +171,10 @@ class Table:
     def keys(self) -> Iterable[str]:
         self._record("keys")
         return self._data.keys()
+
+    def holding(self, data: Mapping[str, Any]) -> Table:
+        """A table at the same place of the same file, with other contents."""
+        return Table(data, path=self._path, text=self._text, at=self._at)
 
     def error(self, message: str, key: str | int | None = None) -> ConfigError:
         """A ConfigError that starts with the position of ``key`` (of the table itself when None)."""
@@ -244,11 +254,16 @@ class Table:
         self._known.update(names)
         self.finish()
 
-    def finish(self) -> None:
-        """Refuse every key that no ``take`` has named, and suggest the nearest known one."""
+    def finish(self, *, lenient: bool = False) -> None:
+        """Refuse every key that no ``take`` has named, and suggest the nearest known one.
+
+        ``lenient``: only warn of a key, unless it looks like a misspelling of a known one.
+        """
         self._record("finish")
         for key in self._data:
-            if key not in self._known:
+            if key not in self._known and lenient and not nearest(key, self._known, cutoff=0.8):
+                logger.warning("%s", self.error(f"unknown key {self._dotted(key)!r} is ignored", key))
+            elif key not in self._known:
                 near = nearest(key, self._known, cutoff=0.5)
                 hint = f"did you mean {near!r}?" if near else f"known here: {', '.join(sorted(self._known))}"
                 raise self.error(f"unknown key {self._dotted(key)!r}; {hint}", key)

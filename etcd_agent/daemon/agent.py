@@ -257,6 +257,7 @@ class Agent:
 
     def _finish(self, message: Finished, now: float) -> None:
         resource, result = message.resource, message.result
+        self._reloads.dismiss(resource)
         self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
         self._metrics.passed(resource.name, result, message.duration_s)
         if isinstance(result, GuardError):
@@ -294,6 +295,7 @@ class Agent:
         now = time.monotonic()
         if self._scheduler.next_at() > now:
             return
+        jobs = []
         for resource in self._scheduler.due(now):
             if len(self._scheduler.running) >= self._workers.most or self._stopping.is_set():
                 self._scheduler.put_back(resource)
@@ -304,7 +306,10 @@ class Agent:
                 read = _nothing
             order = self._orders.pop(resource.name, None)
             job = partial(passes.run, self._config, self._applier, resource, read, defer=defer, order=order)
-            self._workers.submit(partial(job, report=self._inbox.put))
+            self._reloads.expect(resource)
+            jobs.append(partial(job, report=self._inbox.put))
+        for job in jobs:  # only now, so that a named reload knows all passes that it has to wait for
+            self._workers.submit(job)
 
     # Configuration.
 

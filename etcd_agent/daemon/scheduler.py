@@ -303,6 +303,8 @@ class Scheduler:
         else:
             failures = pacer.failures
             pacer.succeeded(now, result, complete=complete)
+            if result.reloaded and resource.reload.name and resource.reload.min_interval_s:
+                self._share_reload(resource.reload.name, now)
             if resource.name in self.settling and result.kind == UNCHANGED:
                 pass  # no work was pending, and the keys have not been checked yet
             elif complete or result.revision:
@@ -319,6 +321,13 @@ class Scheduler:
             self._note(pacer, now, self.statuses[resource.name].state)
         if pacer.idle:
             self._unblock(resource.name)
+
+    def _share_reload(self, reload: str, now: float) -> None:
+        """``min_interval`` of a named reload holds for all of its resources together."""
+        for name, pacer in self._pacers.items():
+            if pacer.resource.reload.name == reload:
+                pacer.reloaded_at = now
+                self._push(name)
 
     def _after(self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer) -> ResourceStatus:
         if outcome.kind in (ROLLED_BACK, HELD):

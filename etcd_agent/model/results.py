@@ -61,6 +61,10 @@ class Snapshot:
         return max((entry.mod_revision for entry in self.entries.values()), default=0)
 
 
+NO_KEYS = Snapshot(0, 1, {})
+"""For a resource without keys, which needs no store. Revision 0 would mean that nothing was applied."""
+
+
 def _columns(entries: Mapping[str, Entry]) -> tuple[list[str], list[bytes], list[int]]:
     values = entries.values()
     return list(entries), [entry.value for entry in values], [entry.mod_revision for entry in values]

@@ -74,7 +74,10 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """How the service loads new files: by a command, an action on a systemd unit, or a plugin."""
+    """How the service loads new files: by a command, an action on a systemd unit, or a plugin.
+
+    ``name``: that of ``[reloads.NAME]``, which several resources use; "" for a resource's own.
+    """
 
     cmd: Command | None = None
     unit: str | None = None
@@ -82,6 +85,7 @@ class Reload:
     splay_s: float = 0.0
     min_interval_s: float = 0.0
     timeout_s: float = 60.0
+    name: str = ""
 
     @property
     def configured(self) -> bool:
@@ -134,6 +138,10 @@ class Resource:
     ``prefix`` is the agent's prefix and the resource's own, joined; ``keys`` are relative to it and each
     means the key itself and everything below it. ``plugins`` maps the name of an attached plugin to its
     settings. ``interval_s``: the resource is also rendered this long after each pass; None: not set.
+    ``trigger``: one of ``keys``; the resource is applied only when that key changes.
+
+    ``is_confd``: the file has confd's form, and templates see keys as in confd. ``outside_keys``: those of
+    its keys that leave the prefix, absolute.
     """
 
     name: str
@@ -151,6 +159,9 @@ class Resource:
     rollout: Rollout = Rollout()
     plugins: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     interval_s: float | None = None
+    trigger: str | None = None
+    is_confd: bool = False
+    outside_keys: tuple[str, ...] = ()
 
     @property
     def sensitive(self) -> bool:
@@ -170,7 +181,7 @@ class Resource:
     @property
     def ranges(self) -> tuple[str, ...]:
         """The absolute keys whose subtrees are read, without those inside another one."""
-        return minimal_ranges(self.prefix + key.rstrip("/") for key in self.keys)
+        return minimal_ranges((*(self.prefix + key.rstrip("/") for key in self.keys), *self.outside_keys))
 
 
 def minimal_ranges(keys: Iterable[str]) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.model.keys import subtree_range
-from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.keyspace import in_subtree, key_text
@@ -131,6 +131,8 @@ class Store:
 
         If a transaction cannot hold them all, the subtree ``above`` them is read instead.
         """
+        if not tops:
+            return NO_KEYS
         if self._tree is not None:
             try:
                 return self._tree.read(tops)

@@ -131,7 +131,8 @@ class Pair(NamedTuple):
 class View:
     """The keys of a snapshot that one resource may read.
 
-    Every method raises RenderError for a key that is not watched.
+    Every method raises RenderError for a key that is not watched. For a confd resource such a key does not
+    exist, as in confd.
     """
 
     def __init__(self, resource: Resource, snapshot: Snapshot, *, error_on_missing_key: bool = True) -> None:
@@ -150,12 +151,24 @@ class View:
 
     @cached_property
     def _entries(self) -> dict[str, Entry]:
+        if self._resource.is_confd:
+            return self._as_in_confd()
         cut = len(self._resource.prefix)
         return {
             key[cut:] or "/": entry
             for key, entry in sorted(self._snapshot.entries.items())
             if in_subtree(key, self._resource.prefix) and self._resource.covers(key[cut:])
         }
+
+    def _as_in_confd(self) -> dict[str, Entry]:
+        """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names."""
+        prefix, tops = self._resource.prefix, self._resource.ranges
+        found = {
+            posixpath.normpath("/" + key.removeprefix(prefix).lstrip("/")): entry
+            for key, entry in sorted(self._snapshot.entries.items())
+            if any(in_subtree(key, top) for top in tops)
+        }
+        return {key: found[key] for key in sorted(found)}
 
     def keys(self) -> list[str]:
         """All keys, sorted."""
@@ -241,9 +254,11 @@ class View:
             ) from error
 
     def _absolute(self, key: str) -> str:
-        return self._resource.prefix + key
+        return self._resource.prefix + key if key.startswith("/") else repr(key)
 
     def _watched(self, key: str) -> str:
+        if self._resource.is_confd and isinstance(key, str):
+            return key.rstrip("/") or key[:1]
         if not isinstance(key, str) or not key.startswith("/"):
             raise RenderError(f"a key starts with '/', not {key!r}")
         plain = key.rstrip("/") or "/"

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_agent.errors import GuardError
-from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, minimal_ranges
 from etcd_agent.store.follower import Follower, Store, changes
 from etcd_agent.store.history import replaced
@@ -230,6 +230,8 @@ class WatchGroups:
         If one mirror holds all of them, these are its present keys. Otherwise the pass reads them
         from the store.
         """
+        if not resource.ranges:
+            return lambda: NO_KEYS
         groups = {id(group): group for group in map(self._group_of.__getitem__, resource.ranges)}
         needed = [*groups.values(), *(group for group in self._groups if group.schemas)]
         if not all(group.listed for group in needed):

@@ -81,6 +81,16 @@ def test_a_resource_with_an_interval_is_rendered_again_even_after_a_failure() ->
     assert each.due_at() == 104.0, "the interval does not shorten the settling time"
 
 
+def test_the_resources_of_a_named_reload_share_its_min_interval() -> None:
+    reload = Reload(cmd="true", min_interval_s=30.0, name="web")
+    one, other = (replace(RESOURCE, name=name, reload=reload) for name in ("one", "other"))
+    scheduler = Scheduler(RETRY, 600.0, "retry", random=lambda: 0.5, clock=lambda: 0.0)
+    scheduler.set_resources([one, other], 0.0)
+    assert not scheduler.started(one, 0.0)
+    scheduler.finished(one, PassOutcome(APPLIED, 7, reloaded=True), 1.0, pending=False)
+    assert scheduler.started(other, 2.0), "it is too early for a reload"
+
+
 def test_backoff_jitter_stays_in_the_upper_half() -> None:
     retry = replace(RETRY, jitter=True)
     assert backoff_s(retry, 3, lambda: 0.0) == 2.0

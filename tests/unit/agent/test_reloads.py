@@ -152,3 +152,25 @@ reload_cmd = "sh {tmp_path}/reload"
     assert sorted(path for _, changed in lines for path in json.loads(changed)) == [
         f"{tmp_path}/{name}.conf" for name in names
     ]
+
+
+def test_one_transaction_causes_one_named_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The check of ``b`` ends only after ``a`` is written; ``c`` has no change, and ``d`` fails."""
+    wait = f"until grep -q $(cat $AGENT_SRC) {tmp_path}/a; do sleep 0.05; done"
+    texts = {"a": '{{ getv("/v") }}', "b": '{{ getv("/v") }}', "c": "same", "d": '{{ getv("/v/none") }}'}
+    resources = {
+        name: f'[resource]\nkeys = ["/v"]\n[[template]]\nsrc = "{name}"\ndest = "{tmp_path}/{name}"\n'
+        f'[reload]\nuse = "web"\n[check]\ncmd = "{wait if name == "b" else "true"}"'
+        for name in texts
+    }
+    head = f'[reloads.web]\ncmd = "echo $AGENT_REVISION $AGENT_RESOURCE >> {tmp_path}/log"'
+    store = MemoryStore()
+    store.put({"/v": "one"})
+    with running(monkeypatch, load_config(tmp_path, resources, texts, head), store) as live:
+        for name in "abc":
+            live.wait(name, state=State.APPLIED, revision=2)
+        store.put({"/v": "two"})
+        for name in "ab":
+            live.wait(name, state=State.APPLIED, revision=3)
+    lines = (tmp_path / "log").read_text().splitlines()
+    assert [sorted(line.split()) for line in lines if line.startswith("3")] == [["3", "a", "b"]]
