@@ -29,6 +29,8 @@ from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
 
 _UNITS = "/etc/systemd/system"
+_HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")
+"""Folders that the unit does not see, because of ProtectHome= and PrivateTmp=."""
 _NO_PLUGIN = "none"
 _LOCAL_STORE = "http://127.0.0.1:2379"
 _AGENT_FILE = f"""\
@@ -147,7 +149,7 @@ def _plugins() -> dict[str, Sample]:
     "--reload",
     "unit",
     metavar="UNIT",
-    help="a unit to reload after a change, instead of the plugin's own reload",
+    help="the unit to reload after a change",
 )
 @click.option(
     "--report", is_flag=True, default=None, help="report this host's state to the store, for `fleet`"
@@ -196,6 +198,13 @@ def init(context: click.Context, /, **options: Any) -> None:
         done += [f"created    {each}/" for each in _folders(sample) if _make_folder(Path(each), undo)]
         undo.pop_all()
     echo("\n".join(done))
+    for path in _hidden(config, sample) if place.is_packaged else ():
+        echo(
+            click.style(
+                f"warning: {place.unit}.service cannot see {path}: move it to /etc or /srv", fg="yellow"
+            ),
+            err=True,
+        )
     (resource,) = selected(config, [name])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status = 0
@@ -228,12 +237,14 @@ def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
         if options["cert"]:
             ask("key", "File of its key", None, _FILE)
     plugins = _plugins()
-    echo("\n".join(["", *(f"  {name:12s}{sample.summary}" for name, sample in plugins.items()), ""]))
+    echo("\n".join(["", *(f"  {name:13s}{sample.summary}" for name, sample in plugins.items()), ""]))
     ask("plugin", "Plugin", _NO_PLUGIN, _checked(tables.choice(*plugins)))
     sample = plugins[options["plugin"]]
     ask("target", "File that the agent will write", sample.target, _checked(_target))
     ask("prefix", "Prefix of its keys", sample.prefix, _checked(_prefix))
-    if "\n#[reload]" in sample.text:
+    if sample.unit is not None:
+        ask("unit", "Unit of the service", sample.adapted(options["prefix"], options["target"]).unit, str)
+    elif "\n#[reload]" in sample.text:
         ask("unit", "Unit to reload after a change (empty: none)", "", str)
     echo()
 
@@ -262,15 +273,13 @@ def _files(
 ) -> dict[str, str]:
     """The texts of the resource file, its template and the drop-in, by path."""
     path = f"{config.confdir}/conf.d/{name}.toml"
-    files = {
-        path: with_settings(sample.text, {"reload.unit": options["unit"]} if options["unit"] else {}, path)
-    }
+    files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
     if options["plugin"] == _NO_PLUGIN:
         source = f"{name}{Path(sample.target).suffix}.j2"
         files[path] = files[path].replace(literal(sample.templates[0]["src"]), literal(source))
         files[f"{config.template_dir}/{source}"] = template_text()
     units = _UNITS if place.is_packaged else config.confdir
-    files[f"{units}/{place.unit}.service.d/{name}.conf"] = drop_in(name, _folders(sample))
+    files[f"{units}/{place.unit}.service.d/{name}.conf"] = _drop_in(name, _folders(sample))
     return files
 
 
@@ -278,7 +287,14 @@ def _folders(sample: Sample) -> list[str]:
     return sorted({os.path.dirname(template["dest"]) for template in sample.templates})
 
 
-def drop_in(name: str, folders: Sequence[str]) -> str:
+def _hidden(config: AgentConfig, sample: Sample) -> list[str]:
+    """Files that work on the command line, but not in the unit."""
+    known = config.credentials
+    paths = (known.client_cakeys, known.client_cert, known.client_key, known.password_file, sample.target)
+    return [path for path in paths if path and path.startswith(_HIDDEN)]
+
+
+def _drop_in(name: str, folders: Sequence[str]) -> str:
     """The drop-in that lets the agent's unit write to ``folders``."""
     escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
     return (

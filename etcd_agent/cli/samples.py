@@ -56,6 +56,18 @@ class Sample:
         """Values by absolute key."""
         return dict(_EXAMPLE.findall(self.text))
 
+    @property
+    def unit(self) -> str | None:
+        """The unit of the plugin "systemd", which has no default; None for other plugins."""
+        unit: str | None = tomllib.loads(self.text).get("plugins", {}).get("systemd", {}).get("unit")
+        return unit
+
+    def with_unit(self, unit: str, path: str) -> str:
+        """The text with the unit to reload. Raises ConfigError, which names ``path``."""
+        if self.unit is not None:
+            return self.text.replace(f"unit = {literal(self.unit)}", f"unit = {literal(unit)}")
+        return with_settings(self.text, {"reload.unit": unit}, path)
+
     def adapted(self, prefix: str, target: str) -> Sample:
         """The sample with other keys and another destination. Further destinations move to its folder."""
         text = re.sub(rf"(?m)^#   {re.escape(self.prefix)}/", lambda _: f"#   {prefix}/", self.text)

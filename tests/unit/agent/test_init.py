@@ -60,13 +60,15 @@ def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
 ) -> None:
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
     monkeypatch.setattr(init, "_UNITS", f"{tmp_path}/units")
+    monkeypatch.setattr(init, "_HIDDEN", (f"{tmp_path}/ca",))
     monkeypatch.chdir(tmp_path)
     write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
     (tmp_path / "a.key").chmod(0o600)
     options = "--store https://a:1,https://b:1 --cacert ca.crt --cert a.crt --key a.key --report --group web"
     command = ["init", "--no-plan", "--plugin", "nginx", "--target", '50% "x"/a.conf', *options.split()]
     status, output, error = run(*command)
-    assert (status, error) == (0, "") and "systemctl restart etcd-py-agent\n" in output
+    assert status == 0 and "systemctl restart etcd-py-agent\n" in output
+    assert error == f"warning: etcd-py-agent.service cannot see {tmp_path}/ca.crt: move it to /etc or /srv\n"
     config = agent_file.load(f"{tmp_path}/agent.toml")
     assert config.nodes == ("https://a:1", "https://b:1")
     assert config.credentials.client_key == f"{tmp_path}/a.key"
@@ -110,6 +112,15 @@ def test_an_error_leaves_all_files_as_they_were(tmp_path: Path, options: str, me
     assert status == 1 and message in error and error.count("\n") == 1
     assert files_in(tmp_path) == before
     assert init_in(tmp_path, "--plugin", "none", "--prefix", "/other", "--force", *target)[0] == 0
+
+
+@pytest.mark.parametrize(
+    "options", ["systemd --target {}/db.service.d/a.conf", "environment --target {}/db --reload db.service"]
+)
+def test_the_unit_of_the_plugin_systemd(tmp_path: Path, options: str) -> None:
+    assert init_in(tmp_path, "--plugin", *options.format(tmp_path).split())[0] == 0
+    (resource,) = agent_file.load(f"{tmp_path}/agent.toml").resources
+    assert resource.plugins["systemd"]["unit"] == "db.service" and not resource.reload.configured
 
 
 def test_dns_replaces_the_nodes(tmp_path: Path) -> None:
