@@ -109,7 +109,7 @@ def cli(context: click.Context) -> None:
       3    a template, a guard or a check refused the change
       4    the store is unreachable; nothing was changed
       5    the reload or the health test failed; the old files were restored
-      6    plan: there are changes; status, fleet, rollout status: something is not in order
+      6    plan: there are changes; explain, status, fleet, rollout: something is not in order
       130  interrupted
     """
     context.obj = partial(config_of, context)

@@ -53,7 +53,7 @@ _COMMON = (
         ["--config", "path"],
         type=click.Path(readable=False),
         metavar="FILE",
-        help=f"[default: {DEFAULT_PATH}]",
+        help=f"agent.toml  [default: {DEFAULT_PATH}]",
     ),
     click.Option(
         ["--instance"],

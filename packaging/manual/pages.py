@@ -262,6 +262,7 @@ def document_section(text: str, heading: str) -> str:
 def agent_settings_page() -> str:
     document = (ROOT / "docs/agent.md").read_text()
     fleet = (ROOT / "docs/fleet.md").read_text()
+    functions = (ROOT / "docs/templates.md").read_text().partition("\n")[2]
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
         + section(
@@ -279,6 +280,7 @@ def agent_settings_page() -> str:
             section(title, markdown(document_section(document, heading)))
             for title, heading in AGENT_SECTIONS.items()
         )
+        + section("Functions and filters", markdown(functions))
         + section("Service files", markdown(document_section(fleet, "Services: `services.d/*.toml`")))
         + files_section("etcd-py-agent.toml")
         + section(

@@ -7,6 +7,8 @@
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
+# Samples and manual pages name the folder of the guides, so it has no version, whatever rpm builds this.
+%global _docdir_fmt %%{NAME}
 # What is private is not offered to others, and not asked of them.
 %global __provides_exclude_from ^%{private}/.*$
 %global __requires_exclude ^lib(crc32c|python)[-.0-9a-z]*\\.so.*$

@@ -63,6 +63,7 @@ def test_every_page_has_the_usual_sections(folder: Path) -> None:
         titles = re.findall(r'^\.SH "(.*)"$', text, re.MULTILINE)
         wanted = ["EXIT STATUS"] * (path.suffix != ".5") + ["FILES", "EXAMPLES", "SEE ALSO"]
         assert text.startswith(".so ") or titles[-len(wanted) :] == wanted, path.name
+    assert "getvs" in page(folder, "etcd-py-agent.toml.5")
     assert "\n6\nplan: there are changes" in page(folder, "etcd-py-agent.8")
 
 
