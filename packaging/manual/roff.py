@@ -17,6 +17,7 @@ _ITEM = re.compile(r"(?:-|\d+\.) ")
 def escaped(text: str) -> str:
     """Escape plain text, so that no character is interpreted as a command."""
     text = text.replace("\\", "\\e").replace("-", "\\-")
+    text = re.sub(r"[^\x00-\x7f]", lambda found: f"\\[u{ord(found[0]):04X}]", text)
     return re.sub(r"^([.'])", r"\\&\1", text, flags=re.MULTILINE)
 
 
@@ -25,7 +26,7 @@ def inline(text: str) -> str:
     text = _LINK.sub(r"\1", text)
     parts = re.split(r"(`[^`]+`|\*\*[^*]+\*\*)", text)
     shown = [
-        f"\\fB{escaped(part.strip('`*'))}\\fR"
+        f"\\fB{escaped(part.strip(part[0]))}\\fR"
         if _CODE.fullmatch(part) or _STRONG.fullmatch(part)
         else escaped(part)
         for part in parts
@@ -99,20 +100,22 @@ def _block(lines: list[str]) -> str:
     if first.startswith("#"):
         return subsection(first.lstrip("# ").replace("`", "")) + (_block(lines[1:]) if lines[1:] else "")
     if first.startswith("|"):
-        return "".join(_row(line) for line in lines[2:])
+        return "".join(_row(line, first) for line in lines[2:])
     if _ITEM.match(first):
         return _items(lines)
     return paragraph(" ".join(line.strip() for line in lines))
 
 
-def _row(line: str) -> str:
-    cells = [
-        cell.strip() for cell in re.split(r"\s\|(?=\s)", line.strip().removeprefix("|").removesuffix("|"))
-    ]
-    name, *texts = cells
+def _cells(line: str) -> list[str]:
+    cells = re.split(r"\s\|(?=\s)", line.strip().removeprefix("|").removesuffix("|"))
+    return [cell.strip().replace("\\|", "|") for cell in cells]
+
+
+def _row(line: str, header: str) -> str:
+    name, *texts = _cells(line)
     if len(texts) == 2:
-        # name, default, meaning
-        texts = [texts[1], f"Default: {texts[0]}" if texts[0] else ""]
+        # name, default or result, meaning
+        texts = [texts[1], f"{_cells(header)[1].capitalize()}: {texts[0]}" if texts[0] else ""]
     return term(inline(name), *(texts if any(texts) else ["(no more is said)"]))
 
 

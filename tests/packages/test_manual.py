@@ -63,8 +63,12 @@ def test_every_page_has_the_usual_sections(folder: Path) -> None:
         titles = re.findall(r'^\.SH "(.*)"$', text, re.MULTILINE)
         wanted = ["EXIT STATUS"] * (path.suffix != ".5") + ["FILES", "EXAMPLES", "SEE ALSO"]
         assert text.startswith(".so ") or titles[-len(wanted) :] == wanted, path.name
-    assert "getvs" in page(folder, "etcd-py-agent.toml.5")
     assert "\n6\nplan: there are changes" in page(folder, "etcd-py-agent.8")
+
+
+def test_the_functions_of_templates(folder: Path) -> None:
+    text = page(folder, "etcd-py-agent.toml.5")
+    assert "Result: db1" in text and "* and ? stop at a slash" in text
 
 
 def test_every_setting_of_the_agent(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
