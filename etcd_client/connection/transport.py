@@ -20,6 +20,10 @@ class ConnectFailed(TransportError):
     """No connection: the request was certainly not received."""
 
 
+class OtherProtocol(ConnectFailed):
+    """The server does not take the request in this protocol, JSON or gRPC, and has done nothing."""
+
+
 class ConnectionLost(TransportError):
     """The connection ended, or timed out, after the request may have been received."""
 
@@ -98,6 +102,29 @@ class Response(Protocol):
     def close(self) -> None:
         """Gives the connection back, or closes it when the body was not read to its end."""
         ...
+
+
+class Answer:
+    """A Response that has arrived completely."""
+
+    def __init__(self, status: int, content: bytes) -> None:
+        self.status = status
+        self._content = content
+
+    def header(self, name: str) -> str:
+        return ""
+
+    def read(self) -> bytes:
+        return self._content
+
+    def chunks(self) -> Iterator[bytes]:
+        return iter([self._content] if self._content else [])
+
+    def abort(self) -> None:
+        """There is nothing to wait for."""
+
+    def close(self) -> None:
+        """It has no connection."""
 
 
 class Transport(Protocol):

@@ -11,6 +11,12 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.FutureRevision, "", "`etcd-pyctl endpoint status -w fields` shows the present revision"),
     (errors.NoSpace, "", "compact, then `etcd-pyctl defrag`, then `etcd-pyctl alarm disarm`"),
     (errors.InvalidArgument, "key is not provided", 'with --prefix, "" is every key'),
+    (errors.InvalidArgument, "trying to send message larger", "raise --max-request-bytes"),
+    (
+        errors.InvalidArgument,
+        "received message larger",
+        "raise --max-recv-bytes; the server has carried out the request",
+    ),
     (errors.NotFound, "lease not found", "`etcd-pyctl lease list` shows the leases"),
     (errors.NotFound, "member not found", "`etcd-pyctl member list` shows the members"),
     (errors.PermissionDenied, "", "`etcd-pyctl auth can USER write KEY` shows what a user may do"),

@@ -9,17 +9,17 @@ import functools
 import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 import click
 
 from etcd_client.client import Client
-from etcd_client.connection.plain import PlainTransport
 from etcd_client.connection.srv import Srv
-from etcd_client.connection.transport import Transport
-from etcd_client.ctl.commandline import ARGUMENTS, FEATURE, Failure
+from etcd_client.connection.tls import Tls
+from etcd_client.ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
 from etcd_client.ctl.formats import FORMATS
+from etcd_client.ctl.protocols import Protocols
 
 if TYPE_CHECKING:
     from etcd_client.admin.users import Users
@@ -51,6 +51,10 @@ class Settings:
     discovery_srv_name: str | None = None
     insecure_discovery: bool = True
     debug: bool = False
+    keepalive_time_s: float = 2.0
+    keepalive_timeout_s: float = 6.0
+    max_request_bytes: int = 0
+    max_response_bytes: int = 0
 
     def listed(self) -> tuple[str, ...]:
         """The endpoints as they were written, or as DNS has them. Raises Failure."""
@@ -80,17 +84,47 @@ class Settings:
         secure = files or self.insecure_skip_tls_verify or not self.insecure_transport
         return f"{'https' if secure else 'http'}://{endpoint}"
 
-    def client(self, *endpoints: str, lasting: bool = False) -> AbstractContextManager[Client]:
+    def tls(self) -> Tls:
+        """Raises Failure if only one of certificate and key is given."""
+        if (self.cert_file is None) != (self.key_file is None):
+            raise Failure("--cert and --key are only of use together", ARGUMENTS)
+        cert = (self.cert_file, self.key_file) if self.cert_file and self.key_file else None
+        server_name = self.server_name or (self._srv.server_name if self._srv else None)
+        return Tls(self.ca_file, cert, server_name, self.insecure_skip_tls_verify)
+
+    @property
+    def grpc_options(self) -> tuple[float, float, int, int]:
+        """Those of `connection.grpc.Options`, which most commands do not import."""
+        return (
+            self.keepalive_time_s,
+            self.keepalive_timeout_s,
+            self.max_request_bytes,
+            self.max_response_bytes,
+        )
+
+    def transport(self, *, lasting: bool = False) -> Protocols:
+        """What carries the requests of one client. Raises Failure if an option cannot be used."""
+        if 0 < self.max_response_bytes < self.max_request_bytes:
+            raise Failure(
+                f"gRPC message recv limit ({self.max_response_bytes} bytes) must be greater than send limit "
+                f"({self.max_request_bytes} bytes)",
+                CONNECTION,
+            )
+        try:
+            return Protocols(self.tls(), self.grpc_options, keep=lasting)
+        except ValueError as error:
+            raise Failure(str(error), ARGUMENTS) from None
+
+    def client(
+        self, *endpoints: str, lasting: bool = False, transport: Protocols | None = None
+    ) -> AbstractContextManager[Client]:
         """A client, of the endpoints given or of all. Raises Failure if an option cannot be used.
 
         lasting: for many requests, over connections that stay open.
         """
-        if (self.cert_file is None) != (self.key_file is None):
-            raise Failure("--cert and --key are only of use together", ARGUMENTS)
+        transport = transport or self.transport(lasting=lasting)
         srv = self._srv
         urls = [] if srv and not endpoints else [self.url(each) for each in endpoints or self.listed()]
-        plain = urls and not any(url.startswith("https:") for url in urls)
-        transport: Transport | None = PlainTransport(keep=lasting) if plain else None
         if self.debug:
             from etcd_client.ctl.debug import start_log
 
@@ -102,10 +136,6 @@ class Settings:
                 transport=transport,
                 timeout_s=self.command_timeout_s,
                 connect_timeout_s=self.dial_timeout_s,
-                ca_file=self.ca_file,
-                cert=(self.cert_file, self.key_file) if self.cert_file and self.key_file else None,
-                server_name=self.server_name or (srv.server_name if srv else None),
-                insecure_skip_tls_verify=self.insecure_skip_tls_verify,
                 user=user,
                 password=password,
                 token=self.token,
@@ -117,7 +147,7 @@ class Settings:
         """The options as variables, without secrets."""
         found: dict[str, object] = {}
         for common in COMMON:
-            value = getattr(self, common.field) if common.field else ""
+            value = getattr(self, common.field)
             secret = common.field in ("user", "password", "token") and value is not None
             found[variable(common)] = "***" if secret else "" if value is None else value
         return found
@@ -147,11 +177,14 @@ class Duration(click.ParamType[float]):
     _units = {"": 1.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
     _part = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(h|ms|m|s|us|µs|ns|)")
 
+    def __init__(self, *, can_be_zero: bool = False) -> None:
+        self._can_be_zero = can_be_zero
+
     def convert(self, value: object, param: click.Parameter | None, context: click.Context | None) -> float:
         text = str(value)
         parts = self._part.findall(text)
         seconds = sum(float(number) * self._units[unit] for number, unit in parts)
-        if "".join(number + unit for number, unit in parts) != text or seconds <= 0:
+        if "".join(number + unit for number, unit in parts) != text or not (seconds or self._can_be_zero):
             self.fail(f"{value!r}: expected a time such as 5s, 500ms or 1m30s", param, context)
         return seconds
 
@@ -166,7 +199,7 @@ class Format(click.Choice[str]):
 
 
 class Common(NamedTuple):
-    """One common option. `kind` None is text, bool a flag. field "": accepted and without effect."""
+    """One common option. `kind` None is text, bool a flag."""
 
     flags: str
     field: str
@@ -174,6 +207,7 @@ class Common(NamedTuple):
     help: str
 
 
+_OR_ZERO = Duration(can_be_zero=True)
 _FILE = click.Path(exists=True, dir_okay=False)
 # The variable is ETCDCTL_ and the long flag.
 COMMON = (
@@ -195,16 +229,11 @@ COMMON = (
     Common("--discovery-srv-name", "discovery_srv_name", None, "Suffix of the service in those records."),
     Common("--insecure-discovery", "insecure_discovery", bool, "Use http endpoints of SRV records, too."),
     Common("--debug", "debug", bool, "Log the options and each request on standard error."),
-    Common("--keepalive-time", "", Duration(), "Accepted; HTTP needs no keepalive."),
-    Common("--keepalive-timeout", "", Duration(), "Accepted; HTTP needs no keepalive."),
-    Common("--max-request-bytes", "", int, "Accepted; the server's limit applies."),
-    Common("--max-recv-bytes", "", int, "Accepted; responses have no limit."),
+    Common("--keepalive-time", "keepalive_time_s", _OR_ZERO, "Silence before a ping, 10s or more; 0: none."),
+    Common("--keepalive-timeout", "keepalive_timeout_s", Duration(), "Time limit of a ping. [default: 6s]"),
+    Common("--max-request-bytes", "max_request_bytes", int, "Largest request that is sent; 0: any."),
+    Common("--max-recv-bytes", "max_response_bytes", int, "Largest response that is accepted; 0: any."),
 )
-
-
-def _name(common: Common) -> str:
-    """The name of the option's value in click."""
-    return common.field or common.flags.split()[-1].removeprefix("--").replace("-", "_")
 
 
 def variable(common: Common) -> str:
@@ -223,7 +252,7 @@ def common_options(*, shown: bool) -> Callable[[F], F]:
             command = click.option(
                 *short,
                 declaration,
-                _name(common),
+                common.field,
                 # None when it is not given, so that the default of Settings applies.
                 **({"is_flag": True, "default": None} if is_flag else {"type": common.kind}),
                 envvar=None if shown else variable(common),
@@ -237,11 +266,8 @@ def common_options(*, shown: bool) -> Callable[[F], F]:
 
 def taken(options: dict[str, Any]) -> Settings:
     """The common options, taken out of `options`."""
-    given = {_name(common): options.pop(_name(common), None) for common in COMMON}
-    known = {field.name for field in fields(Settings)}
-    return replace(
-        Settings(), **{name: value for name, value in given.items() if value is not None and name in known}
-    )
+    given = {common.field: options.pop(common.field, None) for common in COMMON}
+    return Settings(**{name: value for name, value in given.items() if value is not None})
 
 
 def with_settings(function: Callable[Concatenate[Settings, P], R]) -> Callable[P, R]:

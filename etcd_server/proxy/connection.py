@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import struct
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -16,11 +15,11 @@ from urllib.parse import unquote
 
 from h2 import events
 from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error, StreamClosedError
 from h2.settings import SettingCodes
 
+from etcd_client.connection.grpc import PREFIX, GracefulH2
 from etcd_server.api import errors
 from etcd_server.api.errors import Code, EtcdError
 from etcd_server.proxy.core.calls import Item, Open, status_error
@@ -32,8 +31,6 @@ WINDOW_BYTES = 1024 * 1024
 """What a member may send on a stream beyond the responses that were taken."""
 _CONNECTION_WINDOW_BYTES = 16 * WINDOW_BYTES
 _LAST_STREAM_ID = 2**31 - 3
-_PREFIX = struct.Struct(">BI")
-"""Of a gRPC message: whether it is compressed, and its length."""
 _CODES = {b"%d" % code: code for code in Code}
 
 
@@ -44,15 +41,6 @@ class Options(NamedTuple):
     ping_interval_s: float
     ping_timeout_s: float
     pings_when_idle: bool
-
-
-class _GracefulH2(H2Connection):
-    """h2 accepts no frame after GOAWAY, but a member that stops still answers the calls that it has begun."""
-
-    def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[events.Event]]:
-        event = events.ConnectionTerminated()
-        event.last_stream_id = frame.last_stream_id
-        return [], [event]
 
 
 @dataclass(slots=True)
@@ -88,7 +76,7 @@ class Connection(asyncio.Protocol):
         # The core has checked the token, which is the only header from a client.
         checks = ("validate_outbound", "normalize_outbound", "validate_inbound", "normalize_inbound")
         unchecked: dict[str, Any] = {f"{name}_headers": False for name in checks}
-        self._h2 = _GracefulH2(H2Configuration(**unchecked))
+        self._h2 = GracefulH2(H2Configuration(**unchecked))
         self._streams: dict[int, _Stream] = {}
         self._by_number: dict[int, _Stream] = {}
         self._uncredited_bytes = 0
@@ -126,7 +114,7 @@ class Connection(asyncio.Protocol):
     def send(self, number: int, request: bytes) -> None:
         stream = self._by_number[number]
         if len(stream.unsent) < WINDOW_BYTES:  # further requests ask for progress, and need no answer
-            stream.unsent += _PREFIX.pack(0, len(request)) + request
+            stream.unsent += PREFIX.pack(0, len(request)) + request
             self._send_data(stream)
 
     def taken(self, number: int) -> None:
@@ -264,17 +252,17 @@ class Connection(asyncio.Protocol):
         stream.uncredited_bytes += event.flow_controlled_length
         received, most_bytes = stream.received, self._options.max_response_bytes
         received += event.data
-        while len(received) >= _PREFIX.size:
-            size_bytes = _PREFIX.unpack_from(received)[1]
+        while len(received) >= PREFIX.size:
+            size_bytes = PREFIX.unpack_from(received)[1]
             if size_bytes > most_bytes:
                 text = f"{errors.MessageTooLarge.text} ({size_bytes} vs. {most_bytes})"
                 self._end(stream, errors.MessageTooLarge(text))
                 return
-            end = _PREFIX.size + size_bytes
+            end = PREFIX.size + size_bytes
             if len(received) < end:
                 break
             stream.untaken += 1
-            self._report(stream.call.number, bytes(received[_PREFIX.size : end]))
+            self._report(stream.call.number, bytes(received[PREFIX.size : end]))
             del received[:end]
         self._credit(stream)
 

@@ -19,7 +19,6 @@ ROOT = "/usr/lib/etcd-py/site-packages"
 
 PACKAGE_OF = {
     "apsw": "server", "protobuf": "server", "google-crc32c": "server",
-    "h2": "server", "hpack": "server", "hyperframe": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
     "attrs": "agent", "typing-extensions": "agent",

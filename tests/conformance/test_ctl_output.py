@@ -64,13 +64,17 @@ class Programs:
         )  # fmt: skip
         return Done(done.returncode, _text(done.stdout), _text(done.stderr))
 
-    def ours(self, case: Case) -> Done:
+    def ours_in_grpc(self, case: Case) -> Done:
+        """With a limit of sizes, each request is a call of gRPC."""
+        return self.ours(case, ETCDCTL_MAX_RECV_BYTES=str(2**31 - 1))
+
+    def ours(self, case: Case, **variables: str) -> Done:
         self._settle_before(case)
         # A machine that runs many tests can need longer than 5 s to hash a password.
         limit = f"{LIMIT_S}s"
         return run_ctl(
             self._server.address, *self.words(case.command),
-            stdin=case.stdin.encode(), ETCDCTL_COMMAND_TIMEOUT=limit,
+            stdin=case.stdin.encode(), ETCDCTL_COMMAND_TIMEOUT=limit, **variables,
         )  # fmt: skip
 
 
@@ -103,7 +107,9 @@ def assert_equal(theirs: Done, ours: Done, *patterns: re.Pattern[str]) -> None:
 def test_the_output_is_that_of_etcdctl(programs: Programs, case: Case) -> None:
     if is_older(programs.version, case.since):
         pytest.skip(f"etcdctl {programs.version} prints something else")
-    assert_equal(programs.theirs(case), programs.ours(case), _TIME)
+    theirs = programs.theirs(case)
+    for ours in (programs.ours, programs.ours_in_grpc):
+        assert_equal(theirs, ours(case), _TIME)
 
 
 @pytest.mark.parametrize("case", WRITES, ids=lambda case: case.command)
@@ -111,17 +117,19 @@ def test_the_output_of_a_change_is_that_of_etcdctl(programs: Programs, case: Cas
     if is_older(programs.version, case.since):
         pytest.skip(f"etcdctl {programs.version} prints something else")
     done = []
-    for run in (programs.theirs, programs.ours):
+    for run in (programs.theirs, programs.ours, programs.ours_in_grpc):
         if case.prepare:
             programs.theirs(Case(case.prepare))
         done.append(run(case))
-    assert_equal(*done, _CHANGING)
+    for ours in done[1:]:
+        assert_equal(done[0], ours, _CHANGING)
 
 
 def test_members_and_alarms(programs: Programs) -> None:
     """A learner that is never started is added, changed and removed; an alarm is raised and ended."""
-    transcripts = [_administration(programs, programs.theirs, 9), _administration(programs, programs.ours, 8)]
-    assert transcripts[1] == transcripts[0]
+    theirs = _administration(programs, programs.theirs, 9)
+    assert _administration(programs, programs.ours, 8) == theirs
+    assert _administration(programs, programs.ours_in_grpc, 7) == theirs
 
 
 def _administration(programs: Programs, run: Callable[[Case], Done], port: int) -> list[tuple[int, str]]:

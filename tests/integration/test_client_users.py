@@ -166,7 +166,7 @@ def test_users_and_roles_from_a_file(ctl: Ctl) -> None:
 def test_the_status(ctl: Ctl) -> None:
     done = ctl.run("auth", "status")
     if done.returncode:  # etcd 3.4 does not have it
-        assert (done.returncode, done.stderr.count("\n")) == (1, 1) and "404" in done.stderr
+        assert (done.returncode, done.stderr.count("\n")) == (1, 1) and "no such call" in done.stderr
         return
     assert done.stdout.startswith("Authentication Status: true\nAuthRevision: ")
     ctl("auth", "disable")

@@ -6,26 +6,27 @@ The loads and limits are those of etcdctl (ctlv3/command/check.go).
 from __future__ import annotations
 
 import math
-import queue
-import random
 import sys
-import threading
-import time
-from collections import Counter
-from collections.abc import Iterator
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
+from etcd_client import ops
+from etcd_client.admin.gateway import call
 from etcd_client.client import Client
 from etcd_client.ctl.cluster.endpoints import ask
 from etcd_client.ctl.commandline import FEATURE, INPUT, Failure
 from etcd_client.ctl.formats import write
+from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
-from etcd_client.errors import EtcdError
+
+if TYPE_CHECKING:
+    from etcd_client.ctl.grpc.load import Measured
 
 _LOADS = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _LONGEST_S, _MOST_DEVIATION_S = 0.5, 0.1
+_CLEAN_UP_S = 600.0
+"""There can be three million keys."""
 
 
 class Perf(NamedTuple):
@@ -45,14 +46,6 @@ SCALE = {
     "l": Scale(1_000_000, 500),
     "xl": Scale(3_000_000, 1000),
 }
-
-
-class Measured(NamedTuple):
-    """The seconds that each write took, how long all took, and the errors by their text."""
-
-    times_s: list[float]
-    elapsed_s: float
-    errors: Counter[str]
 
 
 @click.group()
@@ -82,19 +75,15 @@ def perf(
 ) -> None:
     """Write at a fixed rate, and judge rate and latencies.
 
-    Use etcdctl for the loads l and xl: this program cannot send so many requests.
-
     \b
     Example:
       etcd-pyctl check perf --load s
     """
     plan = PERF[_chosen(load)]
-    with settings.client(lasting=True) as client:
+    with settings.client() as client:
         _require_empty(client, prefix)
         try:
-            measured = written(
-                client, prefix, 1024, plan.clients, _paced(plan.writes_per_s, seconds), seconds
-            )
+            measured = _written(settings, client, prefix, 1024, plan, seconds)
         finally:
             _clean_up(settings, client, prefix, compact=auto_compact, defrag=auto_defrag)
     if not judged(measured, plan.writes_per_s):
@@ -143,14 +132,13 @@ def datascale(settings: Settings, *, load: str, prefix: str, auto_compact: bool,
       etcd-pyctl check datascale --load s
     """
     plan = SCALE[_chosen(load)]
-    with settings.client(lasting=True) as client:
+    with settings.client() as client:
         _require_empty(client, prefix)
         before = _memory_bytes(settings)
         about = f"{plan.keys} key-value pairs, 1024 bytes per key-value, {plan.clients} concurrent clients"
         write(f"Start data scale check for work load [{about}].\n")
         try:
-            keys = iter(range(plan.keys))
-            measured = written(client, prefix, 512, plan.clients, keys, plan.keys)
+            measured = _written(settings, client, prefix, 512, plan)
             after = _memory_bytes(settings)
         finally:
             _clean_up(settings, client, prefix, compact=auto_compact, defrag=auto_defrag)
@@ -159,42 +147,27 @@ def datascale(settings: Settings, *, load: str, prefix: str, auto_compact: bool,
     write(f"PASS: Approximate system memory used : {(after - before) / 2**20:.2f} MB.\n")
 
 
-def written(
-    client: Client, prefix: str, value_bytes: int, threads: int, ticks: Iterator[int], total: int
+def _written(
+    settings: Settings, client: Client, prefix: str, value_bytes: int, plan: Perf | Scale, seconds: int = 0
 ) -> Measured:
-    """Write a key for each tick, from several threads. A tick is how much of `total` has been done."""
-    waiting: queue.Queue[bytes | None] = queue.Queue(threads)
-    times: list[float] = []
-    errors: Counter[str] = Counter()
-    value = bytes(value_bytes)
+    """Write at the plan's rate for `seconds`, or its number of keys as fast as possible."""
+    from etcd_client.connection.grpc import Options  # the help of the program imports this module
+    from etcd_client.ctl.grpc.load import Load
 
-    def work() -> None:
-        while (key := waiting.get()) is not None:
-            began_s = time.monotonic()
-            try:
-                client.put(key, value)
-            except EtcdError as error:
-                errors[error.text] += 1
-            else:
-                times.append(time.monotonic() - began_s)
+    bar = Progress(seconds or plan[0])
 
-    workers = [threading.Thread(target=work, daemon=True) for _ in range(threads)]
-    for worker in workers:
-        worker.start()
-    began_s = time.monotonic()
-    bar = Progress(total)
+    def due(passed_s: float, begun: int) -> int | None:
+        if isinstance(plan, Scale):
+            bar.show(begun)
+            return plan.keys if begun < plan.keys else None
+        bar.show(min(int(passed_s), seconds))
+        return int(passed_s * plan.writes_per_s) + 1 if passed_s < seconds else None
+
+    load = Load(client, settings.tls(), Options(*settings.grpc_options), prefix, value_bytes, plan.clients)
     try:
-        for done in ticks:
-            waiting.put(prefix.encode() + random.randbytes(16).hex().encode().ljust(256, b"0"))
-            bar.show(done)
+        return load.run(due)
     finally:
-        # Also after an interruption: a later write would leave a key, because the caller deletes them now.
-        for _ in workers:
-            waiting.put(None)
-        for worker in workers:
-            worker.join()
         bar.end()
-    return Measured(times, time.monotonic() - began_s, errors)
 
 
 class Progress:
@@ -214,19 +187,6 @@ class Progress:
     def end(self) -> None:
         if self._terminal:
             click.echo(f"\r{' ' * 60}\r", err=True, nl=False)
-
-
-def _paced(writes_per_s: int, seconds: int) -> Iterator[int]:
-    """The seconds that have passed, as often as a write is due."""
-    began_s = time.monotonic()
-    for number in range(writes_per_s * seconds):
-        delay_s = began_s + number / writes_per_s - time.monotonic()
-        if delay_s > 0:
-            time.sleep(delay_s)
-        passed_s = time.monotonic() - began_s
-        if passed_s > seconds:
-            return
-        yield int(passed_s)
 
 
 def _chosen(load: str) -> str:
@@ -252,10 +212,12 @@ def _no_errors(measured: Measured) -> bool:
 
 def _clean_up(settings: Settings, client: Client, prefix: str, *, compact: bool, defrag: bool) -> None:
     """Delete the keys, also after an interruption."""
-    revision = client.delete_prefix(prefix).revision
+    with waiting("deleting the keys"):
+        done = call(client, "DeleteRange", ops.delete_body(*ops.prefix_of(prefix)), timeout_s=_CLEAN_UP_S)
+    revision = done["header"]["revision"]
     if compact:
         write(f"Compacting with revision {revision}\n")
-        client.compact(revision, physical=True)
+        call(client, "Compact", {"revision": str(revision), "physical": True}, timeout_s=_CLEAN_UP_S)
         write(f"Compacted with revision {revision}\n")
     for endpoint in settings.listed() if defrag else ():
         write(f'Defragmenting "{endpoint}"\n')

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from urllib.request import urlopen
 
-from etcd_client.connection.tls import Tls
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.settings import Settings
 
@@ -13,10 +12,8 @@ from etcd_client.ctl.settings import Settings
 def values(settings: Settings, endpoint: str) -> dict[str, float]:
     """Each metric by its name; those with labels are added up. Raises Failure."""
     url = f"{settings.url(endpoint)}/metrics"
-    cert = (settings.cert_file, settings.key_file) if settings.cert_file and settings.key_file else None
-    tls = Tls(settings.ca_file, cert, None, settings.insecure_skip_tls_verify)
     try:
-        context = tls.context() if url.startswith("https:") else None
+        context = settings.tls().context() if url.startswith("https:") else None
         with urlopen(url, timeout=settings.command_timeout_s, context=context) as page:
             return parsed(page.read().decode())
     except (OSError, ValueError) as error:

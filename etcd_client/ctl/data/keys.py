@@ -74,7 +74,7 @@ def span(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tu
 @click.option("--max-create-rev", type=int, default=0, help="Only keys created at this revision or before.")
 @click.option("--min-mod-rev", type=int, default=0, help="Only keys changed at this revision or later.")
 @click.option("--max-mod-rev", type=int, default=0, help="Only keys changed at this revision or before.")
-@click.option("--stream", is_flag=True, help="Accepted: the response always arrives in parts.")
+@click.option("--stream", is_flag=True, help="Receive the keys in parts (etcd 3.7, etcd-py).")
 @with_settings
 def get(settings: Settings, /, **options: Any) -> None:
     """Read KEY, the range from KEY to RANGE_END (exclusive), or a prefix.
@@ -97,7 +97,7 @@ def get(settings: Settings, /, **options: Any) -> None:
     with settings.client() as client:
         if moment is not None:
             request["revision"] = str(chosen(client, options["revision"], moment))
-        found = call(client, "Range", request)
+        found = call(client, "RangeStream" if options["stream"] else "Range", request)
     show(settings, "Range", found, value_only=value_only, count_only=count_only)
 
 

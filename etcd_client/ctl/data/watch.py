@@ -10,19 +10,23 @@ from typing import Any
 
 import click
 
-from etcd_client.admin.gateway import Message
-from etcd_client.client import Client
+from etcd_client.admin.gateway import Message, decode
+from etcd_client.client import DEFAULT_IDLE_TIMEOUT_S, Client
 from etcd_client.ctl.commandline import ARGUMENTS, ENDED, INPUT, Failure
 from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.data.keys import span
 from etcd_client.ctl.formats import show, write
 from etcd_client.ctl.formats.go import quoted
+from etcd_client.ctl.protocols import Protocols
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.errors import Closed, Compacted, EtcdError
 from etcd_client.types import KeyValue, WatchBatch
 from etcd_client.watch import Watch
 
 _COMMAND = "etcd_client.ctl.data.watch.command"
+_PROGRESS_LIMIT_S = 1500.0
+"""etcd reports every ten minutes on a watch that had no event, and a new stream begins that time anew."""
+_LOOK_S = 0.01
 
 
 class WatchCommand(click.Command):
@@ -62,9 +66,10 @@ def watch(context: click.Context, settings: Settings, /, *, interactive: bool, *
       etcd-pyctl watch --prefix /app/ --rev 1200 -w json
       etcd-pyctl watch /app/db -- sh -c 'echo "$ETCD_WATCH_VALUE"'
     """
-    with settings.client() as client:
+    transport = settings.transport()
+    with settings.client(transport=transport) as client:
         if interactive:
-            _interactive(client, settings)
+            _interactive(client, transport, settings)
         begun = _begun(client, options)
         try:
             _follow(begun, settings, context.meta.get(_COMMAND, ()), progress=options["progress_notify"])
@@ -84,17 +89,18 @@ def _begun(client: Client, options: dict[str, Any]) -> Watch:
     start, range_end = span(
         options["key"], options["range_end"], prefix=options["prefix"], from_key=options["from_key"]
     )
-    return client.watch(start, range_end, start_revision=options["revision"], prev_kv=options["prev_kv"])
+    return client.watch(
+        start, range_end, start_revision=options["revision"], prev_kv=options["prev_kv"],
+        idle_timeout_s=_PROGRESS_LIMIT_S if options["progress_notify"] else DEFAULT_IDLE_TIMEOUT_S,
+    )  # fmt: skip
 
 
 def _follow(watch: Watch, settings: Settings, command: tuple[str, ...], *, progress: bool) -> None:
     """Show the batches until the watch ends. Raises Failure if the server ends it."""
     try:
         for batch in watch:
-            if not batch.events and progress and settings.write_out == "simple":
-                write(f"progress notify: {batch.revision}\n")
-            elif batch.events or progress:
-                show(settings, "Watch", message_of(batch))
+            if batch.events or progress:
+                _show(settings, message_of(batch))
             revision = batch.header.revision if batch.header else batch.revision
             for event in message_of(batch)["events"] if command else ():
                 _run(command, revision, event)
@@ -102,6 +108,12 @@ def _follow(watch: Watch, settings: Settings, command: tuple[str, ...], *, progr
         click.echo(f"watch was canceled ({error.text})", err=True)
         oldest = f"; the oldest revision is {error.compact_revision}" if error.compact_revision else ""
         raise Failure(f"watch is canceled by the server{oldest}", ENDED) from None
+
+
+def _show(settings: Settings, response: Message) -> None:
+    if not response["events"] and response["header"]:
+        write(f"progress notify: {response['header']['revision']}\n")
+    show(settings, "Watch", response)
 
 
 def message_of(batch: WatchBatch) -> Message:
@@ -145,16 +157,17 @@ def _run(command: tuple[str, ...], revision: int, event: Message) -> None:
         raise Failure(f"command {command[0]} ended with exit status {done.returncode}")
 
 
-def _interactive(client: Client, settings: Settings) -> None:
+def _interactive(client: Client, transport: Protocols, settings: Settings) -> None:
     """Begin a watch for each line, in a thread. Raises Failure when the input ends, as etcdctl does."""
     from etcd_client.ctl.data.txn import words_of
 
     watches: list[Watch] = []
     for line in sys.stdin:
         name, *arguments = words_of(line) or [""]
-        if name == "progress" and watches:
-            # Events up to here have been printed. The JSON gateway cannot ask for a newer revision.
-            write(f"progress notify: {min(each.next_revision - 1 for each in watches)}\n")
+        if name == "progress":
+            asked = transport.request_progress(lambda found: _show(settings, decode("WatchResponse", found)))
+            if watches and not asked:
+                click.echo("Error: no progress: no watch is connected to a server in gRPC", err=True)
         elif name == "watch":
             try:
                 context = watch.make_context("watch", arguments)
@@ -164,9 +177,13 @@ def _interactive(client: Client, settings: Settings) -> None:
                 continue
             command = context.meta.get(_COMMAND, ())
             progress = context.params["progress_notify"]
-            threading.Thread(
+            follower = threading.Thread(
                 target=_follow_aside, args=(watches[-1], settings, command, progress), daemon=True
-            ).start()
+            )
+            follower.start()
+            # As in etcdctl, the next line is read when the server has this watch.
+            while follower.is_alive() and not watches[-1].connected and watches[-1].last_error is None:
+                follower.join(_LOOK_S)
         else:
             click.echo(f"Invalid command {line.strip()} (watch and progress supported)", err=True)
     raise Failure("error reading watch request line: EOF", INPUT)

@@ -84,7 +84,7 @@ def _with_hexadecimal_ids(document: dict[str, Any]) -> dict[str, Any]:
 def _watch(message: Message, facts: dict[str, Any]) -> dict[str, Any]:
     return {
         "Header": _header(message),
-        "Events": [plain("Event", each) for each in message["events"]],
+        "Events": [plain("Event", each) for each in message["events"]] or None,
         "CompactRevision": message["compact_revision"],
         "Canceled": message["canceled"],
         "Created": message["created"],

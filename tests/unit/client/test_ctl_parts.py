@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import json
 import signal
-import threading
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import cast
 
 import click
 import pytest
@@ -16,7 +13,6 @@ import pytest
 from etcd_client import Client, Event, EventKind, KeyValue, ops
 from etcd_client.copies.mirror import by_revision, portions
 from etcd_client.ctl import commands, main
-from etcd_client.ctl.cluster.check import written
 from etcd_client.ctl.cluster.metrics import parsed
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.completion import steps
@@ -189,25 +185,6 @@ def test_an_editor_ends_the_last_line() -> None:
 def test_what_the_shell_offers() -> None:
     assert steps("/a", [b"/a/b/c", b"/a/b/d", b"/ab"]) == ["/a/", "/ab"]
     assert steps("/a/", [b"/a/b/c", b"/a/b/d", b"/a/x"]) == ["/a/b/", "/a/x"]
-
-
-def test_an_interrupted_measurement_writes_no_more() -> None:
-    class Slow:
-        begun = ended = 0
-
-        def put(self, key: bytes, value: bytes) -> None:
-            self.begun += 1
-            threading.Event().wait(0.05)
-            self.ended += 1
-
-    def interrupted() -> Iterator[int]:
-        yield from range(4)
-        raise KeyboardInterrupt
-
-    client = Slow()
-    with pytest.raises(KeyboardInterrupt):
-        written(cast(Client, client), "/p/", 1, 2, interrupted(), 4)
-    assert client.begun == client.ended == 4
 
 
 def test_the_authors_of_a_key() -> None:
