@@ -30,6 +30,8 @@ class TlsFiles:
     """Whether a certificate may be used from addresses that are not in it."""
     auto: bool = False
     """Generate a certificate if none is given."""
+    server_name: str = ""
+    """What the certificates of other members must be valid for, instead of their hosts."""
 
     @property
     def is_given(self) -> bool:
@@ -89,9 +91,11 @@ def groups(values: Mapping[str, Any]) -> dict[str, TlsFiles | TlsProtocols]:
     def pick(flags: Mapping[str, str]) -> dict[str, Any]:
         return {field: values[flag] for flag, field in flags.items()}
 
+    # Anyone can get a certificate of a public authority for a host of their own, and DNS can be forged.
+    is_public = not values["peer-trusted-ca-file"] and not values["peer-auto-tls"]
     return {
         "client_tls": TlsFiles(**pick(CLIENT_FLAGS)),
-        "peer_tls": TlsFiles(**pick(PEER_FLAGS)),
+        "peer_tls": TlsFiles(**pick(PEER_FLAGS), server_name=values["discovery-srv"] if is_public else ""),
         "tls_protocols": TlsProtocols(**pick(PROTOCOL_FLAGS)),
     }
 

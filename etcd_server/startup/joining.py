@@ -125,6 +125,15 @@ def _secure(session: requests.Session, tls: TlsFiles) -> None:
     session.verify = files.get("ca", False)
     if "certificate" in files:
         session.cert = (files["certificate"], files["key"])
+    if tls.server_name:
+        from etcd_client.connection.over_requests import TlsAdapter
+        from etcd_client.connection.tls import Tls
+
+        pair = (files["certificate"], files["key"]) if "certificate" in files else None
+        try:
+            session.mount("https://", TlsAdapter(Tls(files["ca"], pair).context(), tls.server_name))
+        except ValueError as error:
+            raise FetchFailed(str(error)) from None
     # --peer-auto-tls does not identify members; docs/security.md says so.
     urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
 

@@ -183,12 +183,14 @@ class Wire:
         key: bytes | None = None,
         ca: bytes | None = None,
         crl: bytes | None = None,
+        server_name: str | None = None,
         min_version: str = "",
         max_version: str = "",
         cipher_suites: list[str] = ...,
     ) -> None:
         """Add or replace the TLS configuration of links and files to other members. Arguments and errors as
-        in `configure_tls`; without `ca`, any certificate of the other member is accepted."""
+        in `configure_tls`; without `ca`, any certificate of the other member is accepted. server_name: what
+        that certificate must be valid for, instead of the host of the URL."""
     def listen(self, url: str, name: str, tls: str | None = None) -> str:
         """Open a listener on "http://host:port" (port 0 chooses one) or "unix:///path" / "unix://path", label
         its connections `name`, begin accepting, and return the bound address in the same form as given.

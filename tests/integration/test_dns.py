@@ -10,7 +10,11 @@ import pytest
 from etcd_agent.errors import StoreError
 from etcd_agent.store.follower import Store
 from etcd_client import Client, Srv, Unreachable
+from etcd_server.config.tls import TlsFiles
+from etcd_server.startup.joining import FetchFailed, fetch_members
 from tests.ctl import run_ctl
+from tests.integration.test_tls_cluster import SecureCluster
+from tests.live import wait_until
 from tests.live_cluster import STEADY, LiveCluster
 from tests.name_server import DOMAIN, PLAIN, TLS, NameServer, needs_dnsmasq
 from tests.servers import EtcdPy, Server, free_ports, start_server
@@ -119,3 +123,28 @@ def test_three_members_find_each_other(name_server: NameServer, tmp_path: Path) 
         name_server.stop()
         cluster.members[0].stop()
         cluster.start(cluster.members[0])
+
+
+def test_members_verify_each_other_against_the_domain(
+    name_server: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the authorities of the system, which issue a certificate for any host to its owner."""
+    issuer = Issuer(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", issuer.ca)
+    certificate, key = issuer.issue("member", hosts=(DOMAIN,))
+    flags = ("--peer-cert-file", certificate, "--peer-key-file", key, "--discovery-srv", DOMAIN)
+    with SecureCluster(tmp_path, 2, *flags) as cluster:
+        service = f"_etcd-server-ssl._tcp.{DOMAIN}"
+        name_server.serve(*(f"{service},localhost,{member.peer_port}" for member in cluster.members))
+        for member in cluster.members:
+            member.add_flags("--initial-cluster", "")
+            member.add_flags("--initial-advertise-peer-urls", f"https://localhost:{member.peer_port}")
+        cluster.start()
+        first, second = cluster.members
+        assert len(fetch_members(first.peer_url, LIMIT_S, tls=TlsFiles(server_name=DOMAIN)).members) == 2
+        second.stop()
+        issuer.issue("member")  # for the host alone
+        second.launch()
+        wait_until(lambda: f'not valid for name \\"{DOMAIN}' in first.output, "the refusal")
+        with pytest.raises(FetchFailed, match="TLS"):
+            fetch_members(second.peer_url, LIMIT_S, tls=TlsFiles(server_name=DOMAIN))

@@ -72,6 +72,7 @@ _FLAGS = {
     "min_version": "tls-min-version",
     "max_version": "tls-max-version",
     "cipher_suites": "cipher-suites",
+    "server_name": "discovery-srv",
     "allowed_hostnames": "client-cert-allowed-hostname, --peer-cert-allowed-hostname",
 }
 
@@ -95,7 +96,8 @@ def uses(config: Config, transport: Transport) -> list[TlsUse]:
         if any(map(is_tls, urls)):
             found.append(listener_use(transport, name, files, config.tls_protocols))
     if config.peer_tls.is_given or "https://" in config.initial_cluster:
-        configure = partial(transport.configure_client_tls, **_arguments(config.tls_protocols))
+        arguments = _arguments(config.tls_protocols) | {"server_name": config.peer_tls.server_name or None}
+        configure = partial(transport.configure_client_tls, **arguments)
         found.append(TlsUse(outgoing_files(config.peer_tls), configure))
     return found
 

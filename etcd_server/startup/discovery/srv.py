@@ -3,9 +3,6 @@
 The records of two services are joined: _etcd-server-ssl._tcp for members with https, _etcd-server._tcp for
 those with http. The record whose address is an advertised URL of this member gets its name; the others are
 numbered, because the IDs of members depend on their URLs only.
-
-Anyone can get a certificate of a public authority for a host of their own, and DNS can be forged. If the
-system's authorities are trusted, a target with TLS must therefore be in the domain.
 """
 
 from __future__ import annotations
@@ -63,11 +60,6 @@ def _named(
     own = {_address(url, resolve): url for url in config.initial_advertise_peer_urls}
     for number, (scheme, host, port) in enumerate(records):
         url = f"{scheme}://{host}:{port}"
-        if scheme == "https" and not _is_trusted(config, host):
-            raise BootstrapError(
-                f"--discovery-srv {config.discovery_srv}: the SRV record of {url} is outside the domain; "
-                "expected a host in it, or --peer-trusted-ca-file"
-            )
         advertised = own.get(_address(url, resolve))
         if advertised is not None and not advertised.startswith(f"{scheme}:"):
             raise BootstrapError(
@@ -75,12 +67,6 @@ def _named(
                 f"--initial-advertise-peer-urls {advertised}"
             )
         yield config.name if advertised is not None else str(number), url
-
-
-def _is_trusted(config: Config, host: str) -> bool:
-    """Whether the certificate of a host can show that it is a member."""
-    is_inside = f".{host}".lower().endswith(f".{config.discovery_srv}".lower().rstrip("."))
-    return is_inside or bool(config.peer_tls.trusted_ca_file) or config.peer_tls.auto
 
 
 def _address(url: str, resolve: Resolve) -> tuple[str, int | None]:

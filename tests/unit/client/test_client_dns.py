@@ -5,10 +5,13 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator, Sequence
 from random import Random
+from types import SimpleNamespace
 
+import dns.rrset
 import pytest
 
 from etcd_client import Watch, errors
+from etcd_client.connection import srv
 from etcd_client.connection.session import Session
 from etcd_client.connection.srv import DNS_SERVER, Srv, Target, look_up
 from etcd_client.connection.transport import ConnectFailed
@@ -48,6 +51,15 @@ def test_the_records_of_a_domain(name_server: NameServer) -> None:
         f"there is no SRV record _etcd-client-ssl{service}; there is no SRV record _etcd-client{service}"
     )
     assert str(caught.value) == expected
+
+
+@pytest.mark.parametrize("host", [r"\200" * 20 + ".example.", r"a\.\.b.example.", r"a\032b.example."])
+def test_a_malformed_host_is_left_out(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """DNS allows any bytes in a name; a connection to such a host would raise UnicodeError."""
+    records = dns.rrset.from_text(f"{PLAIN}.", 1, "IN", "SRV", f"0 0 1 {host}", "0 0 2 good.example.")
+    resolver = SimpleNamespace(resolve=lambda *_, **__: SimpleNamespace(rrset=records))
+    monkeypatch.setattr(srv, "_resolver", lambda: resolver)
+    assert look_up(PLAIN, LIMIT_S) == (Target("good.example", 2, 0, 0),)
 
 
 def test_errors_are_one_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,12 +42,18 @@ def test_members_with_tls_and_a_suffix() -> None:
 
 
 @pytest.mark.parametrize(
+    ("flags", "name"), [((), "example.com"), (("--peer-trusted-ca-file=ca",), ""), (("--peer-auto-tls",), "")]
+)
+def test_only_public_authorities_must_name_the_domain(flags: tuple[str, ...], name: str) -> None:
+    assert found({PLAIN: [("m1.example.com.", 2380)]}, *flags).peer_tls.server_name == name
+
+
+@pytest.mark.parametrize(
     ("records", "text"),
     [
         ({}, f"{SECURE}: there is none; {PLAIN}: there is none"),
         ({PLAIN: [("m2.example.com.", 2380)]}, 'cannot find local etcd member "a" in SRV records'),
         ({SECURE: [("m1.example.com.", 2380)]}, "has another scheme than"),
-        ({SECURE: [("m2.notexample.com.", 2380)]}, "is outside the domain"),
     ],
 )
 def test_unusable_records(records: Records, text: str) -> None:

@@ -169,15 +169,15 @@ impl Wire {
         cipher_suites: Vec<String>,
     ) -> PyResult<()> {
         let identity = Identity { certificate, key };
-        let trust = Trust { ca, crl, allowed_common_names, allowed_hostnames };
+        let trust = Trust { ca, crl, allowed_common_names, allowed_hostnames, server_name: None };
         let protocols = Protocols { min_version, max_version, cipher_suites };
         let config = config::server(&identity, trust, &protocols).map_err(WireError::new_err)?;
         self.shared.tls.set_server(name, ServerTls { config: Arc::new(config), check_address });
         Ok(())
     }
 
-    #[pyo3(signature = (*, certificate = None, key = None, ca = None, crl = None, min_version = String::new(),
-        max_version = String::new(), cipher_suites = Vec::new()))]
+    #[pyo3(signature = (*, certificate = None, key = None, ca = None, crl = None, server_name = None,
+        min_version = String::new(), max_version = String::new(), cipher_suites = Vec::new()))]
     #[allow(clippy::too_many_arguments)] // Python passes them by keyword.
     fn configure_client_tls(
         &self,
@@ -185,12 +185,13 @@ impl Wire {
         key: Option<Vec<u8>>,
         ca: Option<Vec<u8>>,
         crl: Option<Vec<u8>>,
+        server_name: Option<String>,
         min_version: String,
         max_version: String,
         cipher_suites: Vec<String>,
     ) -> PyResult<()> {
         let identity = certificate.zip(key).map(|(certificate, key)| Identity { certificate, key });
-        let trust = Trust { ca, crl, ..Trust::default() };
+        let trust = Trust { ca, crl, server_name, ..Trust::default() };
         let protocols = Protocols { min_version, max_version, cipher_suites };
         let config = config::client(identity.as_ref(), trust, &protocols).map_err(WireError::new_err)?;
         self.shared.tls.set_client(config);

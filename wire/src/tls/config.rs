@@ -35,6 +35,8 @@ pub struct Trust {
     pub crl: Option<Vec<u8>>,
     pub allowed_common_names: Vec<String>,
     pub allowed_hostnames: Vec<String>,
+    /// What the certificates of servers must be valid for, instead of their hosts.
+    pub server_name: Option<String>,
 }
 
 /// Versions and cipher suites, with Go's names; empty: the default.
@@ -131,7 +133,9 @@ pub fn client(
             Some(verifier as Arc<dyn rustls::client::danger::ServerCertVerifier>)
         }
     };
-    let verifier = ServerVerifier { chain, rules: read_rules(&trust)?, algorithms };
+    let server_name = trust.server_name.clone().map(ServerName::try_from).transpose();
+    let server_name = server_name.map_err(|_| "server_name: expected a domain name".to_owned())?;
+    let verifier = ServerVerifier { chain, server_name, rules: read_rules(&trust)?, algorithms };
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match identity {
         None => builder.with_no_client_auth(),

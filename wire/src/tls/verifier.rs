@@ -116,6 +116,8 @@ impl ClientCertVerifier for ClientVerifier {
 pub struct ServerVerifier {
     /// None accepts any certificate: `--peer-auto-tls` encrypts, but does not identify the other member.
     pub chain: Option<Arc<dyn ServerCertVerifier>>,
+    /// What the certificate must be valid for, instead of the host of the URL.
+    pub server_name: Option<ServerName<'static>>,
     pub rules: Rules,
     pub algorithms: WebPkiSupportedAlgorithms,
 }
@@ -130,6 +132,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(chain) = &self.chain {
+            let name = self.server_name.as_ref().unwrap_or(name);
             chain.verify_server_cert(certificate, others, name, ocsp_response, now)?;
         }
         self.rules.check(certificate, others)?;
