@@ -22,6 +22,7 @@ import apsw
 from etcd_server.api.proto import auth_pb2, lease_pb2, rpc_pb2
 from etcd_server.interchange import buckets, v2
 from etcd_server.machine.hashing import etcd_row
+from etcd_server.machine.v2.users import V2Users
 from etcd_server.storage.bolt import writer
 from etcd_server.storage.directory.files import abandon, connect
 from etcd_server.storage.encryption import DataKey, use_key
@@ -45,10 +46,12 @@ class ParentEnded(Exception):
     """The process that wants the file has ended."""
 
 
-def write(state_path: str, file: BinaryIO, storage_version: str) -> int:
+def write(state_path: str, file: BinaryIO, storage_version: str, *, for_client: bool = False) -> int:
     """Write the committed state to an empty file; returns its size without the SHA-256, in bytes.
 
-    storage_version: the release of etcd whose layout the file has, "3.6.0". Raises StorageError, OSError.
+    storage_version: the release of etcd whose layout the file has, "3.6.0". for_client: leave out the tree
+    of the v2 API if it needs a login and the RPCs need none; standard error says so.
+    Raises StorageError, OSError.
     """
     with translated(state_path):
         connection = connect(state_path, synchronous="NORMAL", cache_size_bytes=_CACHE_BYTES)
@@ -56,7 +59,7 @@ def write(state_path: str, file: BinaryIO, storage_version: str) -> int:
             # If the server has ended meanwhile, its next start has to find the journal.
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
             connection.execute("BEGIN")
-            size_bytes = writer.write(file, _buckets(connection, storage_version))
+            size_bytes = writer.write(file, _buckets(connection, storage_version, for_client))
         finally:
             abandon(connection)
     file.flush()
@@ -69,7 +72,9 @@ def write(state_path: str, file: BinaryIO, storage_version: str) -> int:
     return size_bytes
 
 
-def _buckets(connection: apsw.Connection, storage_version: str) -> Iterator[tuple[bytes, writer.Items]]:
+def _buckets(
+    connection: apsw.Connection, storage_version: str, for_client: bool
+) -> Iterator[tuple[bytes, writer.Items]]:
     """All buckets, in the order of their names."""
     facts, auth = FactTables(connection), AuthTables(connection)
     meta = facts.meta()
@@ -86,7 +91,14 @@ def _buckets(connection: apsw.Connection, storage_version: str) -> Iterator[tupl
         sorted((_hexadecimal(each), b"removed") for each in facts.removed_members()),
     )
     yield buckets.META, _meta(facts, meta, storage_version)
-    for name, items in v2.items_of(V2Tables(connection, ReadLimit(connection))).items():
+    tree = V2Tables(connection, ReadLimit(connection))
+    if for_client and V2Users(tree).enabled and not auth.meta().enabled:
+        print(
+            "it lacks the tree of the v2 API, whose users are enabled and those of the RPCs are not",
+            file=sys.stderr,
+        )
+        return
+    for name, items in v2.items_of(tree).items():
         yield name, _while_wanted(items)
 
 
@@ -211,12 +223,12 @@ def _opened(descriptor: int, state_path: str, keys: Sequence[str]) -> BinaryIO:
 
 
 def main() -> int:
-    """Write the file that the arguments name; its size is the line on standard output, an error the one on
-    standard error."""
+    """Write the file that the arguments name; its size is the line on standard output, an error or a warning
+    the one on standard error."""
     state_path, descriptor, storage_version = sys.argv[1:]
     try:
         with _opened(int(descriptor), state_path, sys.stdin.read().split()) as file:
-            print(write(state_path, file, storage_version), flush=True)
+            print(write(state_path, file, storage_version, for_client=True), flush=True)
     except ParentEnded:
         return 1
     except (StorageError, OSError) as error:

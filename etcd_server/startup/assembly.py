@@ -180,7 +180,7 @@ def run(config: Config) -> int:
             writer=writer,
             maintenance=maintenance,
             readers=readers,
-            backups=Backups(directory, transport.post, CLUSTER_VERSION, measured.copied),
+            backups=Backups(directory, transport.post, CLUSTER_VERSION, measured.exported),
         )
         stack.callback(Scrubber(directory, transport.post, measured.checked).close, SCRUBBER_GRACE_S)
         loop = Loop(

@@ -220,7 +220,8 @@ def test_import(server: Server, tmp_path: Path) -> None:
     path = tmp_path / "store.json"
     path.write_text(json.dumps(SNAPSHOT))
     told = run_ctl(server.url, "import", "--snap", str(path), "--hidden", "/_hidden", ETCDCTL_API="2")
-    assert told.stdout.endswith("finished importing 3 keys\n")
+    # The lines of the versions of etcdctl that have the command; 3.4 does not.
+    assert told.stdout == f"starting to import snapshot {path} with 10 clients\nfinished importing 3 keys\n"
     assert run_ctl(server.url, "get", "_hidden/b", ETCDCTL_API="2").stdout == "2\n"
     shown = json.loads(run_ctl(server.url, "-o", "json", "get", "d/c", ETCDCTL_API="2").stdout)
     assert 200 < shown["node"]["ttl"] <= 300

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import requests
 
+from etcd_client import Client
+from etcd_client.admin.gateway import call
 from etcd_server.api.proto import rpc_pb2
 from tests import metrics_of_etcd as etcd
 from tests.live import COMPACT, DELETE, GRANT, TXN, LiveServer, wait_until, watch_request
@@ -54,6 +58,8 @@ ALSO_FILLED = [
 EMPTY = [
     "etcd_disk_backend_snapshot_duration_seconds",
     "etcd_disk_backend_defrag_duration_seconds",
+    "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
+    "etcd_debugging_snap_save_marshalling_duration_seconds",
     "etcd_snap_db_save_total_duration_seconds",
     "etcd_snap_db_fsync_duration_seconds",
     "etcd_network_peer_round_trip_time_seconds",
@@ -150,6 +156,21 @@ def test_values(page: str) -> None:
         sums["etcd_debugging_store_expires_total"] == sums["etcd_debugging_store_watch_requests_total"] == 1
     )
     assert found["etcd_server_apply_duration_seconds_count", "Txn", "true", "v3"] == 1
+
+
+def test_the_durations_of_snapshots_and_of_released_space(tmp_path: Path) -> None:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=60) as client:
+        client.put("large", bytes(1_000_000))
+        client.compact(client.put("large", "").revision, physical=True)
+        call(client, "Defragment")
+        client.snapshot(io.BytesIO())
+
+        def are_measured() -> bool:
+            page = requests.get(f"{server.url}/metrics", timeout=60).text
+            sums = {name: value for name, _, value in etcd.samples(page)}
+            return all(sums[f"{name}_sum"] for name in EMPTY if "rebalance" in name or "marshalling" in name)
+
+        wait_until(are_measured, "both durations")
 
 
 def test_the_basic_page_has_no_durations_of_rpcs(tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -196,7 +196,9 @@ def backup(data_dir: str, wal_dir: str | None, backup_dir: str, backup_wal_dir: 
     if program is None:
         raise Failure(f"{_UTILITY} is not installed: expected the machine of a member")
     target = [f"--data-dir={backup_dir}", f"--wal-dir={backup_wal_dir}"]
-    sys.exit(subprocess.run([program, "backup", "copy", *target, "--", data_dir], check=False).returncode)
+    command = [program, "backup", "copy", *target, "--", data_dir]
+    # As in etcdctl, what has been done is told on standard error.
+    sys.exit(subprocess.run(command, stdout=sys.stderr, check=False).returncode)
 
 
 # --- import -------------------------------------------------------------------------------------------------
@@ -221,7 +223,7 @@ def import_(session: Session, snap: str, hidden: tuple[str, ...], clients: int) 
         raise Failure(f"cannot read snapshot file {snap}: {error.strerror}") from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise Failure(f"{snap}: expected the store of etcd 0.4 as JSON") from None
-    click.echo(f"starting to import snapshot {snap}")
+    click.echo(f"starting to import snapshot {snap} with {clients} clients")
     for key, value, ttl_s in files:
         session.ask("PUT", key, value=value, ttl=max(ttl_s, _SHORTEST_TTL_S) if ttl_s else None)
     click.echo(f"finished importing {len(files)} keys")

@@ -71,10 +71,10 @@ class Backups:
         directory: DataDirectory,
         post: Post,
         storage_version: str,
-        observe_s: Callable[[float], None],
+        observe_s: Callable[[float, float], None],
     ) -> None:
-        """storage_version: the release of etcd whose layout the files have. observe_s: called with the
-        duration of each backup, in its thread."""
+        """storage_version: the release of etcd whose layout the files have. observe_s: called for each
+        backup, in its thread, with the time to write its file and its whole duration."""
         self._observe_s = observe_s
         self._directory = directory
         self._post = post
@@ -121,7 +121,7 @@ class Backup:
         directory: DataDirectory,
         post: Post,
         version: str,
-        observe_s: Callable[[float], None],
+        observe_s: Callable[[float, float], None],
     ) -> None:
         self._observe_s = observe_s
         self._stream_id = stream_id
@@ -164,10 +164,11 @@ class Backup:
             self._check_room()
             with tempfile.TemporaryFile(dir=self._directory.snapshot_path) as file:
                 size_bytes = self._write(file)
+                writing_s = time.monotonic() - begun_s
                 log.info("sending database snapshot to client", extra={"total-bytes": size_bytes})
                 if not self._send(file, size_bytes):
                     return
-                self._observe_s(time.monotonic() - begun_s)
+                self._observe_s(writing_s, time.monotonic() - begun_s)
                 log.info("successfully sent database snapshot to client", extra={"total-bytes": size_bytes})
         except EtcdError as error:
             end = error
@@ -201,9 +202,11 @@ class Backup:
         output, complaint = self._process.communicate(
             " ".join(key.to_hex() for key in keys if key is not None).encode()
         )
+        text = complaint.decode(errors="replace").strip()
         if self._process.returncode:
-            text = complaint.decode(errors="replace").strip()
             raise StorageError(text or f"its process ended with status {self._process.returncode}")
+        if text:
+            log.warning("a database snapshot for a client is incomplete", extra={"reason": text})
         return int(output)
 
     def _send(self, file: BinaryIO, size_bytes: int) -> bool:

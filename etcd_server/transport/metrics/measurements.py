@@ -39,9 +39,13 @@ class Measurements:
     """Synced checkpoints of the state."""
     copy: Histogram = field(default_factory=_histogram(COPY_BUCKETS_S))
     """Copies of the state, for members that are far behind and for backups."""
+    export: Histogram = field(default_factory=_histogram(DISK_BUCKETS_S))
+    """Conversions of the state to a file of etcd."""
     _copying: threading.Lock = field(default_factory=threading.Lock)
     release: Histogram = field(default_factory=_histogram(DEFRAGMENTATION_BUCKETS_S))
     """Steps that return free pages to the file system."""
+    rebalance: Histogram = field(default_factory=_histogram(DISK_BUCKETS_S))
+    """The same steps, in finer buckets."""
     released_s: float = float("-inf")
     """When the last such step ended, by a monotonic clock."""
     pages_checked: int = 0
@@ -69,12 +73,19 @@ class Measurements:
         with self._copying:
             self.copy.observe(took_s)
 
+    def exported(self, writing_s: float, took_s: float) -> None:
+        """A client has received a snapshot, whose file took `writing_s` (any thread)."""
+        self.copied(took_s)
+        with self._copying:
+            self.export.observe(writing_s)
+
     def run_release(self, release: Callable[[], object]) -> object:
         """Run a step that returns free pages to the file system, and measure it."""
         begun_s = time.monotonic()
         result = release()
         self.released_s = time.monotonic()
-        self.release.observe(self.released_s - begun_s)
+        for histogram in (self.release, self.rebalance):
+            histogram.observe(self.released_s - begun_s)
         return result
 
     def checked(self, pages: int, is_all: bool) -> None:

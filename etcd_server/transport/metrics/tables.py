@@ -202,6 +202,27 @@ class DiskMetrics:
             "As etcd_disk_backend_commit_duration_seconds: a commit only writes.",
         ),
     ]
+    state_spill: Annotated[
+        HistogramValue,
+        Distribution(
+            "etcd_debugging_disk_backend_commit_spill_duration_seconds",
+            "As etcd_disk_backend_commit_duration_seconds: changed pages leave the cache by being written.",
+        ),
+    ]
+    state_rebalance: Annotated[
+        HistogramValue,
+        Distribution(
+            "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
+            "Steps that move pages into the gaps left by deletions, before a commit.",
+        ),
+    ]
+    export: Annotated[
+        HistogramValue,
+        Distribution(
+            "etcd_debugging_snap_save_marshalling_duration_seconds",
+            "Conversions of the state to a snapshot file of etcd, for clients.",
+        ),
+    ]
     checkpoint_sync: Annotated[
         HistogramValue,
         Distribution("etcd_snap_fsync_duration_seconds", "Synced checkpoints of the state database."),

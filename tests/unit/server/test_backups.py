@@ -22,7 +22,7 @@ def test_no_process_reads_the_state_while_it_is_replaced(tmp_path: Path) -> None
         lab.put(b"%d" % number, bytes(1_000))
     lab.machine.commit()
     posted: queue.SimpleQueue[Any] = queue.SimpleQueue()
-    backups = Backups(directory, posted.put, "3.6.0", lambda duration_s: None)
+    backups = Backups(directory, posted.put, "3.6.0", lambda *durations_s: None)
     backups.perform(Effects(backups=(1,)))
     with backups.state_closed():
         ended = posted.get(timeout=WAIT_S)
