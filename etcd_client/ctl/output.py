@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_client.admin.gateway import call
 from etcd_client.ctl.formats import show, write
+from etcd_client.ctl.progress import waiting
 
 if TYPE_CHECKING:
     from etcd_client.ctl.settings import Settings
@@ -16,7 +17,7 @@ def show_answer(
     settings: Settings, method: str, request: Mapping[str, Any] | None = None, **facts: Any
 ) -> None:
     """Send a request and print the response. facts: what the output has besides the response."""
-    with settings.client() as client:
+    with settings.client() as client, waiting("waiting for the server"):
         found = call(client, method, request)
     show(settings, method, found, **facts)
 

@@ -171,6 +171,7 @@ def take_over(source: str, **member: Any) -> None:
 
 @commands.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
+@common_options
 def completion(shell: str) -> None:
     """Print the completion script of a shell.
 
@@ -227,6 +228,9 @@ def main(arguments: list[str] | None = None) -> NoReturn:
         from etcd_client.ctl.powershell import register
 
         register()
+    arguments = sys.argv[1:] if arguments is None else arguments
+    if arguments[:1] == ["help"]:
+        arguments = [*arguments[1:], "--help"]
     try:
         with _one_line():
             commands.main(arguments, name, COMPLETE, standalone_mode=False)

@@ -68,6 +68,7 @@ def sql(statement: str, data_dir: str, data_key_file: str, limit_s: float, write
       etcd-pyutl sql "SELECT time, key FROM history WHERE change = 'DELETE' ORDER BY revision DESC LIMIT 10"
       etcd-pyutl sql "SELECT key, length(value_blob) AS size FROM keys ORDER BY size DESC LIMIT 10" -w csv
     """
+    from etcd_client.ctl.progress import waiting
     from etcd_server.storage.encryption import DataKey, check_key, is_encrypted, use_key
     from etcd_server.storage.sql import query
 
@@ -84,7 +85,7 @@ def sql(statement: str, data_dir: str, data_key_file: str, limit_s: float, write
     use_key([os.path.dirname(path)], key)
     with _temporary(is_encrypted=key is not None) as output:
         # The query ends before anything is printed: a reader of the output may take any time.
-        with query(str(path), statement, limit_s) as found:
+        with waiting("reading"), query(str(path), statement, limit_s) as found:
             write(output, form, found.titles, found)
         output.seek(0)
         shutil.copyfileobj(output, sys.stdout)

@@ -180,3 +180,53 @@ WRITES = (
     Case("user grant-role app empty", prepare="user revoke-role app empty"),
     Case("user revoke-role app empty", prepare="user grant-role app empty"),
 )
+
+
+_NOT_COMPARABLE = {
+    # The widths of the columns follow a duration; the bytes have a revision.
+    "endpoint health -w table",
+    *(f"{command} -w protobuf" for command in ("put w new", "del w")),
+    # etcdctl prints only the header of these responses.
+    *(
+        f"lease {command} -w protobuf"
+        for command in ("grant 100", "list", "timetolive {lease} --keys", "keep-alive --once {lease}")
+    ),
+}
+
+
+def _in_every_format(known: tuple[Case, ...], *cases: Case) -> tuple[Case, ...]:
+    """Those that are not known yet; only for etcdctl 3.7, as the output has changed with each version."""
+    commands = {case.command for case in known} | _NOT_COMPARABLE
+    found = [
+        case._replace(command=f"{case.command} -w {form}", since="3.7")
+        for case in cases
+        for form in (*FORMATS, "table")
+    ]
+    return tuple(case for case in found if case.command not in commands)
+
+
+READS += _in_every_format(
+    READS,
+    *map(Case, (
+        "get a", "get a --prefix --stream", "del none", "lease list", "lease timetolive {lease} --keys",
+        "lease keep-alive --once {lease}", "member list", "endpoint status", "endpoint health",
+        "endpoint hashkv", "alarm list", "alarm disarm", "defrag", "auth status", "auth disable", "role list",
+        "role get reader", "user list", "user get app",
+    )),
+    Case("txn", stdin=_TXN),
+    Case("user passwd app --interactive=false", stdin="password\n"),
+)  # fmt: skip
+WRITES += _in_every_format(
+    WRITES,
+    Case("put w new", prepare="put w old"),
+    Case("del w", prepare="put w old"),
+    Case("lease grant 100"),
+    Case("role add new", prepare="role delete new"),
+    Case("role delete new", prepare="role add new"),
+    Case("role grant-permission empty read a", prepare="role revoke-permission empty a"),
+    Case("role revoke-permission empty a", prepare="role grant-permission empty read a"),
+    Case("user add new:password", prepare="user delete new"),
+    Case("user delete new", prepare="user add new:password"),
+    Case("user grant-role app empty", prepare="user revoke-role app empty"),
+    Case("user revoke-role app empty", prepare="user grant-role app empty"),
+)

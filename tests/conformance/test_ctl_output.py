@@ -94,6 +94,8 @@ def is_older(version: str, other: str) -> bool:
 
 
 def assert_equal(theirs: Done, ours: Done, *patterns: re.Pattern[str]) -> None:
+    if "not supported as output format" in theirs.stderr and ours.returncode == 0:
+        return  # a format that only etcd-pyctl has for this command
     for pattern in patterns:
         theirs, ours = (done._replace(stdout=pattern.sub("*", done.stdout)) for done in (theirs, ours))
     assert ours[:2] == theirs[:2]

@@ -75,7 +75,11 @@ def test_the_common_options_stand_anywhere(run: Run, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
 def test_the_completion_scripts(run: Run, shell: str) -> None:
-    assert "_ETCD_PYUTL_COMPLETE" in run("completion", shell)
+    assert "_ETCD_PYUTL_COMPLETE" in run("completion", shell, "--timeout=1s")
+
+
+def test_help_is_also_a_command(run: Run) -> None:
+    assert run("help", "snapshot", "status") == run("snapshot", "status", "--help")
 
 
 def test_etcd_pyctl_passes_commands_for_files_on(tmp_path: Path) -> None:

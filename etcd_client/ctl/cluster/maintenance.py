@@ -53,7 +53,7 @@ def disarm(settings: Settings) -> None:
         for each in found["alarms"]:
             request = {"action": "DEACTIVATE", "memberID": str(each["memberID"]), "alarm": each["alarm"]}
             ended += call(client, "Alarm", request)["alarms"]
-    show(settings, "Alarm", found | {"alarms": ended})
+    show(settings, "Alarm", {"header": None, "alarms": ended})
 
 
 @click.command()

@@ -11,6 +11,7 @@ import click
 
 from etcd_client.ctl.commandline import ENDED, Failure
 from etcd_client.ctl.formats import write
+from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.errors import EtcdError
 
@@ -46,7 +47,7 @@ def save(settings: Settings, file: str) -> None:
     try:
         with _locked(part) as opened:
             try:
-                with settings.client() as client:
+                with settings.client() as client, waiting(f"receiving {file}"):
                     version = client.snapshot(opened)
                 opened.flush()
                 os.fsync(opened.fileno())

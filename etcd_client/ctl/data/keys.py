@@ -94,7 +94,7 @@ def get(settings: Settings, /, **options: Any) -> None:
         raise Failure("print-value-only is only for `--write-out=simple`", ARGUMENTS)
     moment = options.pop("moment")
     request = range_request(**options)
-    with settings.client() as client:
+    with settings.client() as client, waiting("reading"):
         if moment is not None:
             request["revision"] = str(chosen(client, options["revision"], moment))
         found = call(client, "RangeStream" if options["stream"] else "Range", request)

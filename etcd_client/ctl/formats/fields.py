@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
-from etcd_client.admin.gateway import Message
+from etcd_client.admin.gateway import Message, decode
 from etcd_client.ctl.formats import Response, Unsupported
 from etcd_client.ctl.formats.go import quoted
 
@@ -26,9 +26,7 @@ def text(response: Response, hexadecimal: bool) -> str:
 
 
 def _header(message: Message, member: Number) -> Iterator[str]:
-    header = message["header"]
-    if header is None:
-        return
+    header = message["header"] or decode("ResponseHeader", {})
     yield f'"ClusterID" : {member(header["cluster_id"])}'
     yield f'"MemberID" : {member(header["member_id"])}'
     if header["revision"] > 0:
