@@ -30,6 +30,7 @@ from etcd_client.connection.transport import (
     ConnectionLost,
     IdleTimeout,
     OtherProtocol,
+    Request,
     TransportError,
 )
 
@@ -43,7 +44,6 @@ _WINDOW_BYTES = 4 * 1024 * 1024
 _READ_BYTES = 256 * 1024
 _FRAME_HEAD_BYTES = 9
 _SETTINGS = 4
-_PROBE_LIMIT_S = 1.0
 
 
 class Options(NamedTuple):
@@ -97,7 +97,7 @@ def connect(
     except (OSError, UnicodeError) as error:
         if sock is not None:
             sock.close()
-        raise ConnectFailed(_explained(error, url, tls, timeout_s)) from error
+        raise ConnectFailed(_explained(error, Request(url, b"", timeout_s, timeout_s), tls)) from error
     if first[3:4] == bytes([_SETTINGS]):
         sock.setblocking(False)
         return sock, first
@@ -109,16 +109,12 @@ def connect(
     raise ConnectFailed("the server has closed the connection" + ("" if context else "; does it use https?"))
 
 
-def _explained(error: Exception, url: str, tls: Tls, timeout_s: float) -> str:
-    if isinstance(error, OSError) and url.startswith("https:"):
-        from etcd_client.connection import refusals  # what connects does not pay for it
+def _explained(error: Exception, request: Request, tls: Tls) -> str:
+    if not request.url.startswith("https:"):
+        return reason_of(error)
+    from etcd_client.connection import refusals  # what connects does not pay for it
 
-        problem = refusals.handshake_problem(
-            error, refusals.Attempt(url, tls, min(timeout_s, _PROBE_LIMIT_S))
-        )
-        if problem is not None:
-            return problem
-    return reason_of(error)
+    return refusals.problem_of(error, request, tls) or reason_of(error)
 
 
 def reason_of(error: Exception) -> str:

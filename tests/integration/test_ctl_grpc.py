@@ -148,7 +148,6 @@ def test_a_ping_finds_a_silent_server(server: Server, monkeypatch: pytest.Monkey
         server.url, command_timeout_s=LIMIT_S, dial_timeout_s=LIMIT_S,
         keepalive_time_s=0.3, keepalive_timeout_s=0.1,
     )  # fmt: skip
-    monkeypatch.setattr(grpc, "LEAST_PING_INTERVAL_S", 0.0)
     with settings.client() as client:
         start = client.put("pinged", "1").revision
         watch = client.watch("pinged", start_revision=start, idle_timeout_s=3600)
@@ -156,6 +155,7 @@ def test_a_ping_finds_a_silent_server(server: Server, monkeypatch: pytest.Monkey
         found = []
         reader = threading.Thread(target=lambda: found.append(next(watch)), daemon=True)
         with stopped(server):
+            monkeypatch.setattr(grpc, "LEAST_PING_INTERVAL_S", 0.0)
             reader.start()
             wait_until(lambda: "not answered a ping within 0.1 s" in str(watch.last_error), "the loss")
             monkeypatch.undo()

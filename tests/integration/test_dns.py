@@ -145,6 +145,6 @@ def test_members_verify_each_other_against_the_domain(
         second.stop()
         issuer.issue("member")  # for the host alone
         second.launch()
-        wait_until(lambda: f'not valid for name \\"{DOMAIN}' in first.output, "the refusal")
+        wait_until(lambda: f"localhost, not for {DOMAIN}" in first.output, "the refusal")
         with pytest.raises(FetchFailed, match="TLS"):
             fetch_members(second.peer_url, LIMIT_S, tls=TlsFiles(server_name=DOMAIN))

@@ -11,7 +11,8 @@ from typing import Any
 import click
 
 from etcd_client.admin.gateway import Message, decode
-from etcd_client.client import DEFAULT_IDLE_TIMEOUT_S, Client
+from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S
+from etcd_client.client import Client
 from etcd_client.ctl.commandline import ARGUMENTS, ENDED, INPUT, Failure
 from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.data.keys import span

@@ -32,6 +32,7 @@ from etcd_client.connection.grpc import (
     reason_of,
     request_headers,
 )
+from etcd_client.connection.runtime import finish
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import ConnectFailed, ConnectionLost
 from etcd_client.ctl.grpc.calls import path_of
@@ -232,7 +233,7 @@ class Load:
                 failure = Unreachable(f"cannot connect: {error}", endpoint=url)
                 self._errors[str(failure)] += 1
                 continue
-            calls = Calls(url, self._session.token(url))
+            calls = Calls(url, finish(self._session.token(url)))
             self._connections[calls] = sock
             self._selector.register(sock, selectors.EVENT_READ, calls)
             self._read(calls, first)
@@ -294,7 +295,7 @@ class Load:
     def _has_newer_token(self, calls: Calls, began_s: float) -> bool:
         """Renew a token that has ended during the load. Whether it is newer than a put that was refused."""
         if began_s > self._renewed_s.get(calls.url, 0.0):
-            token = self._session.token(calls.url, instead_of=calls.token)
+            token = finish(self._session.token(calls.url, instead_of=calls.token))
             if token == calls.token:
                 return False
             calls.use(token)

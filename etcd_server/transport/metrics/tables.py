@@ -230,8 +230,7 @@ class DiskMetrics:
     checkpoint: Annotated[
         HistogramValue,
         Distribution(
-            "etcd_debugging_snap_save_total_duration_seconds",
-            "As etcd_snap_fsync_duration_seconds.",
+            "etcd_debugging_snap_save_total_duration_seconds", "As etcd_snap_fsync_duration_seconds."
         ),
     ]
     state_copy: Annotated[
@@ -323,8 +322,7 @@ class KeyMetrics:
         ),
     ]
     hash_duration: Annotated[
-        HistogramValue,
-        Distribution("etcd_mvcc_hash_duration_seconds", "Hashes of all data (Hash)."),
+        HistogramValue, Distribution("etcd_mvcc_hash_duration_seconds", "Hashes of all data (Hash).")
     ]
     hash_by_revision_duration: Annotated[
         HistogramValue,
@@ -429,10 +427,7 @@ class LinkMetrics:
     peer_received_failures: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
-            "etcd_network_peer_received_failures_total",
-            "counter",
-            ("From",),
-            "Invalid frames from members.",
+            "etcd_network_peer_received_failures_total", "counter", ("From",), "Invalid frames from members."
         ),
     ]
     peer_round_trip: Annotated[
@@ -471,10 +466,7 @@ class SnapshotMetrics:
     snapshots_being_sent: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
-            "etcd_network_snapshot_send_inflights_total",
-            "gauge",
-            ("To",),
-            "Snapshots that are being sent.",
+            "etcd_network_snapshot_send_inflights_total", "gauge", ("To",), "Snapshots that are being sent."
         ),
     ]
     snapshot_send_duration: Annotated[
@@ -641,8 +633,7 @@ class ArchiveMetrics:
         ),
     ]
     archive_gaps: Annotated[
-        int,
-        Counter("etcdpy_archive_gaps_total", "Gaps in the archive, each followed by a new base copy."),
+        int, Counter("etcdpy_archive_gaps_total", "Gaps in the archive, each followed by a new base copy.")
     ]
     archive_failures: Annotated[
         int, Counter("etcdpy_archive_failures_total", "Failed attempts to write to the archive.")
