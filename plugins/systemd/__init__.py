@@ -40,6 +40,7 @@ class Settings:
     unit: str
     action: str
     top: str
+    directives: tuple[str, ...] | None
     verify: bool
     settle_s: float
     require_active: bool
@@ -58,6 +59,7 @@ def settings_of(resource: Resource) -> Settings | None:
         unit=table.require("unit", units.name),
         action=table.take("action", tables.choice("reload", "restart", "none"), "reload"),
         top=table.take("top", tables.key_path, ""),
+        directives=table.take("directives", tables.strings, None),
         verify=table.take("verify", tables.boolean, True),
         settle_s=table.take("settle", tables.duration, 1.0),
         require_active=table.take("require_active", tables.boolean, False),
@@ -77,7 +79,12 @@ agent_register_templates = templates_beside(__file__, NAME, {"drop-in.conf.j2": 
 def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
     settings = settings_of(resource)
     if settings is not None:
-        register("drop_in", lambda view, top=None: model.build(view, settings.top if top is None else top))
+        register(
+            "drop_in",
+            lambda view, top=None: model.build(
+                view, settings.top if top is None else top, settings.directives
+            ),
+        )
         register("environment_file", lambda view: model.environment(view, settings.top))
 
 

@@ -39,26 +39,33 @@ class Section:
     extra: Lines
 
 
-def build(view: View, top: str = "") -> tuple[Section, ...]:
-    """The sections below ``top``: ``/Service/Environment`` is ``Environment=`` in ``[Service]``."""
+def build(view: View, top: str = "", allowed: Sequence[str] | None = None) -> tuple[Section, ...]:
+    """The sections below ``top``: ``/Service/Environment`` is ``Environment=`` in ``[Service]``.
+
+    ``allowed`` are the directives that keys may set; None for all.
+    """
     reader = _Reader(view)
     top = top.rstrip("/")
     for name in view.ls(top or "/"):
         if name not in (*SECTIONS, _ENVIRONMENT) and f"{top}/{name}" != TOP:
             reader.fail(f"{top}/{name}", f"expected the name of a section: {', '.join(SECTIONS)}")
     extra = Extra(view, PLUGIN, LEVELS)
-    sections = (Section(name, reader.directives(f"{top}/{name}"), extra.at(f"/{name}")) for name in SECTIONS)
+    sections = (
+        Section(name, reader.directives(f"{top}/{name}", allowed), extra.at(f"/{name}")) for name in SECTIONS
+    )
     return tuple(section for section in sections if section.directives or section.extra)
 
 
 class _Reader(Reader):
-    def directives(self, key: str) -> tuple[tuple[str, str], ...]:
+    def directives(self, key: str, allowed: Sequence[str] | None) -> tuple[tuple[str, str], ...]:
         found: list[tuple[str, str]] = []
         for directive in self.children(key):
             at = f"{key}/{directive}"
             self.leaf(at)
             if not _DIRECTIVE.fullmatch(directive):
                 self.fail(at, "expected the name of a directive, such as Environment")
+            if allowed is not None and directive not in allowed:
+                self.fail(at, f"is not in the plugin's setting directives: {', '.join(allowed)}")
             for value in self.text(at, _values, [""]):
                 if _CONTROL.search(value) or value != value.strip() or value.endswith("\\"):
                     self.fail(at, "expected one line without white space or a backslash at its end")

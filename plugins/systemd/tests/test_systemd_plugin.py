@@ -62,6 +62,14 @@ def test_a_drop_in() -> None:
     ]  # fmt: skip
 
 
+def test_the_resource_can_restrict_the_directives_of_keys() -> None:
+    settings = {"unit": "app.service", "directives": ["MemoryMax"], "extra": {"/Service": "Nice=5"}}
+    resource, keys = resource_of("systemd", settings), {"/Service/MemoryMax": "1G"}
+    assert rendered("systemd", resource, keys, "drop-in.conf.j2").endswith("\nMemoryMax=1G\nNice=5\n")
+    with pytest.raises(RenderError, match="ExecStartPre: is not in the plugin's setting directives"):
+        rendered("systemd", resource, {**keys, "/Service/ExecStartPre": "/bin/evil"}, "drop-in.conf.j2")
+
+
 @pytest.mark.parametrize(
     ("key", "value", "message"),
     [
