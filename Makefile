@@ -39,7 +39,10 @@ wheels: setup ## build the client library's own wheel, etcd-py-client: build/whe
 rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
 	@packaging/rpm/build.sh
 
-test-packages: setup-packages rpm ## install, run, upgrade and remove the RPMs on machines that are booted for it (root)
+deb: rpm ## build the Debian packages from the RPMs, and a signed repository of them: build/deb/repository
+	@packaging/deb/build.sh
+
+test-packages: setup-packages deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@TEST_PACKAGES=1 $(PYTHON) -m pytest tests/packages
 
 proto: setup-test ## generate the message classes from etcd_server/api/proto/*.proto
@@ -48,4 +51,4 @@ proto: setup-test ## generate the message classes from etcd_server/api/proto/*.p
 clean: ## remove what was built
 	rm -rf .venv build wire/target benchmarks/loadgen/target $(WIRE)
 
-.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm test-packages proto clean
+.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm deb test-packages proto clean

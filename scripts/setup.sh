@@ -31,6 +31,8 @@ strace strace strace test
 ip iproute2 iproute test
 tc iproute2 iproute-tc test
 nft nftables nftables test
+promtool prometheus golang-github-prometheus test
+apt-ftparchive apt-utils apt-utils packages
 rpmbuild rpm rpm-build packages
 createrepo_c createrepo-c createrepo_c packages
 gpg gnupg gnupg2 packages

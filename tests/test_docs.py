@@ -161,7 +161,7 @@ def test_the_limits_that_are_flags() -> None:
 
 def test_every_metric(url: str) -> None:
     described, missing = read("docs/metrics.md").split("\n## Metrics of etcd that are missing\n")
-    measured = {(code(cells[0])[0], cells[1]) for cells in rows(described)}
+    measured = {(code(cells[0])[0], cells[1]) for cells in rows(described.partition("\n## The agent\n")[0])}
     assert {(kind.name, kind.type) for _, _, kind in FIELDS} == measured
     assert not set(code(missing)) & {kind.name for _, _, kind in FIELDS}
     page = requests.get(f"{url}/metrics", timeout=60).text

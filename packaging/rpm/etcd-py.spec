@@ -86,6 +86,25 @@ files, checks the files, swaps them in, reloads the service, proves it healthy,
 and otherwise puts the old files back. With plugins for nginx, HAProxy,
 databases, DNS servers, keepalived, rsyslog, logrotate, systemd and files.
 
+%package monitoring
+Summary:        Prometheus alerts and Grafana dashboards for etcd-py
+BuildArch:      noarch
+
+%description monitoring
+Alerting rules and a configuration for Prometheus, and dashboards for Grafana,
+for the members and the agents of etcd-py.
+
+%package ansible
+Summary:        Ansible role that installs members and agents of etcd-py
+BuildArch:      noarch
+# The role creates the certificates with etcd-pyctl.
+Requires:       %{name} = %{version}-%{release}
+Recommends:     ansible-core
+
+%description ansible
+The role etcd_py, for the control machine of Ansible. It installs members and
+agents with TLS, and opens their ports in firewalld.
+
 %prep
 %setup -q
 tar -xf %{SOURCE1}
@@ -144,6 +163,10 @@ cp -r generated/man* %{buildroot}%{_mandir}
 install -D -m 644 -t %{buildroot}%{_datadir}/bash-completion/completions generated/bash/*
 install -D -m 644 -t %{buildroot}%{_datadir}/zsh/site-functions generated/zsh/*
 install -D -m 644 -t %{buildroot}%{_datadir}/fish/vendor_completions.d generated/fish/*
+install -d %{buildroot}%{_datadir}/etcd-py/monitoring %{buildroot}%{_datadir}/ansible/roles
+cp -r packaging/monitoring/*.yml packaging/monitoring/rules packaging/monitoring/dashboards \
+    %{buildroot}%{_datadir}/etcd-py/monitoring
+cp -r packaging/ansible/etcd_py %{buildroot}%{_datadir}/ansible/roles
 install -d %{buildroot}/var/lib/etcd-py %{buildroot}/var/lib/etcd-py-agent
 
 %check
@@ -278,6 +301,19 @@ fi
 %config %{_sysconfdir}/etcd-py-agent/conf.d/*.sample
 %config %{_sysconfdir}/etcd-py-agent/templates/*.sample
 %dir %attr(0700,root,root) /var/lib/etcd-py-agent
+
+%files monitoring
+%license LICENSE
+%doc docs/monitoring.md docs/metrics.md
+%dir %{_datadir}/etcd-py
+%{_datadir}/etcd-py/monitoring
+
+%files ansible
+%license LICENSE
+%doc docs/ansible.md
+%dir %{_datadir}/ansible
+%dir %{_datadir}/ansible/roles
+%{_datadir}/ansible/roles/etcd_py
 
 %changelog
 * Wed Dec 23 2026 etcd-py <packages@etcd-py.invalid> - 0.1.0-1

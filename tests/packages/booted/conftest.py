@@ -1,7 +1,7 @@
 """Booted machines for tests; only with TEST_PACKAGES=1 in the environment, as `make test-packages` sets it.
 
-They need root, systemd-nspawn, and the packages of `make rpm`. ETCD_PY_REPOSITORY names another repository,
-ETCD_PY_MACHINES the directory for the machines' disks.
+They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY names another repository of
+RPMs, ETCD_PY_MACHINES the directory for the machines' disks.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.packages.booted.computer import Computer, Make
-from tests.packages.booted.network import Host
+from tests.packages.booted.network import Host, Network
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
@@ -88,3 +88,31 @@ def make(disks: Path, base: Path, repository: Path, offered: Path) -> Iterator[M
         computer.throw_away()
     if made:
         (disks / f"run-{os.getpid()}").rmdir()
+
+
+@pytest.fixture(scope="session")
+def debian_repository() -> Path:
+    found = ROOT / "build/deb/repository"
+    assert (found / "InRelease").exists(), f"{found}: no repository; `make deb` makes one"
+    return found
+
+
+@pytest.fixture(scope="module")
+def site(make: Make) -> Iterator[dict[str, Computer]]:
+    """m1, m2, m3 and admin at 10.0.0.1 to 10.0.0.4, without our packages; admin reaches the others by ssh."""
+    network = Network(4)
+    site = {
+        name: make(name, host) for name, host in zip(("m1", "m2", "m3", "admin"), network.hosts, strict=True)
+    }
+    key = site["admin"].shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key && cat /etc/ssh/key.pub")
+    client = "IdentityFile /etc/ssh/key\nStrictHostKeyChecking accept-new\nLogLevel error\n"
+    # The default method of key exchange takes a tenth of a second for each connection.
+    site["admin"].write("/etc/ssh/ssh_config.d/test.conf", f"{client}KexAlgorithms curve25519-sha256\n")
+    for name, computer in site.items():
+        computer.write("/etc/hosts", f"127.0.0.1 localhost {name}\n")
+        computer.write("/etc/apt/sources.list", "")
+        computer.write("/etc/ssh/keys", key)
+        computer.write("/etc/ssh/sshd_config.d/test.conf", "AuthorizedKeysFile /etc/ssh/keys\nUsePAM no\n")
+        computer.shell("systemctl start ssh")
+    yield site
+    network.take_down()

@@ -1,0 +1,57 @@
+- ansible.builtin.import_tasks: copy_certificates.yml
+  vars:
+    folder: /etc/etcd-py-agent/tls
+    owner: root
+    files: [ca.crt, "{{ inventory_hostname }}/agent.key", "{{ inventory_hostname }}/agent.crt"]
+
+- name: Copy the resources and templates of the agent
+  ansible.builtin.copy:
+    src: "{{ etcd_py_agent_files }}/"
+    dest: /etc/etcd-py-agent/
+    mode: "0640"
+    directory_mode: "0750"
+  when: etcd_py_agent_files | length > 0
+
+- name: Write the settings of the agent
+  ansible.builtin.template:
+    src: agent.toml.j2
+    dest: /etc/etcd-py-agent/agent.toml
+    mode: "0640"
+
+- name: Permit the agent to write to further directories
+  when: etcd_py_agent_writable | length > 0
+  block:
+    - name: Create the folder of the drop-in
+      ansible.builtin.file:
+        path: /etc/systemd/system/etcd-py-agent.service.d
+        state: directory
+        mode: "0755"
+    - name: Write the drop-in
+      ansible.builtin.copy:
+        content: "[Service]\nReadWritePaths={{ etcd_py_agent_writable | map('quote') | join(' ') }}\n"
+        dest: /etc/systemd/system/etcd-py-agent.service.d/ansible.conf
+        mode: "0644"
+
+- name: Start the agent
+  ansible.builtin.systemd:
+    name: etcd-py-agent
+    enabled: true
+    state: started
+    daemon_reload: "{{ etcd_py_agent_writable | length > 0 }}"
+
+# An agent with a wrong configuration is not restarted, so it continues with its former one.
+- name: Restart the agent after changes
+  vars:
+    unit: etcd-py-agent
+    watched: >-
+      /etc/etcd-py-agent {{ '/etc/systemd/system/etcd-py-agent.service.d' if etcd_py_agent_writable else '' }}
+      -name tls -prune -o -type f
+  ansible.builtin.shell: |
+    set -e
+    changes=$({{ _changed_since_start }} -print)
+    [ -n "$changes" ] || exit 0
+    etcd-py-agent check-config
+    systemctl restart etcd-py-agent
+    echo "$changes"
+  register: _agent_changes
+  changed_when: _agent_changes.stdout | length > 0

@@ -1,0 +1,30 @@
+- name: List the installed certificates
+  ansible.builtin.find:
+    paths: "{{ _packages | map('regex_replace', '^', '/etc/') | list }}"
+    patterns: ["*.crt", "*.key", "*.crl"]
+    recurse: true
+    get_checksum: true
+  register: _installed
+
+- name: Refuse to replace the authorities of a cluster
+  ansible.builtin.fail:
+    msg: >-
+      {{ etcd_py_pki_dir }}/ca.key is missing, but this host has certificates: expected etcd_py_pki_dir to be the folder
+      that they came from
+  when:
+    - _installed.files | selectattr('path', 'search', '/tls/ca.crt$') | list | length > 0
+    - (etcd_py_pki_dir ~ '/ca.key') is not file
+
+- name: Create and renew the certificates on the control machine
+  ansible.builtin.command:
+    argv:
+      - "{{ role_path }}/files/certificates.sh"
+      - "{{ etcd_py_pki_dir }}"
+      - "{{ etcd_py_renew_within_days }}"
+      - "{{ etcd_py_members | zip(_member_addresses) | map('join', '=') | join(' ') }}"
+      - "{{ etcd_py_agents | join(' ') }}"
+  delegate_to: localhost
+  become: false
+  run_once: true
+  register: _issued
+  changed_when: _issued.stdout == 'changed'

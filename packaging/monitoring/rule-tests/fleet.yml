@@ -1,0 +1,106 @@
+# promtool test rules fleet.yml: each alert fires for the instance "bad", and not for "good".
+rule_files: [../rules/fleet.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="etcd-py-agent", instance="bad"}', values: 0x30}
+      - {series: 'up{job="etcd-py-agent", instance="good"}', values: 1x30}
+    alert_rule_test:
+      - alertname: EtcdPyAgentDown
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad does not answer."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_store_up{job="etcd-py-agent", instance="bad"}', values: 0x30}
+      - {series: 'etcd_agent_store_up{job="etcd-py-agent", instance="good"}', values: 1x23 0x1 1x5}
+    alert_rule_test:
+      - alertname: EtcdPyAgentWithoutStore
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad does not reach the store; its files stay as they are."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="failed"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="failed"}', values: 1 0x29}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="applied"}', values: 1x30}
+    alert_rule_test:
+      - alertname: EtcdPyResourceFailed
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad cannot apply a change; the old files are in use."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="rolled_back"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="rolled_back"}', values: 1 0x29}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="applied"}', values: 1x30}
+    alert_rule_test:
+      - alertname: EtcdPyResourceRolledBack
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad has rolled a change back."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="waiting_slot"}', values: 1x70}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="waiting_slot"}', values: 0x30 1x40}
+    alert_rule_test:
+      - alertname: EtcdPyResourceStuck
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad has not finished a change for an hour."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_reload_pending{job="etcd-py-agent", instance="bad"}', values: 1x30}
+      - {series: 'etcd_agent_reload_pending{job="etcd-py-agent", instance="good"}', values: 0x20 1x10}
+    alert_rule_test:
+      - alertname: EtcdPyReloadPending
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "A service on bad does not use its new files yet."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_drifted_files{job="etcd-py-agent", instance="bad"}', values: 2x30}
+      - {series: 'etcd_agent_drifted_files{job="etcd-py-agent", instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: EtcdPyFilesDrifted
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: info, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Files on bad were changed by hand."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_reloads_total{job="etcd-py-agent", instance="bad"}', values: 0+10x30}
+      - {series: 'etcd_agent_reloads_total{job="etcd-py-agent", instance="good"}', values: 0+1x30}
+    alert_rule_test:
+      - alertname: EtcdPyFrequentReloads
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad reloads a service more than 6 times a minute."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="bad", instance="0"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="bad", instance="0", state="failed"}', values: 0x30}
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="bad", instance="1"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="bad", instance="1", state="failed"}', values: 1x30}
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="bad", instance="2"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="bad", instance="2", state="failed"}', values: 1x30}
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="good", instance="0"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="good", instance="0", state="failed"}', values: 0x30}
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="good", instance="1"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="good", instance="1", state="failed"}', values: 0x30}
+      - {series: 'etcd_agent_ready{job="etcd-py-agent", cluster="good", instance="2"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", cluster="good", instance="2", state="failed"}', values: 1x30}
+    alert_rule_test:
+      - alertname: EtcdPyFleetFails
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: bad}
+            exp_annotations: {summary: "More than half of the agents cannot apply a change."}

@@ -1,0 +1,59 @@
+# Alerts for the agents. docs/monitoring.md lists them; ../rule-tests/fleet.yml tests them.
+groups:
+  - name: etcd-py-fleet
+    rules:
+      - alert: EtcdPyAgentDown
+        expr: up{job="etcd-py-agent"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} does not answer."
+      - alert: EtcdPyAgentWithoutStore
+        expr: etcd_agent_store_up{job="etcd-py-agent"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} does not reach the store; its files stay as they are."
+      - alert: EtcdPyResourceFailed
+        expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="failed"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} cannot apply a change; the old files are in use."
+      - alert: EtcdPyResourceRolledBack
+        expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="rolled_back"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} has rolled a change back."
+      - alert: EtcdPyResourceStuck
+        expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state=~"pending|waiting_slot|applying"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} has not finished a change for an hour."
+      - alert: EtcdPyReloadPending
+        expr: etcd_agent_reload_pending{job="etcd-py-agent"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A service on {{ $labels.instance }} does not use its new files yet."
+      - alert: EtcdPyFilesDrifted
+        expr: etcd_agent_drifted_files{job="etcd-py-agent"} > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "Files on {{ $labels.instance }} were changed by hand."
+      - alert: EtcdPyFrequentReloads
+        expr: increase(etcd_agent_reloads_total{job="etcd-py-agent"}[10m]) > 60
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} reloads a service more than 6 times a minute."
+      - alert: EtcdPyFleetFails
+        expr: |-
+          count by (cluster) (sum by (cluster, instance) (etcd_agent_resources{job="etcd-py-agent", state=~"failed|rolled_back"}) > 0)
+          > count by (cluster) (etcd_agent_ready{job="etcd-py-agent"}) / 2
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than half of the agents cannot apply a change."
