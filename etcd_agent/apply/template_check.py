@@ -57,7 +57,9 @@ class _Search:
     def parse(self, name: str, source: str, known: set[str]) -> None:
         try:
             tree = self._environment.parse(source, name)
-            undeclared = _undeclared(self._environment, tree) - known - _asked_for(tree)
+            undeclared = (
+                _undeclared(self._environment, tree) - known - _asked_for(tree) - _set_in_branches(tree)
+            )
         except jinja2.TemplateSyntaxError as error:
             self.found.append(f"{name}:{error.lineno}: {explained(error)}")
             return
@@ -136,3 +138,13 @@ def _asked_for(tree: nodes.Template) -> set[str]:
     tests = (each for each in tree.find_all(nodes.Test) if each.name in ("defined", "undefined"))
     defaults = (each for each in tree.find_all(nodes.Filter) if each.name in ("default", "d"))
     return {each.node.name for each in (*tests, *defaults) if isinstance(each.node, nodes.Name)}
+
+
+def _set_in_branches(tree: nodes.Template) -> set[str]:
+    """Names that an ``if`` sets. Jinja2 counts them as undeclared, even if only that branch reads them."""
+    sets = (
+        each
+        for branch in tree.find_all(nodes.If)
+        for each in branch.find_all((nodes.Assign, nodes.AssignBlock))
+    )
+    return {name.name for each in sets for name in each.find_all(nodes.Name) if name.ctx == "store"}

@@ -64,6 +64,7 @@ FAMILIES = {
 """The sections of the help."""
 MODULES = {
     "init": "init",
+    "convert": "convert",
     "check-config": "config_check",
     "roles": "roles",
     "explain": "explain",

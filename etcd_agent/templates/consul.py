@@ -148,4 +148,5 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "byTag": _by_tag,
     "explode": _explode,
     "scratchpad": lambda: Scratch(),
+    "splitTrimmed": lambda text, separator: text.strip().split(separator) if text.strip() else [],
 }

@@ -41,6 +41,7 @@ def found(folder: Path, template: str, extra: str = "", dest: str = "out", head:
             "{{ thing | default(1) }}{% if other is defined %}{{ other }}{% endif %}{{ item }}",
             ["t:1: 'item' is"],
         ),
+        ('{% if exists("/a") %}{% set x = 1 %}{{ x }}{% endif %}', []),
         ("{% if %}", ["t:1: Expected an expression"]),
         ('{% if false %}{{ 10 ** 10 ** 10 }}{% include "a" * 10 ** 15 %}{% endif %}', []),
     ],
