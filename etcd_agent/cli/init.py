@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -279,7 +279,7 @@ def _files(
         files[path] = files[path].replace(literal(sample.templates[0]["src"]), literal(source))
         files[f"{config.template_dir}/{source}"] = template_text()
     units = _UNITS if place.is_packaged else config.confdir
-    files[f"{units}/{place.unit}.service.d/{name}.conf"] = _drop_in(name, _folders(sample))
+    files[f"{units}/{place.unit}.service.d/{name}.conf"] = _drop_in(name, sample)
     return files
 
 
@@ -294,14 +294,17 @@ def _hidden(config: AgentConfig, sample: Sample) -> list[str]:
     return [path for path in paths if path and path.startswith(_HIDDEN)]
 
 
-def _drop_in(name: str, folders: Sequence[str]) -> str:
-    """The drop-in that lets the agent's unit write to ``folders``."""
+def _drop_in(name: str, sample: Sample) -> str:
+    """The drop-in that lets the agent's unit write the sample's files and run its checks."""
     escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
-    return (
-        f"# For the resource {name}. The agent's unit can only write to the folders that it names.\n"
-        "# A file is replaced by renaming, so its folder is named, not the file.\n"
-        "[Service]\n"
-    ) + "".join(f'ReadWritePaths="-{folder.translate(escapes)}"\n' for folder in folders)
+    lines = [
+        f"# For the resource {name}. The agent's unit can only write to the folders that it names.",
+        "# A file is replaced by renaming, so its folder is named, not the file.",
+        "[Service]",
+        *(f'ReadWritePaths="-{folder.translate(escapes)}"' for folder in _folders(sample)),
+        *sample.directives,
+    ]
+    return "\n".join(lines) + "\n"
 
 
 def _write(path: str, text: str, undo: ExitStack, *, force: bool) -> str:

@@ -2,6 +2,7 @@
 
 The packages install the samples in ``conf.d``, and ``init`` adapts one of them. A sample is a valid resource
 file. Its second line describes it, and comment lines of the form ``#   /KEY=VALUE`` are keys to try it with.
+A line ``# The agent's unit needs: DIRECTIVE=VALUE`` goes into the drop-in.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from etcd_agent.errors import ConfigError
 _FOLDER = resources.files("etcd_agent") / "samples"
 _SUFFIX = ".toml.sample"
 _EXAMPLE = re.compile(r"^#   (/[^=\n]*)=(.*)$", re.MULTILINE)
+_DIRECTIVE = re.compile(r"^# The agent's unit needs: (.*)$", re.MULTILINE)
 _HEADER = re.compile(r"^#?\[", re.MULTILINE)
 _FORMATS = {".yaml": "yaml", ".yml": "yaml", ".toml": "toml", ".ini": "ini", ".env": "env"}
 """The template of the plugin "files", by the suffix of the destination."""
@@ -55,6 +57,11 @@ class Sample:
     def examples(self) -> dict[str, str]:
         """Values by absolute key."""
         return dict(_EXAMPLE.findall(self.text))
+
+    @property
+    def directives(self) -> list[str]:
+        """Lines for the section [Service] of the agent's unit."""
+        return _DIRECTIVE.findall(self.text)
 
     @property
     def unit(self) -> str | None:

@@ -123,6 +123,12 @@ def test_the_unit_of_the_plugin_systemd(tmp_path: Path, options: str) -> None:
     assert resource.plugins["systemd"]["unit"] == "db.service" and not resource.reload.configured
 
 
+def test_the_drop_in_permits_the_check_of_keepalived(tmp_path: Path) -> None:
+    assert init_in(tmp_path, "--plugin", "keepalived", "--target", f"{tmp_path}/k.conf")[0] == 0
+    drop_in = files_in(tmp_path)["etcd-py-agent.service.d/keepalived.conf"]
+    assert drop_in.endswith("\nRestrictAddressFamilies=AF_NETLINK\n")
+
+
 def test_dns_replaces_the_nodes(tmp_path: Path) -> None:
     assert (
         init_in(tmp_path, "--plugin", "none", "--target", f"{tmp_path}/a", "--srv-domain", "a.test")[0] == 0
