@@ -13,15 +13,15 @@
     msg: firewalld does not run here, so no port was opened or closed
   when: _listed.results[0].rc != 0
 
+# firewall-cmd cannot add and remove in one call.
 - name: Open the ports to their sources, and close them to former ones
   vars:
-    present: "{{ item.stdout_lines | select('match', _rule_pattern) | list }}"
-    changes: >-
-      {{ _rules | difference(present) | map('regex_replace', '^', '--add-rich-rule=') | list
-      + present | difference(_rules) | map('regex_replace', '^', '--remove-rich-rule=') | list }}
+    present: "{{ item.0.stdout_lines | select('match', _rule_pattern) | list }}"
+    rules: "{{ _rules | difference(present) if item.1 == 'add' else present | difference(_rules) }}"
+    options: "{{ rules | map('regex_replace', '^', '--' ~ item.1 ~ '-rich-rule=') | list }}"
   ansible.builtin.command:
-    argv: "{{ ['firewall-cmd'] + item.item.split() + changes }}"
-  loop: "{{ _listed.results }}"
+    argv: "{{ ['firewall-cmd'] + item.0.item.split() + options }}"
+  loop: "{{ _listed.results | product(['add', 'remove']) | list }}"
   loop_control:
-    label: "{{ item.item or 'running' }}"
-  when: item.rc == 0 and changes | length > 0
+    label: "{{ item.1 }} {{ item.0.item }}"
+  when: item.0.rc == 0 and rules | length > 0
