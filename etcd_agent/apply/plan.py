@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import difflib
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
@@ -181,13 +181,16 @@ def guard_removed(snapshot: Snapshot, manifest: Manifest, max_ratio: float) -> N
     """Refuse if more than ``max_ratio`` of the keys, and more than three, are gone at once:
     probably data loss.
     """
-    known = manifest.current.keys
+    if reason := vanished(manifest.current.keys, snapshot, max_ratio):
+        raise GuardError(f"{reason}; if that is meant: etcd-py-agent apply --force {manifest.resource}")
+
+
+def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
+    """Why ``guard_removed`` refuses the snapshot after the keys ``known``; "" if it does not."""
     gone = sum(key not in snapshot.entries for key in known)
-    if gone > max(_FEW_KEYS, max_ratio * len(known)):
-        raise GuardError(
-            f"{gone} of {len(known)} keys vanished at once (safety.max_removed_ratio = {max_ratio:g}); "
-            f"if that is meant: etcd-py-agent apply --force {manifest.resource}"
-        )
+    if gone <= max(_FEW_KEYS, max_ratio * len(known)):
+        return ""
+    return f"{gone} of {len(known)} keys vanished at once (safety.max_removed_ratio = {max_ratio:g})"
 
 
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:

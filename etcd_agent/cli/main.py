@@ -67,6 +67,7 @@ MODULES = {
     "convert": "convert",
     "check-config": "config_check",
     "roles": "roles",
+    "exec": "child",
     "explain": "explain",
     **dict.fromkeys(("plan", "put"), "preview"),
     **dict.fromkeys(("history", "apply", "rollback", "accept-cluster"), "change"),

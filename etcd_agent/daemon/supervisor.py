@@ -1,0 +1,252 @@
+"""``etcd-py-agent exec``: runs one child with keys as its environment, and tells it of changes.
+
+One loop takes everything from its inbox: the events of the followers, signals, and the end of the child. The
+child runs on with its last environment while the store is unreachable, or while its keys are refused. No
+state is kept on disk, so any number of these can run beside the agent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import os
+import queue
+import random
+import signal
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from etcd_agent.apply.plan import vanished
+from etcd_agent.daemon.environment import variables
+from etcd_agent.daemon.scheduler import Pacer
+from etcd_agent.errors import AgentError, GuardError, StoreError
+from etcd_agent.model.results import APPLIED, PassOutcome, Snapshot
+from etcd_agent.model.settings import AgentConfig, Resource, Wait
+from etcd_agent.store.follower import Store
+from etcd_agent.store.watch_groups import GroupEvent, WatchGroups
+
+logger = logging.getLogger(__name__)
+
+_STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+_FORWARDED = (*_STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGALRM)
+# A terminal sends these to its whole foreground process group.
+_OF_TERMINAL = (signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH)
+_LONGEST_WAIT_S = 1.0
+
+
+class StartError(AgentError):
+    """The child cannot be started. The exit status is a shell's: 127 if it is not found, otherwise 126."""
+
+    def __init__(self, program: str, error: OSError) -> None:
+        super().__init__(f"{program}: cannot be started: {error.strerror}")
+        self.exit_status = 127 if isinstance(error, FileNotFoundError) else 126
+
+
+@dataclass(frozen=True, slots=True)
+class Exec:
+    """The options of ``exec``. ``on_change``: "restart", "stop", "none", or a signal."""
+
+    command: tuple[str, ...]
+    prefixes: tuple[str, ...]
+    on_change: str | signal.Signals
+    kill_signal: signal.Signals
+    kill_timeout_s: float
+    wait_s: float
+    pristine: bool
+    upcase: bool
+    allowed: tuple[str, ...]
+
+
+class Child:
+    """A running command. Without a terminal it has its own process group, so that all of it can be ended."""
+
+    def __init__(self, command: tuple[str, ...], environment: dict[bytes, bytes]) -> None:
+        """Raises StartError."""
+        self.has_terminal = _is_in_foreground()
+        ignored = (signal.SIGPIPE, signal.SIGXFSZ)  # by Python, and the child would inherit that
+        try:
+            if self.has_terminal:
+                self.pid = os.posix_spawnp(command[0], command, environment, setsigdef=ignored)
+            else:
+                self.pid = os.posix_spawnp(command[0], command, environment, setsigdef=ignored, setpgroup=0)
+        except OSError as error:
+            raise StartError(command[0], error) from error
+
+    def send(self, number: signal.Signals, *, to_group: bool = False) -> None:
+        try:
+            os.kill(-self.pid if to_group and not self.has_terminal else self.pid, number)
+        except ProcessLookupError:
+            return
+        except PermissionError as error:
+            logger.error("%s cannot be sent to the child: %s", number.name, error.strerror)
+
+    def status(self) -> int | None:
+        """None while it runs; 128 + N after signal N. Also reaps the orphans that a process 1 inherits."""
+        while True:
+            pid, status = os.waitpid(-1 if os.getpid() == 1 else self.pid, os.WNOHANG)
+            if pid == 0:
+                return None
+            if pid == self.pid:
+                code = os.waitstatus_to_exitcode(status)
+                return code if code >= 0 else 128 - code
+
+    def group_lives(self) -> bool:
+        """After its end: whether processes that it has started are left in its group."""
+        with contextlib.suppress(ChildProcessError):
+            while os.waitpid(-self.pid, os.WNOHANG)[0]:
+                continue
+        try:
+            os.killpg(self.pid, 0)
+        except (ProcessLookupError, PermissionError):
+            return False
+        return True
+
+
+def _is_in_foreground() -> bool:
+    try:
+        return os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return False
+
+
+class Supervisor:
+    """``run()`` until the child ends by itself, or by a forwarded signal. For the main thread only."""
+
+    def __init__(self, config: AgentConfig, options: Exec) -> None:
+        wait = Wait(options.wait_s, 4 * options.wait_s)
+        self._resource = Resource("exec", config.source, config.prefix, options.prefixes, (), wait=wait)
+        self._config = replace(config, resources=(self._resource,), schema_prefix="")
+        self._options = options
+        self._inbox: queue.SimpleQueue[GroupEvent | signal.Signals] = queue.SimpleQueue()
+        self._groups = WatchGroups(self._inbox.put)
+        self._pacer = Pacer(self._resource, config.backend.retry, math.inf, "retry", random.random)
+        self._store = Store(config)
+        self._child: Child | None = None
+        self._accepted: Snapshot | None = None
+        self._values: dict[bytes, bytes] = {}
+        self._kill_at: float | None = None  # set while the child is being ended because of a change
+        self._ended: int | None = None
+        self._stopping = False
+        self._refusal = ""
+
+    def run(self) -> int:
+        """Returns the child's exit status. Raises StoreError, GuardError or StartError if it cannot start."""
+        give_up_at = time.monotonic() + self._config.start_grace_s
+        with self._signals(), contextlib.closing(self._store):
+            self._groups.follow(self._config, self._store)
+            try:
+                while (status := self._turn()) is None:
+                    if self._child is None and self._groups.trouble and time.monotonic() > give_up_at:
+                        raise StoreError(f"{self._groups.trouble}; the command was not started")
+                return status
+            finally:
+                self._groups.stop()
+
+    @contextlib.contextmanager
+    def _signals(self) -> Iterator[None]:
+        previous = {
+            number: signal.signal(number, lambda number, frame: self._inbox.put(signal.Signals(number)))
+            for number in (*_FORWARDED, signal.SIGCHLD)
+        }
+        try:
+            yield
+        finally:
+            for number, handler in previous.items():
+                signal.signal(number, handler)
+
+    def _turn(self) -> int | None:
+        """Returns the exit status at the end."""
+        due_in_s = self._pacer.due_at() - time.monotonic() if self._kill_at is None else 0.05
+        with contextlib.suppress(queue.Empty):
+            message = self._inbox.get(timeout=max(0.0, min(due_in_s, _LONGEST_WAIT_S)))
+            if not isinstance(message, signal.Signals):
+                if self._groups.take(message):
+                    self._pacer.changed(time.monotonic())
+            elif self._child is not None:
+                self._forward(self._child, message)
+            elif message in _STOPPING:
+                return 128 + message
+        now = time.monotonic()
+        self._groups.relist_if_due(now, self._config.interval_s)
+        self._groups.check_troubles(now)
+        if self._child is not None and self._ended is None:
+            self._ended = self._child.status()
+        if self._kill_at is not None:
+            return self._replace_child(now)
+        if self._ended is None and self._pacer.due_at() <= now:
+            self._pass(now)
+        return self._ended
+
+    def _forward(self, child: Child, number: signal.Signals) -> None:
+        # A child may survive SIGINT, so a signal only cancels a restart that is under way, and SIGTERM all.
+        self._stopping |= number is signal.SIGTERM or (number in _STOPPING and self._kill_at is not None)
+        has_it = child.has_terminal and number in _OF_TERMINAL
+        if number is not signal.SIGCHLD and not has_it and self._ended is None:
+            child.send(number)
+
+    def _pass(self, now: float) -> None:
+        """Read the keys, and act if the variables differ."""
+        self._pacer.started(now)
+        try:
+            snapshot = self._groups.reader(self._resource, self._store)()
+            if snapshot is None:
+                return
+            values = self._variables(snapshot)
+        except AgentError as error:
+            if self._child is None:
+                raise
+            if str(error) != self._refusal:
+                logger.error("%s; the child keeps its environment", error)
+            self._refusal = str(error)
+            self._pacer.failed(now)
+            return
+        self._pacer.succeeded(now, PassOutcome(APPLIED, snapshot.revision), complete=True)
+        is_changed = values != self._values
+        self._accepted, self._values, self._refusal = snapshot, values, ""
+        action = self._options.on_change
+        if self._child is None:
+            self._start()
+        elif is_changed and action != "none" and not self._stopping:
+            logger.info("keys changed at revision %d: %s", snapshot.revision, getattr(action, "name", action))
+            if isinstance(action, signal.Signals):
+                self._child.send(action)
+            else:
+                self._child.send(self._options.kill_signal, to_group=True)
+                self._kill_at = now + self._options.kill_timeout_s
+
+    def _variables(self, snapshot: Snapshot) -> dict[bytes, bytes]:
+        """Raises GuardError; the guards of ``[safety]`` hold as they do for files."""
+        before, safety, options = self._accepted, self._config.safety, self._options
+        if before is not None:
+            if snapshot.cluster_id != before.cluster_id and not safety.accept_cluster:
+                raise GuardError(f"another cluster answers: {snapshot.cluster_id:x}")
+            if reason := vanished(before.entries, snapshot, safety.max_removed_ratio):
+                raise GuardError(reason)
+        prefixes = [self._config.prefix + prefix for prefix in options.prefixes]
+        found = variables(snapshot.entries, prefixes, upcase=options.upcase, allowed=options.allowed)
+        for key in found.left_out:
+            if before is None or key not in before.entries:
+                logger.warning("key %r is left out: its variable could load code (see --allow)", key)
+        return found.values
+
+    def _replace_child(self, now: float) -> int | None:
+        """Wait until the old child and its group have ended, then start the next one."""
+        assert self._child is not None and self._kill_at is not None
+        is_late = now >= self._kill_at
+        if self._ended is None or self._child.group_lives():
+            if is_late:
+                self._child.send(signal.SIGKILL, to_group=True)
+            if self._ended is None or not is_late:
+                return None
+        if self._stopping or self._options.on_change == "stop":
+            return self._ended
+        self._start()
+        return None
+
+    def _start(self) -> None:
+        inherited = {} if self._options.pristine else dict(os.environb)
+        self._child = Child(self._options.command, inherited | self._values)
+        self._kill_at = self._ended = None
+        logger.debug("started the child %d with %d variables from keys", self._child.pid, len(self._values))
