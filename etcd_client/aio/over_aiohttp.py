@@ -10,6 +10,7 @@ from typing import Any
 
 from etcd_client.connection.tls import LiveContext, Tls
 from etcd_client.connection.transport import (
+    EXPECTS_TLS,
     AsyncResponse,
     ConnectFailed,
     ConnectionLost,
@@ -119,6 +120,8 @@ def _translated(error: Exception) -> TransportError:
         return ConnectFailed("timed out")
     if isinstance(error, aiohttp.ClientConnectorError | aiohttp.InvalidURL):
         return ConnectFailed(text)
+    if isinstance(error, aiohttp.ClientResponseError) and r"b'\x15\x03" in error.message:  # an alert of TLS
+        return ConnectFailed(EXPECTS_TLS)
     if isinstance(error, TimeoutError):
         return IdleTimeout("no answer within the time allowed")
     return ConnectionLost(text)

@@ -11,6 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
+EXPECTS_TLS = "the server expects TLS; use an endpoint with https"
+
 
 class TransportError(Exception):
     """No complete answer came back."""
@@ -57,7 +59,7 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
 def expected_tls(error: BaseException) -> ConnectFailed | None:
     """The error for an answer that `http.client` could not read because it is an alert of TLS, else None."""
     if str(getattr(error, "line", "")).startswith("\x15\x03"):
-        return ConnectFailed("the server expects TLS; use an endpoint with https")
+        return ConnectFailed(EXPECTS_TLS)
     return None
 
 

@@ -134,6 +134,7 @@ def test_why_there_is_no_connection(server: Server, authority: Issuer, tmp_path:
 
     async def main() -> None:
         assert await refusal(f"127.0.0.1:{free_ports(1)[0]}") == "cannot connect: Connection refused"
+        assert "the server expects TLS" in await refusal(server.address)
         assert "issuer" in await refusal(server.url, ca_file=Issuer(tmp_path, "other").ca)
         assert "other.example" in await refusal(server.url, server_name="other.example")
 
