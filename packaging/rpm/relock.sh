@@ -24,7 +24,7 @@ beside() {
     done
 }
 
-linux='--python-platform x86_64-manylinux2014'
+linux='--python-platform x86_64-manylinux_2_28'
 # shellcheck disable=SC2046,SC2086
 {
     pin requirements.txt ../../pyproject.toml $linux

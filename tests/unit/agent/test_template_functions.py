@@ -167,6 +167,12 @@ def test_regular_expressions_match_like_those_of_python() -> None:
             assert FUNCTIONS["regexReplaceAll"](pattern, text, "-") == re.sub(pattern, "-", text)
 
 
+def test_empty_matches_are_those_of_go() -> None:
+    assert FUNCTIONS["regexReplaceAll"]("a*", "baaß€c", "-") == "-b-ß-€-c-"
+    assert FUNCTIONS["regexSplit"]("", "aß€") == ["a", "ß", "€"]
+    assert FUNCTIONS["regexFind"](r"\p{Greek}+", "a βγ") == "βγ"
+
+
 def test_any_pattern_is_used_or_refused() -> None:
     chance = random.Random(2)
     parts = [*"ab\\[]^$-(){}|*+?.,:<>0129%#dpPxQEß", "(?", "[:alpha:]", "{2}", "\\x{", "%[", "(?i)"]
