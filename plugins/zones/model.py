@@ -51,8 +51,8 @@ class Record:
 
 
 def names(view: View) -> list[str]:
-    """The names of the zones."""
-    return Records(view).children("/zones")
+    """The names of the watched zones; ``zone`` checks each."""
+    return view.ls("/zones")
 
 
 def zone(view: View, name: str) -> list[Record]:
@@ -61,6 +61,8 @@ def zone(view: View, name: str) -> list[Record]:
     if not re.fullmatch(_DOMAIN, name):
         reader.fail(top, "expected a domain in lower case, without a dot at its end")
     fields = {"ttl": 300, "contact": "hostmaster", **_TIMES, **reader.record(top, _ZONE, below=("records",))}
+    if reader.exists(f"{top}/records"):
+        reader.fail(f"{top}/records", "expected keys NAME/TYPE below it, and no value")
     origin = dns.name.from_text(name)
     records = [
         record

@@ -60,11 +60,6 @@ def _is_a_word(text: str) -> bool:
     return any(MARK in line.partition("#")[0].split() for line in re.split(r"[\n\r]", text))
 
 
-def _is_a_first_word(text: str) -> bool:
-    """For files of lines and blocks: whether the mark starts a line or follows a brace."""
-    return re.search(rf"(?:^|[{{}}])\s*{MARK} ", text, re.MULTILINE) is not None
-
-
 def _is_outside_of_quotes(text: str) -> bool:
     return MARK in re.sub(r'"(?:[^"\\]|\\.)*"', "", text)
 
@@ -152,6 +147,15 @@ _HAPROXY = _reported_by(
 )  # fmt: skip
 _SHELL = _reported_by(f"{MARK}: (?:command )?not found|^{MARK}=", "/bin/sh", "-c", '. "$0"')
 _PHP = _reported_by(f"undefined function {MARK}", "/usr/bin/php")
+_KEEPALIVED_FINDS = _reported_by(f"Unknown keyword '{MARK}", "/usr/sbin/keepalived", "-t", "-f")
+_LOGROTATE_FINDS = _reported_by(f"unknown option '{MARK}", "/usr/sbin/logrotate", "-d", "-s", "/dev/null")
+_RSYSLOG_FINDS = _reported_by(f"(?:parameter|token) '{MARK}", "/usr/sbin/rsyslogd", "-N1", "-f")
+
+
+def _is_in_rsyslog(text: str) -> bool:
+    return _is_outside_of_quotes(text) or _RSYSLOG_FINDS(text)
+
+
 _DATABASE = {
     f"/databases/app/{name}": value
     for name, value in {
@@ -252,9 +256,9 @@ CASES = (
         _begins_a_line, {"unit": "app.service"},
     ),
     Case("systemd", "environment.j2", {"/Environment/A": "b c"}, _SHELL, {"unit": "app.service"}),
-    Case("keepalived", "keepalived.conf.j2", _KEEPALIVED, _is_a_first_word, {"scripts": {"s": "/bin/true"}}),
-    Case("logrotate", "logrotate.conf.j2", _LOGROTATE, _is_a_first_word, {"scripts": {"s": "true"}}),
-    Case("rsyslog", "rsyslog.conf.j2", _RSYSLOG, _is_outside_of_quotes, {}),
+    Case("keepalived", "keepalived.conf.j2", _KEEPALIVED, _KEEPALIVED_FINDS, {"scripts": {"s": "/bin/true"}}),
+    Case("logrotate", "logrotate.conf.j2", _LOGROTATE, _LOGROTATE_FINDS, {"scripts": {"s": "true"}}),
+    Case("rsyslog", "rsyslog.conf.j2", _RSYSLOG, _is_in_rsyslog, {}),
     Case("zones", "zone.j2", _ZONES, _is_an_owner, {}, for_each="/zones/*"),
     Case("zones", "unbound.conf.j2", _ZONES, _is_outside_of_quotes, {}),
     Case("zones", "dnsmasq.conf.j2", _ZONES, _begins_a_line, {}),

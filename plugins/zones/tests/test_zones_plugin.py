@@ -174,6 +174,12 @@ def test_the_check_and_extra_lines(server: str, place: str, good: str, message: 
         write(tmp_path, server, keys, extra={place: "wrong"})
 
 
+def test_a_delegation(tmp_path: Path) -> None:
+    records = {"sub/NS": "ns.sub", "ns.sub/A": "10.0.0.1", "sub/DS": "1 13 2 " + "ab" * 32}
+    write(tmp_path, "nsd", {f"/zones/a.test/records/{key}": value for key, value in records.items()})
+    assert "\nsub.a.test. 300 IN NS ns.sub.a.test.\n" in (tmp_path / "db.a.test").read_text()
+
+
 def soa(keys: dict[str, str], **settings: Any) -> list[str]:
     values = {f"/zones/a.test/{key}": value for key, value in keys.items()}
     return (
@@ -204,6 +210,7 @@ def test_the_serial_changes_with_the_zone() -> None:
         ("records/a/A", "10.0.0.1 ; comment", "expected the data of a record"),
         ("records/a/A", "10.0.0.1\n$INCLUDE /etc/shadow", "expected the data of a record"),
         ("records/a/AAA", "::1", "did you mean .*/AAAA"),
+        ("records", "{}", "expected keys NAME/TYPE below it"),
         ("records/a", "10.0.0.1", "unknown key"),
         ("records/bank.example./A", "10.0.0.1", "relative to the zone"),
         ("records/@/CNAME", "b", "a name with a CNAME can have no other record"),
@@ -215,6 +222,12 @@ def test_the_serial_changes_with_the_zone() -> None:
 def test_wrong_keys(key: str, value: str, message: str, tmp_path: Path) -> None:
     with pytest.raises(RenderError, match=f"key /zones/a.test.*{message}"):
         write(tmp_path, "dnsmasq", {f"/zones/a.test/{key}": value})
+
+
+def test_a_resource_can_follow_some_of_the_zones() -> None:
+    keys = {"/zones/a.test/ttl": "1", "/zones/b.test/ttl": "1"}
+    text = rendered("zones", resource_of("zones", keys=("/zones/a.test",)), keys, "unbound.conf.j2")
+    assert '"a.test."' in text and "b.test" not in text
 
 
 def test_templates_that_do_not_fit_together() -> None:
