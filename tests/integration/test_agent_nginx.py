@@ -521,7 +521,7 @@ def test_sighup_loads_a_valid_configuration_and_rejects_an_invalid_one(world: Wo
         wait_for(lambda: messages.count("WATCHDOG=1") >= 3, "watchdog pings")
 
         second = world.folder / "etc/conf.d/second.toml"
-        second.write_text('[template]\nsrc = "x.j2"\ndest = "relative"\nkeys = ["/x"]\n')
+        second.write_text('[[template]]\nsrc = "x.j2"\ndest = "relative"\n[resource]\nkeys = ["/x"]\n')
         agent.send_signal(signal.SIGHUP)
         wait_for(lambda: "reload refused, the old configuration stays" in world.log, "the refusal")
         assert "second.toml:3:1: template.dest: expected an absolute path" in world.log
