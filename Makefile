@@ -42,8 +42,11 @@ rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
 deb: rpm ## build the Debian packages from the RPMs, and a signed repository of them: build/deb/repository
 	@packaging/deb/build.sh
 
-test-packages: setup-packages deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
-	@TEST_PACKAGES=1 $(PYTHON) -m pytest tests/packages
+machines: setup-packages ## build the root file system of the machines that test-packages boots (root)
+	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
+
+test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
+	@TEST_PACKAGES=1 $(PYTHON) -m pytest -n 2 --dist loadfile --durations 10 tests/packages
 
 proto: setup-test ## generate the message classes from etcd_server/api/proto/*.proto
 	@$(PYTHON) -m tools.generate_messages
@@ -51,4 +54,4 @@ proto: setup-test ## generate the message classes from etcd_server/api/proto/*.p
 clean: ## remove what was built
 	rm -rf .venv build wire/target benchmarks/loadgen/target $(WIRE)
 
-.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm deb test-packages proto clean
+.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm deb machines test-packages proto clean

@@ -70,7 +70,8 @@ class Computer:
         with open(self._folder / "console", "ab") as console:
             self._process = subprocess.Popen(
                 ["sh", "-c", joined, "sh", "systemd-nspawn", "--quiet", f"--directory={self.root}",
-                 f"--machine={self.name}", "--register=no", "--keep-unit", network, "--boot",
+                 f"--machine={self._cgroup.name}", f"--hostname={self.name}",
+                 "--register=no", "--keep-unit", network, "--boot",
                  "--console=pipe", "--resolv-conf=off", "--timezone=off", "--link-journal=no",
                  *RIGHTS, *shared],
                 stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import doctest
 import re
 import shutil
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -62,7 +63,7 @@ def test_the_first_hour(
             for each in [at_once.submit(follow, site[name], block.text) for name in PLACES[block.before]]:
                 each.result()
     with capsys.disabled():
-        print(f"\ndocs/first-hour.md took {time.monotonic() - began:.0f} s")
+        print(f"\ndocs/first-hour.md took {time.monotonic() - began:.0f} s", file=sys.stderr)
 
 
 def test_the_monitoring(site: dict[str, Computer]) -> None:
