@@ -19,7 +19,7 @@ from etcd_agent.errors import ConfigError, FilesError, RenderError, printable
 @click.option("--output", metavar="DIR", default="converted", show_default=True, help="where to write")
 @click.option("--force", is_flag=True, help="replace files that exist in the output folder")
 def convert(program: str, source: str, output: str, force: bool) -> None:
-    """Translate the configuration and the Go templates of confd or consul-template.
+    """Translate the files of confd or consul-template.
 
     The files in DIR stay unchanged. Exit status 3 if something must be translated by hand.
 
