@@ -87,7 +87,9 @@ def _node(text: str) -> str:
 @click.argument("command", metavar="COMMAND [ARGUMENT]...", nargs=-1, required=True)
 @click.pass_context
 def exec(context: click.Context, /, nodes: tuple[str, ...], **options: Any) -> None:
-    """Run a command with keys as its environment, and restart it when they change.
+    """Run a command with keys as its environment.
+
+    The command is restarted when they change.
 
     /app/db/host below --prefix /app is DB_HOST. Signals are forwarded to the command, and its exit status is
     the agent's. agent.toml names the store; it may be missing.

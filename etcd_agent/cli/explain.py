@@ -45,11 +45,15 @@ class TemplateUse:
 
 @dataclass(frozen=True, slots=True)
 class ResourceUse:
-    """``follows`` are those of the resource's absolute ``keys`` that meet the key."""
+    """``follows`` are those of the resource's absolute ``keys`` that meet the key.
+
+    ``trigger`` is the absolute key whose put applies the resource, if it has one.
+    """
 
     name: str
     source: str
     follows: Sequence[str]
+    trigger: str | None
     templates: Sequence[TemplateUse]
 
 
@@ -144,7 +148,8 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
             with progress(f"rendering {resource.name}"):
                 snapshot = store.read(resource.ranges)
                 templates = list(_templates(applier, resource, snapshot, key))
-            resources.append(ResourceUse(resource.name, resource.source, follows, templates))
+            trigger = resource.trigger and resource.prefix + resource.trigger
+            resources.append(ResourceUse(resource.name, resource.source, follows, trigger, templates))
             followed |= {name: entry.mod_revision for name, entry in snapshot.entries.items()}
     revisions = followed if resources else _revisions(store, key)
     found = [revision for name, revision in (revisions or {}).items() if in_subtree(name, key)]
@@ -177,6 +182,8 @@ def _lines(config: AgentConfig, found: Explanation) -> Iterator[str]:
     for resource in found.resources:
         follows = ", ".join(top or "/" for top in resource.follows)
         yield f"resource {click.style(resource.name, bold=True)} follows {follows} ({resource.source})"
+        if resource.trigger:
+            yield f"  it is applied only when {resource.trigger} is put"
         for template in resource.templates:
             files = ", ".join(template.files[:_MOST_FILES])
             if len(template.files) > _MOST_FILES:

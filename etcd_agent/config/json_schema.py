@@ -2,7 +2,8 @@
 
 A loader reads a minimal file while each ``Table`` records which keys it is asked for, and with which
 converter. So a new setting is in the schema as soon as the loader reads it. A schema may accept more than the
-loader, such as two settings that exclude each other, but never less.
+loader, such as two settings that exclude each other. It accepts less only where ``confd_file`` rewrites a
+file before the loader reads it: confd's other spellings are not in the schemas.
 """
 
 from __future__ import annotations

@@ -132,7 +132,9 @@ def test_put_refuses_what_would_fail(
 def test_explain(agent: tuple[str, ...], client: Client, tmp_path: Path) -> None:
     each = '[[template]]\ncontents = "{{ item.value }}"\nfor_each = "/up/*"\n'
     each += f'dest = "{tmp_path}/{{{{ item.name }}}}"\n'
-    write_tree(tmp_path, {"conf.d/ups.toml": f'[resource]\nprefix = "/app"\nkeys = ["/up"]\n{each}'})
+    write_tree(
+        tmp_path, {"conf.d/ups.toml": f'[resource]\nprefix = "/app"\nkeys = ["/up"]\ntrigger = "/go"\n{each}'}
+    )
     for name in "ab":
         client.put(f"/app/up/{name}", "hidden")
     reporter = StoreReporter(replace(load(agent[1]), host_id="web1"), client)
@@ -144,6 +146,7 @@ def test_explain(agent: tuple[str, ...], client: Client, tmp_path: Path) -> None
     finally:
         reporter.close()
     assert status == 0 and "hidden" not in output and "secret" not in output
+    assert "  it is applied only when /app/go is put\n" in output
     assert f"  ignores it  app.j2 -> {tmp_path}/app\n" in output
     assert f"}}}} -> {tmp_path}/a\n" in output and "  reads it  " in output
     assert output.splitlines()[-1].split() == ["web1", "yes", "ups", "APPLIED", "0"]
