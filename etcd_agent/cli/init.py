@@ -29,7 +29,7 @@ from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
 
 _UNITS = "/etc/systemd/system"
-_HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")
+_HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 """Folders that the unit does not see, because of ProtectHome= and PrivateTmp=."""
 _NO_PLUGIN = "none"
 _LOCAL_STORE = "http://127.0.0.1:2379"
@@ -291,7 +291,7 @@ def _hidden(config: AgentConfig, sample: Sample) -> list[str]:
     """Files that work on the command line, but not in the unit."""
     known = config.credentials
     paths = (known.client_cakeys, known.client_cert, known.client_key, known.password_file, sample.target)
-    return [path for path in paths if path and path.startswith(_HIDDEN)]
+    return [path for path in paths if path and any(map(Path(path).is_relative_to, _HIDDEN))]
 
 
 def _drop_in(name: str, sample: Sample) -> str:

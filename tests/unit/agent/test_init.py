@@ -60,7 +60,7 @@ def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
 ) -> None:
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
     monkeypatch.setattr(init, "_UNITS", f"{tmp_path}/units")
-    monkeypatch.setattr(init, "_HIDDEN", (f"{tmp_path}/ca",))
+    monkeypatch.setattr(init, "_HIDDEN", (f"{tmp_path}/ca.crt",))
     monkeypatch.chdir(tmp_path)
     write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
     (tmp_path / "a.key").chmod(0o600)
