@@ -8,7 +8,8 @@
 %global __os_install_post %{nil}
 %global _build_id_links none
 # Samples and manual pages name the folder of the guides, so it has no version, whatever rpm builds this.
-%global _docdir_fmt %%{NAME}
+# Not a global: that would be expanded at once, to the name of the main package.
+%define _docdir_fmt %%{NAME}
 # What is private is not offered to others, and not asked of them.
 %global __provides_exclude_from ^%{private}/.*$
 %global __requires_exclude ^lib(crc32c|python)[-.0-9a-z]*\\.so.*$
