@@ -279,10 +279,7 @@ class Executor:
         for dest in written:
             self._make_directories(resource, content, dest)
         self._files.prepare(written)
-        changed = [
-            self._files.commit(dest, state, in_place=self._in_place(resource, content, dest))
-            for dest, state in written.items()
-        ]
+        changed = self._files.commit_all(written, lambda dest: self._in_place(resource, content, dest))
         removed = [dest for dest in states if dest not in written]
         for dest in removed:
             self._files.remove(dest)

@@ -37,7 +37,7 @@ _KEPT_ATTRIBUTES = (_LABEL, "security.SMACK64", "system.posix_acl_access")
 _KEPT_PREFIX = "user."
 # The files that one pass keeps open until they are synced.
 _BATCH_FILES = 64
-_SYNCS_AT_ONCE = 16
+_WAITS_AT_ONCE = 16
 
 
 def temporary_path(path: str) -> str:
@@ -110,7 +110,7 @@ class FileSystem:
         if len(items) <= _BATCH_FILES:
             self._prepare(items, map)
             return
-        with ThreadPoolExecutor(_SYNCS_AT_ONCE, "sync") as pool:  # the kernel combines concurrent syncs
+        with ThreadPoolExecutor(_WAITS_AT_ONCE, "sync") as pool:  # the kernel combines concurrent syncs
             for at in range(0, len(items), _BATCH_FILES):
                 self._prepare(items[at : at + _BATCH_FILES], pool.map)
 
@@ -139,6 +139,27 @@ class FileSystem:
         except OSError as error:
             return error
         return None
+
+    def commit_all(self, files: Mapping[str, FileState], in_place: Callable[[str], bool]) -> list[str]:
+        """``commit`` each file, in order.
+
+        Freeing the blocks of a replaced file can wait for the disk, and it happens when the file is last
+        closed. So with many files the old ones stay open during their renames, and threads close them.
+        """
+        if len(files) <= _BATCH_FILES:
+            return [self.commit(path, state, in_place=in_place(path)) for path, state in files.items()]
+        items, changed = list(files.items()), []
+        with ThreadPoolExecutor(_WAITS_AT_ONCE, "close") as pool:
+            for at in range(0, len(items), _BATCH_FILES):
+                old: list[int] = []
+                try:
+                    for path, state in items[at : at + _BATCH_FILES]:
+                        with contextlib.suppress(OSError):  # there may be no old file
+                            old.append(os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC))
+                        changed.append(self.commit(path, state, in_place=in_place(path)))
+                finally:
+                    list(pool.map(os.close, old))
+        return changed
 
     def sync_above(self, files: Iterable[str]) -> None:
         """Make the renames and removals of these paths durable: sync each of their directories once."""
