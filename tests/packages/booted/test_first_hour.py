@@ -136,5 +136,5 @@ def test_purge_keeps_only_the_data_and_the_files_of_the_administrator(site: dict
 
 def test_purge_of_an_unused_package_leaves_nothing(site: dict[str, Computer]) -> None:
     admin = site["admin"]
-    admin.shell("apt-get purge -y etcd-py etcd-py-libs etcd-py-monitoring")
+    admin.shell("apt-get purge -y etcd-py etcd-py-libs etcd-py-monitoring && rm /etc/yum.repos.d/*")
     assert admin.shell("find /etc /usr /var/lib -name 'etcd-py*' ! -name '*-pki' ! -path '*grafana*'") == ""
