@@ -366,9 +366,8 @@ def test_links_have_a_target(path: str) -> None:
 @pytest.mark.parametrize("path", DOCUMENTS)
 def test_mentioned_files_exist(path: str) -> None:
     """Paths in backticks that begin with a folder of the repository."""
-    folders = "|".join(
-        each.name for each in ROOT.iterdir() if each.is_dir() and not each.name.startswith(".")
-    )
+    present = {each.name for each in ROOT.iterdir() if each.is_dir() and not each.name.startswith(".")}
+    folders = "|".join(present - {"build"})  # What it has depends on the targets that were made.
     for name in re.findall(rf"`((?:{folders})/[\w./*-]+)`", read(path)):
         assert any(ROOT.glob(name.rstrip("/").replace("NAME", "*"))), name
 

@@ -21,12 +21,14 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from etcd_agent.disk import paths
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
+
+if TYPE_CHECKING:
+    from concurrent.futures import ThreadPoolExecutor
 
 logger = logging.getLogger(__name__)
 
@@ -110,7 +112,7 @@ class FileSystem:
         if len(items) <= _BATCH_FILES:
             self._prepare(items, map)
             return
-        with ThreadPoolExecutor(_WAITS_AT_ONCE, "sync") as pool:  # the kernel combines concurrent syncs
+        with _threads("sync") as pool:  # the kernel combines concurrent syncs
             for at in range(0, len(items), _BATCH_FILES):
                 self._prepare(items[at : at + _BATCH_FILES], pool.map)
 
@@ -149,7 +151,7 @@ class FileSystem:
         if len(files) <= _BATCH_FILES:
             return [self.commit(path, state, in_place=in_place(path)) for path, state in files.items()]
         items, changed = list(files.items()), []
-        with ThreadPoolExecutor(_WAITS_AT_ONCE, "close") as pool:
+        with _threads("close") as pool:
             for at in range(0, len(items), _BATCH_FILES):
                 old: list[int] = []
                 try:
@@ -396,3 +398,10 @@ def _attributes(place: paths.Place) -> dict[str, bytes]:
         if error.errno in (errno.ENOENT, errno.ENODATA, errno.ENOTSUP):
             return {}
         raise
+
+
+def _threads(name: str) -> ThreadPoolExecutor:
+    """For waits for the disk. Only large changes need them, so the import is here."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    return ThreadPoolExecutor(_WAITS_AT_ONCE, name)
