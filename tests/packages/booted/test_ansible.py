@@ -117,3 +117,11 @@ def test_a_run_with_changes_ends_at_the_member_that_does_not_return(
     assert site["m1"].read("/etc/etcd-py/tls/server.crt") != certificate
     site["m1"].shell("openssl x509 -checkend 8640000 -in /etc/etcd-py/tls/server.crt")
     admin.wait_for(f"{CONTROL} put /motd again")
+
+
+def test_missing_authorities_are_not_replaced(admin: Computer) -> None:
+    said = play(
+        admin, "-e etcd_py_pki_dir=/srv/other -l m1 --start-at-task 'List the installed certificates'"
+    )
+    assert "/srv/other/ca.key is missing" in said and counts(said, "failed") == [1], said
+    admin.refuses("ls /srv/other")
