@@ -273,9 +273,9 @@ cmd = "! grep -q FAIL {tmp_path}/a.conf || {{ cat {tmp_path}/a.conf; exit 1; }}"
         assert "exit status 1" in said[-1]
     (tmp_path / "templates/a.j2").write_text('{{ getv("/value") + 1 }} {{ json(getv("/value")) }}')
     run(SECRET)
-    (tmp_path / "templates/a.j2").write_text('{{ fail("no boolean: " ~ getv("/value")) }}')
+    (tmp_path / "templates/a.j2").write_text('{{ fail("rejected: " ~ getv("/value")) }}')
     run(f"{SECRET} no boolean")
-    assert "no boolean" in said[-1] and "***" in said[-1]
+    assert "rejected" in said[-1] and "***" in said[-1]
     (tmp_path / "templates/a.j2").write_text('new {{ getv("/value") }}')
     shown = diff(applier.plan(host.resource, snapshot({"/app/value": SECRET}, 99)))
     assert "sensitive, content not shown" in shown
