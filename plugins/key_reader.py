@@ -23,7 +23,6 @@ HOST = re.compile(
     r"(?=.{1,253}\Z)[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,62})(?:\.[A-Za-z0-9_][A-Za-z0-9_-]{0,62})*\.?"
 )
 FILE = re.compile(r"/[A-Za-z0-9._+/-]*")
-_JSON = re.compile(r"""\[\s*["\]]|[0-9]+\Z|true\Z|false\Z""")
 
 
 class Reader:
@@ -56,10 +55,6 @@ class Reader:
                 near = tables.nearest(child, names)
                 hint = f"; did you mean {top}/{near}?" if near and key != top else ""
                 self.fail(key, f"unknown key; known below {top}: {', '.join(names)}{hint}")
-
-    def sockets(self, plugin: str) -> str:
-        """The plugin's setting ``sockets``: the folder in which keys may create Unix sockets; "" for none."""
-        return str((self._view.resource.settings(plugin) or {}).get("sockets", ""))
 
     def leaf(self, key: str) -> None:
         if not self._view.exists(key) or self._view.lsdir(key) or len(self._view.ls(key)) > 1:
@@ -109,22 +104,6 @@ class Reader:
             return default
         try:
             return convert(self._view.getv(key))
-        except ValueError as error:
-            self.fail(key, str(error))
-
-    def value(self, key: str, convert: Callable[[Any], T], default: T) -> T:
-        """A plain value or JSON: ``80``, ``example.com`` and ``["80", "[::]:80"]`` are all accepted."""
-        if not self._view.exists(key):
-            return default
-        text = self._view.getv(key).strip()
-        value: Any = text
-        if _JSON.match(text):
-            try:
-                value = json.loads(text)
-            except json.JSONDecodeError as error:
-                self.fail(key, f"not JSON: {error.msg}")
-        try:
-            return convert(value)
         except ValueError as error:
             self.fail(key, str(error))
 
@@ -188,18 +167,14 @@ def port(text: str) -> int:
     return int(text)
 
 
-def unix_path(value: str) -> str:
-    if not FILE.fullmatch(value.removeprefix("unix:")):
-        raise ValueError(f"expected unix:/absolute/path, not {shown(value)}")
-    return value
+def address(value: Any, server_sockets: str = "") -> str:
+    """The address of a server: ``host:port``, ``10.0.0.1:80``, ``[::1]:80`` or ``unix:/path``.
 
-
-def address(value: Any) -> str:
-    """The address of a server: ``host:port``, ``10.0.0.1:80``, ``[::1]:80`` or ``unix:/path``."""
-    if not isinstance(value, str):
-        raise ValueError(f"expected host:port, not {shown(value)}")
-    if value.startswith("unix:"):
-        return unix_path(value)
+    Only a file's permissions protect most sockets, such as HAProxy's own, and a proxy would publish them. So
+    the path must be below the folder ``server_sockets``; "" refuses every path.
+    """
+    if isinstance(value, str) and value.startswith("unix:"):
+        return _socket_below("server_sockets", server_sockets, value)
     return host_port(value)
 
 
@@ -221,7 +196,7 @@ def listen(value: Any, sockets: str = "") -> str:
     """
     text = str(value)
     if text.startswith("unix:"):
-        return _socket_below(sockets, text)
+        return _socket_below("sockets", sockets, text)
     if text.isdecimal():
         return str(port(text))
     name, colon, number = text.rpartition(":")
@@ -237,13 +212,15 @@ def listen(value: Any, sockets: str = "") -> str:
     return f"[{ip}]:{port(number)}" if ip.version == 6 else f"{ip}:{port(number)}"
 
 
-def _socket_below(folder: str, value: str) -> str:
-    path = unix_path(value).removeprefix("unix:")
+def _socket_below(setting: str, folder: str, value: str) -> str:
+    path = value.removeprefix("unix:")
+    if not FILE.fullmatch(path):
+        raise ValueError(f"expected unix:/absolute/path, not {shown(value)}")
     if not folder:
-        raise ValueError("sockets are refused: the plugin's setting sockets names no folder for them")
+        raise ValueError(f"sockets are refused: the plugin's setting {setting} names no folder for them")
     if posixpath.normpath(path) != path or not path.startswith(folder.rstrip("/") + "/"):
         raise ValueError(
-            f"expected a socket below {folder} (the plugin's setting sockets), not {shown(value)}"
+            f"expected a socket below {folder} (the plugin's setting {setting}), not {shown(value)}"
         )
     return value
 

@@ -1,16 +1,16 @@
 """A Jinja2 sandbox whose output depends only on its input: the same keys always render to the same bytes.
 
-Non-deterministic functions (``
-
-random``, ``lipsum``) are missing, and an object's address or the order of a set is refused. A change that a
-template makes is not visible to another template, nor to its own next run. Expressions are not evaluated
-while a template is parsed, so the time for parsing depends only on the length of its text.
+Non-deterministic functions (``random``, ``lipsum``) are missing, and an object's address or the order of a
+set is refused. A change that a template makes is not visible to another template, nor to its own next run.
+Expressions are not evaluated while a template is parsed, so the time for parsing depends only on the length
+of its text.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import jinja2
@@ -45,6 +45,10 @@ class Sandbox(SandboxedEnvironment):
         super().__init__(optimized=False, **options)
         del self.filters["random"]
         del self.globals["lipsum"]
+
+    def is_safe_attribute(self, obj: Any, attr: str, value: Any) -> bool:
+        """The arguments that are bound to a function are the agent's, and all templates share them."""
+        return not isinstance(obj, partial) and super().is_safe_attribute(obj, attr, value)
 
     def getattr(self, obj: Any, attribute: str) -> Any:
         return _ordered(super().getattr(obj, attribute))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Any
 
 from etcd_agent.errors import RenderError
@@ -97,7 +97,7 @@ def _from_yaml(text: str) -> Any:
 
     try:
         return _plain(yaml.safe_load(text))
-    except (yaml.YAMLError, ValueError) as error:
+    except (yaml.YAMLError, ValueError, KeyError, AttributeError) as error:  # the last two: wrong tags
         mark = getattr(error, "problem_mark", None)
         raise RenderError(f"fromYaml: not YAML{f' at line {mark.line + 1}' if mark else ''}") from error
 
@@ -110,8 +110,12 @@ def _plain(value: Any) -> Any:
         return {name: _plain(each) for name, each in value._asdict().items()}
     if isinstance(value, Mapping):
         return {name: _plain(value[name]) for name in sorted(value, key=str)}
-    if isinstance(value, list | tuple | set):
-        return [_plain(each) for each in (sorted(value, key=str) if isinstance(value, set) else value)]
+    if isinstance(value, set):
+        return _plain(sorted(value, key=str))
+    if isinstance(value, list | tuple | range | Iterator | ItemsView | KeysView | ValuesView):
+        return list(map(_plain, value))
+    if callable(value) and not is_nil(value):
+        raise RenderError("a function has no text: call it")
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
         return int(value)
     return None if is_nil(value) else value if isinstance(value, int | float) else str(value)

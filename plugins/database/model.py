@@ -28,6 +28,8 @@ _FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", 
 _GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails")
 _SECTIONS = ("users", "peers")
 LEVELS = ("/pgbouncer", "/pgbouncer/users", "/pgbouncer/peers", "/databases")
+# With these settings of pgbouncer a key could write any file of its user, or make that user root.
+_HOST_SETTINGS = ("logfile", "pidfile", "unix_socket_dir", "user")
 _OPTION = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,99}")
 _CLUSTER = matching(re.compile(r"(?:/[^/\s]+)+"), "the key of a cluster, such as /service/main")
 _NUMBER = re.compile(r"[0-9]{1,5}")
@@ -188,10 +190,12 @@ class _Reader(Reader):
 
     def setting(self, key: str) -> str:
         """A setting of pgbouncer, which reads the rest of the line and trims it."""
-        value = self.text(key, _text, "")
+        name, value = key.rpartition("/")[2], self.text(key, _text, "")
+        if value and name in _HOST_SETTINGS:
+            self.fail(key, "keys cannot set this; write it as a line in the plugin's setting extra")
         if value != value.strip():
             self.fail(key, "expected a value without white space at its ends")
-        if not re.fullmatch(r"[a-z][a-z0-9_]*", key.rpartition("/")[2]):
+        if not re.fullmatch(r"[a-z][a-z0-9_]*", name):
             self.fail(key, "expected the name of a setting of pgbouncer, such as pool_mode")
         return value
 

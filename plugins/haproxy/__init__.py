@@ -47,6 +47,7 @@ class Settings:
     master_socket: str
     pid: str
     sockets: str
+    server_sockets: str
     certificates: str
     maps: str
     extra: Mapping[str, extra_lines.Lines]
@@ -68,6 +69,7 @@ def settings_of(resource: Resource) -> Settings | None:
         master_socket=table.take("master_socket", tables.optional(tables.absolute_path), ""),
         pid=table.take("pid", tables.absolute_path, "/run/haproxy.pid"),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
+        server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
         certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
         maps=table.take("maps", tables.optional(tables.absolute_path), ""),
         extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),

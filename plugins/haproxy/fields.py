@@ -118,7 +118,9 @@ SERVER_OPTIONS: Table = {
     "certificate": certificates.file("crt {}"),
 }
 SERVER: Table = {
-    "address": Field(lambda value: _socket(address(value)), required=True),
+    "address": Field(
+        lambda value, folder: _socket(address(value, folder)), required=True, setting="server_sockets"
+    ),
     "weight": Field(integer(0, 256), default=1),
     "state": Field(choice((READY, DRAIN, MAINT)), default=READY),
     "backup": Field(boolean, "backup"),

@@ -51,6 +51,7 @@ class Settings:
     pid: str
     marker: str
     sockets: str
+    server_sockets: str
     certificates: str
     caches: str
     logs: str
@@ -72,6 +73,7 @@ def settings_of(resource: Resource) -> Settings | None:
         pid=table.take("pid", tables.absolute_path, "/run/nginx.pid"),
         marker=table.take("marker", tables.optional(_marker_address), ""),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
+        server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
         certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
         caches=table.take("caches", tables.optional(tables.absolute_path), ""),
         logs=table.take("logs", tables.optional(tables.absolute_path), ""),

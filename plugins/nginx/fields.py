@@ -78,7 +78,7 @@ def map_entry(match: str, value: str) -> Directive:
 
 
 UPSTREAM_SERVER: Table = {
-    "address": Field(address, "{}", required=True),
+    "address": Field(address, "{}", required=True, setting="server_sockets"),
     "weight": Field(integer(1, 65_535), "weight={}", 1),
     "max_fails": Field(integer(0, 10_000), "max_fails={}", 1),
     "fail_timeout": Field(_time, "fail_timeout={}", "10s"),

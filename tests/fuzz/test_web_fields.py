@@ -86,7 +86,7 @@ def test_the_template_refuses_what_a_field_lets_through(case: Case, monkeypatch:
     table = fields.SERVER if case.plugin == "haproxy" else fields.UPSTREAM_SERVER
     key = next(key for key in case.keys if key.endswith("/servers/a"))
     for kind, value in ((str, f"a:1; {MARK}"), (syntax.Quoted, f"a:1\n{MARK}")):
-        monkeypatch.setitem(table, "address", replace(table["address"], convert=kind))
+        monkeypatch.setitem(table, "address", replace(table["address"], convert=kind, setting=""))
         with pytest.raises(RenderError, match="takes for structure"):
             rendered(
                 case.plugin, resource_of(case.plugin, case.settings), {**case.keys, key: value}, case.template

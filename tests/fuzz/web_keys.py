@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.web_site import flat
 
 FOLDERS = {name: f"/nowhere/{name}" for name in ("sockets", "certificates", "caches", "logs", "maps")}
+FOLDERS["server_sockets"] = "/run"
 CERTIFICATES = {"/certificates/web": "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"}
 
 _LISTENER = {

@@ -195,6 +195,14 @@ def test_users_peers_and_extra_lines() -> None:
     assert marker not in rendered("database", RESOURCE, keys, "pgbouncer.ini.j2")
 
 
+@pytest.mark.parametrize("name", ["logfile", "pidfile", "unix_socket_dir", "user"])
+def test_keys_choose_neither_the_files_that_pgbouncer_writes_nor_its_user(name: str) -> None:
+    key = f"/p/pgbouncer/{name}"
+    with pytest.raises(RenderError, match=f"{key}: .*setting extra"):
+        rendered("database", RESOURCE, {key: "/var/lib/postgresql/.profile"}, "pgbouncer.ini.j2")
+    assert f"\n{name} = \n" in rendered("database", RESOURCE, {key: ""}, "pgbouncer.ini.j2")
+
+
 def test_userlist() -> None:
     assert rendered("database", RESOURCE, POOL, "userlist.txt.j2") == '"a b" "it\'s"\n'
     clients = {**POOL, "/p/clients/web": 'w"eb', "/p/clients/adm": "\\"}

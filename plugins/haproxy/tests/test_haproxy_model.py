@@ -23,7 +23,8 @@ BASE = {
     "/ha/frontends/web/bind": "80",
     "/ha/frontends/web/backend": "app",
 }
-RESOURCE = resource_of("haproxy", {"sockets": "/run/web"}, prefix="/ha", keys=("/backends", "/frontends"))
+FOLDERS = {"sockets": "/run/web", "server_sockets": "/run/app"}
+RESOURCE = resource_of("haproxy", FOLDERS, prefix="/ha", keys=("/backends", "/frontends"))
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -48,7 +49,7 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
             "/ha/backends/app/servers/b": json.dumps(
                 {"address": "[::1]:81", "weight": 7, "state": "maint", "backup": True, "maxconn": 3}
             ),
-            "/ha/backends/app/servers/c": '{"address": "unix:/run/app.sock", "state": "drain"}',
+            "/ha/backends/app/servers/c": '{"address": "unix:/run/app/a.sock", "state": "drain"}',
             "/ha/backends/app/balance": "source",
             "/ha/backends/app/check": "/healthz",
             "/ha/backends/raw/servers/a": "10.0.0.2:443",
@@ -64,7 +65,7 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
     for line in (
         "    server a 10.0.0.1:80 weight 1 check",
         "    server b [::1]:81 weight 7 disabled check backup maxconn 3",
-        "    server c unix@/run/app.sock weight 0 check",
+        "    server c unix@/run/app/a.sock weight 0 check",
         "    bind *:80",
         "    bind unix@/run/web/http.sock",
         "    acl routes:x:host hdr(host),field(1,:),lower -m str -- files.example.com",
@@ -168,3 +169,9 @@ def test_sockets_are_only_allowed_below_the_configured_folder(path: str) -> None
         plugin_module("haproxy.model").build(
             view_of(bare, {**BASE, "/ha/frontends/web/bind": "unix:/run/web/a"})
         )
+
+
+@pytest.mark.parametrize("path", ["/run/haproxy/admin.sock", "/run/app/../haproxy/admin.sock", "/run/web/a"])
+def test_keys_cannot_publish_other_sockets_of_the_host(path: str) -> None:
+    with pytest.raises(RenderError, match=r"below /run/app \(the plugin's setting server_sockets\)"):
+        build({**BASE, "/ha/backends/app/servers/a": f"unix:{path}"})

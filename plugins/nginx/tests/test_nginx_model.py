@@ -127,13 +127,20 @@ def test_an_upstream_without_servers_matters_only_if_it_is_used() -> None:
         ("10.0.0.1:80", "10.0.0.1:80"),
         ("app.internal:65535", "app.internal:65535"),
         ("[2001:DB8::1]:80", "[2001:db8::1]:80"),
-        ("unix:/run/app.sock", "unix:/run/app.sock"),
         (" 10.0.0.1:80\n", "10.0.0.1:80"),
     ],
 )
 def test_good_addresses(address: str, wanted: str) -> None:
     values = {**BASE, "/nginx/upstreams/app/servers/a": address}
     assert f"    server {wanted} weight=1 " in render(values)
+
+
+def test_the_socket_of_a_server_must_be_below_the_configured_folder() -> None:
+    values = {**BASE, "/nginx/upstreams/app/servers/a": "unix:/run/app/a"}
+    allowed = resource({"server_sockets": "/run/app"})
+    assert "    server unix:/run/app/a weight=1 " in rendered("nginx", allowed, values, "http.conf.j2")
+    with pytest.raises(RenderError, match="the plugin's setting server_sockets names no folder"):
+        build(values)
 
 
 @pytest.mark.parametrize(

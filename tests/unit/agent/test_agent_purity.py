@@ -42,12 +42,26 @@ def render(renderer: Renderer, *texts: str, revision: int = 10, **functions: Any
         "{{ model().names|join }}",
         "{{ model()['names']|join }}",
         "{{ now() }}",
+        "{{ toJson([getv]) }}",
+        "{{ base64URLDecode.keywords.update(changed=1) }}",
+        "{{ tree['args'][0].resource.plugins }}",
     ],
 )
 def test_templates_must_not_depend_on_time_or_chance(text: str, tmp_path: Path) -> None:
     functions = {"hosts": lambda view: {"a", "b"}, "model": lambda view: {"names": frozenset("ab")}}
     with pytest.raises(RenderError, match=r"^t0\b"):
         render(Renderer(str(tmp_path)), text, **functions)
+
+
+def test_the_results_of_filters_are_lists_in_json(tmp_path: Path) -> None:
+    text = "{{ toJson([['a']|map('upper'), {'b': 1}.values(), range(2)]) }}"
+    assert render(Renderer(str(tmp_path)), text) == '[["A"],[1],[0,1]]'
+
+
+@pytest.mark.parametrize("tag", ["bool", "timestamp"])
+def test_a_wrong_tag_of_yaml_does_not_show_the_value(tag: str, tmp_path: Path) -> None:
+    with pytest.raises(RenderError, match=r"fromYaml: not YAML$"):
+        render(Renderer(str(tmp_path)), f"{{{{ fromYaml('!!{tag} Secret') }}}}")
 
 
 def test_a_value_that_looks_like_a_memory_address_is_accepted(tmp_path: Path) -> None:
