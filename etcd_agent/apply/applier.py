@@ -410,7 +410,8 @@ def _reported(resource: Resource, outcome: PassOutcome) -> PassOutcome:
 
 def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iterable[str] = ()) -> Snapshot:
     """The snapshot with some values replaced or removed, as ``plan --set`` renders it."""
-    entries = {key: entry for key, entry in snapshot.entries.items() if key not in set(removed)}
+    gone = set(removed)
+    entries = {key: entry for key, entry in snapshot.entries.items() if key not in gone}
     entries.update({key: Entry(value, snapshot.revision + 1) for key, value in values.items()})
     return replace(snapshot, entries=entries)
 

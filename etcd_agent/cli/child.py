@@ -99,6 +99,8 @@ def exec(context: click.Context, /, nodes: tuple[str, ...], **options: Any) -> N
       etcd-py-agent exec --prefix /defaults --prefix /app -- gunicorn app:main
       etcd-py-agent exec --node http://10.0.0.1:2379 --prefix /app --pristine -- env
     """
+    if not options["command"][0]:
+        raise click.BadParameter("expected the name of a program, not ''", param_hint="COMMAND")
     if common(context, "path") or common(context, "instance") or os.path.exists(DEFAULT_PATH):
         config = config_of(context)
     else:

@@ -23,7 +23,7 @@ import click
 
 from etcd_agent.cli.support import CHANGES, LoadConfig
 from etcd_agent.cli.terminal import echo, json_option, progress
-from etcd_agent.errors import ConfigError, StoreError
+from etcd_agent.errors import ConfigError, StoreError, printable
 from etcd_agent.fleet import rules
 from etcd_agent.fleet.gate import halt_group, resume_group
 from etcd_agent.fleet.report import host_key, parse
@@ -96,7 +96,7 @@ def summary(hosts: Sequence[Host]) -> str:
     states = Counter(str(report.get("state", "?")) for host in hosts for report in host.resources.values())
     alive = sum(host.about is not None for host in hosts)
     counts = ", ".join(f"{count} {state}" for state, count in states.most_common())
-    return f"{len(hosts)} hosts, {alive} alive; {sum(states.values())} resources: {counts or 'none'}"
+    return f"{len(hosts)} hosts, {alive} alive; {states.total()} resources: {printable(counts) or 'none'}"
 
 
 def rows(hosts: Sequence[Host], now: float) -> Iterator[tuple[str, ...]]:
@@ -107,13 +107,13 @@ def rows(hosts: Sequence[Host], now: float) -> Iterator[tuple[str, ...]]:
         if not host.resources:
             yield (host.name, alive, "", "", "", "", "", "has no resource")
         for name, report in host.resources.items():
-            since = float(report.get("since") or 0.0)
+            since = report.get("since")
             yield (
                 host.name,
                 alive,
                 name,
                 str(report.get("state", "?")),
-                age(now - since) if since else "",
+                age(now - since) if isinstance(since, int | float) and 0 < abs(since) < 2**63 else "",
                 str(report.get("revision", "?")),
                 str(report.get("hash", ""))[:8],
                 _note(report),
@@ -124,13 +124,14 @@ def _note(report: Mapping[str, Any]) -> str:
     notes = [str(report.get("error") or "")]
     if report.get("reload_pending"):
         notes.append("reload pending")
-    if report.get("drift"):
+    if isinstance(report.get("drift"), list | tuple) and report["drift"]:
         notes.append(f"changed externally: {', '.join(map(str, report['drift']))}")
     return "; ".join(note for note in notes if note)
 
 
 def table(cells: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Aligned columns; the last one runs on."""
+    """Aligned columns; the last one runs on. Control characters in the reports of hosts are escaped."""
+    cells = [[printable(text) for text in row] for row in cells]
     widths = [max(len(row[column]) for row in cells) for column in range(len(cells[0]) - 1)]
     for number, row in enumerate(cells):
         padded = [text.ljust(width) for text, width in zip(row, widths, strict=False)]
@@ -402,4 +403,6 @@ def _paths(config: AgentConfig, group: str | None) -> Paths:
     name = group or config.rollout.group
     if not name:
         raise ConfigError(f"{config.source} names no rollout.group; expected GROUP")
+    if not name.isprintable():
+        raise ConfigError(f"GROUP: expected a printable name, not {name!r}")
     return Paths(config.rollout.prefix, name)

@@ -73,6 +73,17 @@ class Change:
         return [*self.values, *self.deleted]
 
 
+def _change(settings: Sequence[str], deleted: Sequence[str]) -> Change:
+    """The change that a command line asks for. Raises ConfigError."""
+    values = dict(map(setting, settings))
+    for key in deleted:
+        if not key.startswith("/"):
+            raise ConfigError(f"--delete: expected an absolute key, not {key!r}")
+        if key in values:
+            raise ConfigError(f"{key!r} is both written and deleted: expected one of the two")
+    return Change(values, deleted)
+
+
 @dataclass(frozen=True, slots=True)
 class Preview:
     """What an apply would do to one resource.
@@ -291,7 +302,7 @@ def plan(
     """
     config = _as_host(load_config(), host, labels)
     logs.set_up("warning", "text")
-    change = Change(dict(map(setting, settings)), deleted)
+    change = _change(settings, deleted)
     with store_of(config) as store:
         found = previews(config, store, selected(config, names), change, check=check)
     unread_keys = _warn_of_unread(config, change)
@@ -336,7 +347,7 @@ def put(
     """
     config = load_config()
     logs.set_up("warning", "text")
-    change = Change(dict(map(setting, settings)), deleted)
+    change = _change(settings, deleted)
     if not change.keys:
         raise ConfigError("nothing to write: expected KEY=VALUE or --delete KEY")
     if config.backend.type == "etcd":

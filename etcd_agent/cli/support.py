@@ -168,7 +168,7 @@ def config_of(context: click.Context) -> AgentConfig:
 
 
 def complete_resource(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    """For a shell: the resources whose names start with what was typed. None if they cannot be loaded."""
+    """For a shell: the resources whose names start with what was typed; empty after an error."""
     return [each.name for each in _resources(context) if each.name.startswith(incomplete)]
 
 

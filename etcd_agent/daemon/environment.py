@@ -13,11 +13,22 @@ from typing import NamedTuple
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import Entry
 
+# Case is ignored, because some programs ignore it: npm reads npm_config_script_shell.
 _LOADS_CODE = re.compile(
-    r"(LD|BASH|GIT|GLIBC|LUA|OPENSSL|DOTNET|CORECLR)_.*|(PYTHON|PERL|RUBY).*|.*JAVA.*_OPT(ION)?S"
-    r"|NODE_(OPTIONS|PATH)|GEM_(HOME|PATH)|(CLASS|GCONV_|LOC|NLS)?PATH|(BASH|SHELL)OPTS|ENV|HOME|IFS|PS4|SHELL"
-    r"|PHPRC|PHP_INI_SCAN_DIR|ZDOTDIR"
+    # Loaders and libraries, and the folders in which programs look for code and settings.
+    r"(LD|GLIBC|MALLOC|OPENSSL|XDG)_.*|(CLASS|GCONV_|LOC|NLS)?PATH|HOME|TMPDIR|SSLKEYLOGFILE"
+    # Shells.
+    r"|BASH_.*|(BASH|SHELL)OPTS|ENV|IFS|PS[0-4]|PROMPT_COMMAND|SHELL|ZDOTDIR|(CD|F)PATH"
+    # Interpreters, and the programs that start them.
+    r"|(PYTHON|PERL|RUBY).*|(LUA|DOTNET|CORECLR|COMPLUS|BUNDLE|NPM_CONFIG|YARN|PIP|UV|ERL|UWSGI)_.*"
+    r"|.*JAVA.*_OPT(ION)?S|(JVM|MAVEN|GRADLE|CATALINA)_OPTS|JAVA_HOME|NODE_(OPTIONS|PATH)|GEM_(HOME|PATH)"
+    r"|PHPRC|PHP_INI_SCAN_DIR|GUNICORN_CMD_ARGS"
+    # Commands that other programs run, and files that name such commands.
+    r"|GIT_.*|.*(PAGER|ASKPASS)|EDITOR|VISUAL|BROWSER|LESS(OPEN|CLOSE)|TAR_OPTIONS|RSYNC_RSH"
+    r"|KUBECONFIG|AWS_CONFIG_FILE",
+    re.IGNORECASE,
 )
+_LONGEST_NAME = 1024  # the time of the match above grows with its square
 # Linux refuses a variable of 128 KiB. Its limit for all of them is 2 MiB with the usual stack.
 _MOST_BYTES = 128 * 1024 - 1
 _MOST_TOTAL_BYTES = 1024 * 1024
@@ -50,6 +61,10 @@ def variables(
                 continue
             name = re.sub(r"[^A-Za-z0-9_]", "_", key.removeprefix(f"{prefix}/"))
             name = name.upper() if upcase else name
+            if len(name) > _LONGEST_NAME:
+                raise GuardError(
+                    f"key {key[:80]!r}...: expected a name of at most {_LONGEST_NAME} characters"
+                )
             if keys.setdefault(name, key) != key:
                 raise GuardError(f"the keys {keys[name]!r} and {key!r} are both the variable {name}")
             if _LOADS_CODE.fullmatch(name) and name not in allowed:

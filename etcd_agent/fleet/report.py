@@ -256,6 +256,6 @@ def parse(value: bytes) -> dict[str, Any]:
     """The report in ``value``; ``{}`` if it is not valid."""
     try:
         document = json.loads(value)
-    except ValueError:
+    except (ValueError, RecursionError):
         return {}
     return document if isinstance(document, dict) else {}

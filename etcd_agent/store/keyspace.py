@@ -161,13 +161,18 @@ class View:
         }
 
     def _as_in_confd(self) -> dict[str, Entry]:
-        """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names."""
+        """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names.
+
+        Permissions and schemas apply to keys as they are stored. So a key with ``..`` is left out, and a
+        cleaned key never replaces the key that has this name.
+        """
         prefix, tops = self._resource.prefix, self._resource.ranges
-        found = {
-            posixpath.normpath("/" + key.removeprefix(prefix).lstrip("/")): entry
-            for key, entry in sorted(self._snapshot.entries.items())
-            if any(in_subtree(key, top) for top in tops)
-        }
+        found: dict[str, Entry] = {}
+        for key, entry in sorted(self._snapshot.entries.items()):
+            if any(in_subtree(key, top) for top in tops) and ".." not in key.split("/"):
+                name = posixpath.normpath("/" + key.removeprefix(prefix).lstrip("/"))
+                if name not in found or key == prefix + name:
+                    found[name] = entry
         return {key: found[key] for key in sorted(found)}
 
     def keys(self) -> list[str]:

@@ -111,6 +111,7 @@ def test_a_child_that_ends_at_once_or_cannot_start(tmp_path: Path, client: Clien
     assert (tmp_path / "out").read_text() == "1\n"
     for node, more, status, message in (
         (url, [f"{tmp_path}/none"], 127, "none: cannot be started: No such file"),
+        (url, [""], 2, "expected the name of a program"),
         (url, [str(tmp_path)], 126, "cannot be started: Permission denied"),
         (url, ["--on-change", "signal:X", "true"], 2, "expected a signal such as TERM"),
         ("http://127.0.0.1:1", ["true"], 4, "the command was not started"),
@@ -124,10 +125,21 @@ def test_keys_that_an_environment_cannot_hold() -> None:
     for values, message in (
         ({"/a/b-c": b"", "/a/b/c": b""}, "are both the variable B_C"),
         ({"/a/b": b"x" * 2**17}, "shorter than 128 KiB"),
+        ({"/a/" + "JAVA" * 2**15: b""}, "a name of at most 1024 characters"),
         ({f"/a/{number}": b"x" * 2**16 for number in range(16)}, "at most 1 MiB"),
     ):
         with pytest.raises(GuardError, match=message):
             variables({key: Entry(value, 1) for key, value in values.items()}, ["/a"])
+
+
+@pytest.mark.parametrize("upcase", [True, False])
+def test_keys_that_could_run_code_are_left_out(upcase: bool) -> None:
+    refused = """ld/preload path GUNICORN_CMD_ARGS UWSGI_EXEC_ASAP npm_config_script_shell BUNDLE_GEMFILE
+    PAGER MANPAGER EDITOR SSH_ASKPASS LESSOPEN PROMPT_COMMAND XDG_CONFIG_HOME TMPDIR SSLKEYLOGFILE ERL_FLAGS
+    MAVEN_OPTS TAR_OPTIONS JAVA_HOME KUBECONFIG AWS_CONFIG_FILE""".split()  # noqa: SIM905
+    plain = ["DB_HOST", "LOG_PATH", "LDAP_URL", "NODE_ENV", "AWS_REGION", "PGOPTIONS"]
+    found = variables({f"/a/{name}": Entry(b"x", 1) for name in refused + plain}, ["/a"], upcase=upcase)
+    assert set(found.values) == {name.encode() for name in plain}
 
 
 @settings(max_examples=50, deadline=None)

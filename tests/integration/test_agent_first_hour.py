@@ -155,3 +155,27 @@ def test_explain(agent: tuple[str, ...], client: Client, tmp_path: Path) -> None
     assert [each["templates"][0]["reads"] for each in document["resources"]] == [True, True]
     status, output, _ = run(*agent, "explain", "/secrte/word")
     assert status == 6 and "no resource reads this key on this host; did you mean /secret/word?" in output
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("put", "--delete", "app/port"), "expected an absolute key"),
+        (("plan", "--delete", ""), "expected an absolute key"),
+        (("put", "/app/port=1", "--delete", "/app/port"), "is both written and deleted"),
+        (("rollout", "status", "\udcff"), "expected a printable name"),
+    ],
+)
+def test_clumsy_arguments(agent: tuple[str, ...], arguments: tuple[str, ...], message: str) -> None:
+    status, output, error = run(*agent, *arguments)
+    assert (status, output) == (1, "") and message in error and error.count("\n") == 1
+
+
+def test_a_forged_report_is_only_shown(agent: tuple[str, ...], client: Client) -> None:
+    for name, since in enumerate(("x", [1], float("nan"), -1e308)):
+        report = {"keys": ["/app"], "state": "\x1b]0;title\x07", "since": since, "drift": 1}
+        client.put(f"/_agents/status/web%0A1/{name}", json.dumps(report))
+    client.put("/_agents/status/deep/app", "[" * 100_000)
+    for command in (("explain", "/app"), ("fleet",)):
+        output = run(*agent, *command)[1]
+        assert "title" in output and "\x1b" not in output and "web\n1" not in output

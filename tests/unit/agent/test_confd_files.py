@@ -83,6 +83,14 @@ def test_templates_see_keys_as_in_confd(tmp_path: Path) -> None:
         view.getv("/other")
 
 
+def test_a_key_cannot_take_the_place_of_another_by_its_spelling(tmp_path: Path) -> None:
+    lines = 'prefix = "/app"\nkeys = ["/open", "/closed"]'
+    (resource,) = load_config(tmp_path, {"app": FILE + lines}, {}).resources
+    forged = ("/app/open/../closed/a", "/app/open/../closed/b", "/app/closed/a/", "/app/closed//a")
+    view = View(resource, snapshot({"/app/closed/a": "true", **dict.fromkeys(forged, "forged")}))
+    assert view.gets("/*/*") == [("/closed/a", "true")]
+
+
 def test_a_resource_without_keys_needs_no_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     resource = f'[template]\nsrc = "a"\ndest = "{tmp_path}/a"\nkeys = []'
     config = load_config(tmp_path, {"app": resource}, {"a": '\ufeff{{ getv("/a", "none") }}'})
