@@ -243,21 +243,25 @@ class BaseClient(Scope, Generic[W]):
         body = {"revision": str(revision), "physical": physical}
         return (await self._ask("/v3/kv/compaction", body, Header.from_json)).revision
 
-    async def _grant(self, ttl_s: int, lease_id: int = 0, *, repeatable: bool = False) -> tuple[int, int]:
-        """The id and the TTL of a new lease."""
+    async def _grant(
+        self, ttl_s: int, lease_id: int = 0, *, repeatable: bool = False
+    ) -> tuple[int, int, float]:
+        """The id and the TTL of a new lease, and the earliest time of its end on the session's clock."""
         check(ttl_s=ttl_s, lease_id=lease_id)
         body = {"TTL": str(ttl_s), "ID": str(lease_id)}
+        asked_at_s = self._session.clock()
         granted = await self._ask("/v3/lease/grant", body, LeaseInfo.from_json, repeatable=repeatable)
-        return granted.lease_id, granted.ttl_s
+        return granted.lease_id, granted.ttl_s, asked_at_s + granted.ttl_s
 
-    async def _find_lease(self, lease_id: int) -> tuple[int, int]:
-        """The id and the TTL of a lease that was granted before."""
+    async def _find_lease(self, lease_id: int) -> tuple[int, int, float]:
+        """As `_grant`, for a lease that was granted before."""
         check(lease_id=lease_id)
         body = {"ID": str(lease_id)}
+        asked_at_s = self._session.clock()
         info = await self._ask("/v3/lease/timetolive", body, LeaseInfo.from_json, repeatable=True)
         if info.ttl_s < 0:
             raise NotFound("etcdserver: requested lease not found", code=5)
-        return lease_id, info.granted_ttl_s
+        return lease_id, info.granted_ttl_s, asked_at_s + info.ttl_s
 
     async def _leases(self) -> tuple[int, ...]:
         """The ids of all leases."""

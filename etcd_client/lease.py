@@ -31,12 +31,14 @@ class BaseLease(Scope):
     `lost`: an event that is set once the lease is known, or must be assumed, to be gone.
     """
 
-    def __init__(self, session: BaseSession, lease_id: int, ttl_s: int) -> None:
+    def __init__(self, session: BaseSession, lease_id: int, ttl_s: int, ends_at_s: float) -> None:
+        """ends_at_s: the earliest time, on the session's clock, at which it ends without a renewal."""
         self.lease_id = lease_id
         self.ttl_s = ttl_s
         self.lost: Flag = session.runtime.flag()
         self.last_error: EtcdError | None = None
         self._session = session
+        self._ends_at_s = ends_at_s
         self._stopping = session.runtime.flag()
         self._task: Task | None = None
         self._on_lost: Callable[[], None] | None = None
@@ -52,6 +54,7 @@ class BaseLease(Scope):
         """
         check_given(timeout_s=timeout_s)
         body = {"ID": str(self.lease_id)}
+        sent_at_s = self._session.clock()
         answer = await self._session.call_async(
             "/v3/lease/keepalive", body, repeatable=True, stream=True, timeout_s=timeout_s
         )
@@ -59,6 +62,7 @@ class BaseLease(Scope):
         if info.ttl_s <= 0:
             self.lost.set()
             raise NotFound("etcdserver: requested lease not found", code=5)
+        self._ends_at_s = sent_at_s + info.ttl_s
         return info.ttl_s
 
     async def _time_to_live(self, *, keys: bool = False) -> LeaseInfo:
@@ -114,13 +118,12 @@ class BaseLease(Scope):
     async def _keep_alive(self) -> None:
         clock = self._session.clock
         third_s = self.ttl_s / 3
-        ends_at_s, pause_s = clock() + self.ttl_s, third_s
+        pause_s = max(0.0, self._ends_at_s - 2 * third_s - clock())
         while not await self._session.runtime.wait(self._stopping, pause_s):
-            sent_at_s = clock()
             # A call that hangs must leave time for another, and must not outlast the lease.
             limit_s = min(third_s, self._session.timeout_s)
-            if sent_at_s < ends_at_s:
-                limit_s = min(limit_s, ends_at_s - sent_at_s)
+            if (left_s := self._ends_at_s - clock()) > 0:
+                limit_s = min(limit_s, left_s)
             elif self.last_error is not None:
                 self._lose()
             try:
@@ -133,7 +136,7 @@ class BaseLease(Scope):
                 if self.last_error is None:
                     logger.warning("lease %x not renewed: %s", self.lease_id, error)
                 self.last_error = error
-                pause_s, left_s = min(third_s, _AGAIN_S), ends_at_s - clock()
+                pause_s, left_s = min(third_s, _AGAIN_S), self._ends_at_s - clock()
                 if left_s > 0:
                     pause_s = min(pause_s, left_s)
                 else:
@@ -141,7 +144,7 @@ class BaseLease(Scope):
                     self._lose()
             else:
                 self.last_error = None
-                ends_at_s, pause_s = sent_at_s + self.ttl_s, third_s
+                pause_s = third_s
 
     def _lose(self) -> None:
         on_lost, self._on_lost = self._on_lost, None

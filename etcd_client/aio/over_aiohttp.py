@@ -75,7 +75,7 @@ class AiohttpTransport:
             await self._session.close()
 
     def _tls_problem(self, error: Exception, request: Request) -> str | None:
-        from etcd_client.connection.refusals import problem_of  # what connects does not pay for it
+        from etcd_client.connection.refusals import problem_of  # A slow import; failures are rare.
 
         # aiohttp's errors are subclasses of those of ssl, but lack their attributes.
         original = next(

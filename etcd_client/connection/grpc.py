@@ -26,6 +26,7 @@ from h2.settings import SettingCodes
 
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import (
+    EXPECTS_TLS,
     ConnectFailed,
     ConnectionLost,
     IdleTimeout,
@@ -103,7 +104,7 @@ def connect(
         return sock, first
     sock.close()
     if first.startswith(b"\x15\x03"):
-        raise ConnectFailed("the server expects TLS; use an endpoint with https")
+        raise ConnectFailed(EXPECTS_TLS)
     if first:
         raise OtherProtocol("the server has no HTTP/2, which gRPC needs")
     raise ConnectFailed("the server has closed the connection" + ("" if context else "; does it use https?"))
@@ -112,7 +113,7 @@ def connect(
 def _explained(error: Exception, request: Request, tls: Tls) -> str:
     if not request.url.startswith("https:"):
         return reason_of(error)
-    from etcd_client.connection import refusals  # what connects does not pay for it
+    from etcd_client.connection import refusals  # A slow import; failures are rare.
 
     return refusals.problem_of(error, request, tls) or reason_of(error)
 

@@ -101,7 +101,7 @@ class RequestsTransport:
         found = _translated(error)
         if not request.url.startswith("https:"):
             return found
-        from etcd_client.connection.refusals import problem_of  # what connects does not pay for it
+        from etcd_client.connection.refusals import problem_of  # A slow import; failures are rare.
 
         problem = problem_of(error, request, self._tls)
         return found if problem is None else ConnectFailed(problem)

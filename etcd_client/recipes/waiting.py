@@ -1,6 +1,7 @@
 """How recipes wait: read some keys, and if they are not as needed, watch for the next change and read again.
 
-A watch begins at the revision after the read, so no change is missed.
+A watch begins at the revision of the read, not at the next one: if the next one is compacted, etcd 3.4
+accepts a watch from it but omits its deletions, while it refuses a watch from an earlier revision.
 """
 
 from __future__ import annotations
@@ -73,12 +74,13 @@ class Waiting:
         if (left_s := self._left_s()) <= 0:
             raise TimedOut(f"{self._what} within {self._timeout_s:g} s")
         self._watch = watch = self._client.watch(
-            key, range_end, start_revision=revision + 1, puts=puts, deletes=deletes
+            key, range_end, start_revision=revision, puts=puts, deletes=deletes
         )
         stop_timer = None if left_s == inf else self._client._runtime.call_later(left_s, watch.cancel)
         try:
-            while self._interruption is None and (batch := await watch._next()) and not batch.events:
-                continue
+            while self._interruption is None and (batch := await watch._next()):
+                if batch.revision > revision:
+                    break
         except (Compacted, ClusterChanged):
             return  # The next read shows what has happened.
         finally:

@@ -12,6 +12,8 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from etcd_client import Client, NotFound, Unavailable
+from etcd_client.connection.runtime import finish
+from etcd_client.recipes.waiting import Waiting
 from tests.live import wait_until
 from tests.servers import Server, available_servers, etcdctl_path, start_server
 
@@ -67,6 +69,15 @@ def test_a_lock_that_is_not_free_in_time(client: Client) -> None:
             raise AssertionError("two holders")
         assert size_of(client, "job") == 1
         assert not lock.lost.is_set()
+
+
+def test_a_deletion_that_was_compacted_ends_a_wait(client: Client) -> None:
+    """etcd 3.4 accepts a watch from the revision of a compaction, but omits its deletions."""
+    read_revision = client.put("gate").revision
+    client.compact(client.delete("gate").revision, physical=True)
+    waiting = Waiting(client, "gate", LIMIT_S)
+    finish(waiting.change(read_revision, b"gate", puts=False, deletes=True))
+    assert waiting._left_s() > 0, "only the time limit has ended the wait"
 
 
 def test_the_end_of_a_lease(client: Client) -> None:

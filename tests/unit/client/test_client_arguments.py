@@ -45,7 +45,7 @@ def functions() -> Iterator[Callable[..., Any]]:
     client = fake_client(FakeTransport(a=[ok()]), A)
     service = registry.Service.__new__(registry.Service)
     config = LiveConfig.__new__(LiveConfig)
-    lease = Lease(client._session, 7, 5)
+    lease = Lease(client._session, 7, 5, 0.0)
     registration = registry.Registration(client, "k", "h:1")
     for owner in (client, lease, config, service, registration):
         for name, member in inspect.getmembers(type(owner), inspect.isfunction):
