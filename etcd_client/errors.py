@@ -34,6 +34,11 @@ api/v3rpc/rpctypes/error.go.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from etcd_client.types import Header
+
 
 class EtcdError(Exception):
     """Base of all errors of this library. One line: what happened, and at which endpoint."""
@@ -80,12 +85,20 @@ class Compacted(OutOfRange):
     """The revision asked for has been compacted away.
 
     `compact_revision` is the oldest revision still readable; 0 when the server did not say it.
+    `header` is that of the response that ended a watch; None for other requests.
     """
 
     def __init__(
-        self, text: str, *, code: int | None = 11, endpoint: str | None = None, compact_revision: int = 0
+        self,
+        text: str,
+        *,
+        code: int | None = 11,
+        endpoint: str | None = None,
+        compact_revision: int = 0,
+        header: Header | None = None,
     ) -> None:
         super().__init__(text, code=code, endpoint=endpoint)
+        self.header = header
         self.compact_revision = compact_revision
 
 

@@ -309,7 +309,8 @@ def _cancellation(result: Json, endpoint: str) -> EtcdError:
     compact_revision = int(result.get("compact_revision", 0))
     if compact_revision or "has been compacted" in reason:
         text = reason or "etcdserver: mvcc: required revision has been compacted"
-        return Compacted(text, endpoint=endpoint, compact_revision=compact_revision)
+        header = Header.from_json(result)
+        return Compacted(text, endpoint=endpoint, compact_revision=compact_revision, header=header)
     if "permission denied" in reason:
         return PermissionDenied(reason, code=7, endpoint=endpoint)
     if any(text in reason for text in TOKEN_TEXTS):

@@ -6,11 +6,14 @@ from importlib.metadata import version as version_of
 
 import click
 
+from etcd_client.ctl.settings import ignored_options
+
 ETCDCTL_VERSION = "3.7.1"
 """The version of etcdctl whose commands this program has."""
 
 
 @click.command()
+@ignored_options
 @click.pass_context
 def options(context: click.Context) -> None:
     """Show the options that all commands have.
@@ -30,6 +33,7 @@ def options(context: click.Context) -> None:
 
 
 @click.command()
+@ignored_options
 def version() -> None:
     """Print the version of etcdctl whose commands this program has, and its own.
 

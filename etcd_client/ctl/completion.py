@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from etcd_client.ctl.settings import ignored_options, taken
+
 _MOST_KEYS = 200
 _LIMIT_S = 1.0
 
@@ -17,7 +19,6 @@ def complete_key(context: click.Context, parameter: click.Parameter, incomplete:
 
     from etcd_client import ops
     from etcd_client.admin.gateway import call
-    from etcd_client.ctl.settings import taken
     from etcd_client.errors import EtcdError
 
     settings = replace(taken(dict(context.params)), command_timeout_s=_LIMIT_S, dial_timeout_s=_LIMIT_S)
@@ -39,6 +40,7 @@ def steps(incomplete: str, keys: list[bytes]) -> list[str]:
 
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish", "powershell"]))
+@ignored_options
 def completion(shell: str) -> None:
     """Print the completion script of a shell. It completes commands, options and the keys of the server.
 

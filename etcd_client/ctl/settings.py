@@ -264,6 +264,16 @@ def common_options(*, shown: bool) -> Callable[[F], F]:
     return add
 
 
+def ignored_options(command: F) -> F:
+    """Accepts the common options, as etcdctl does, for a command that has no use for them."""
+    for common in COMMON:
+        is_flag = common.kind is bool
+        command = click.option(*common.flags.split(), is_flag=is_flag, expose_value=False, hidden=True)(
+            command
+        )
+    return command
+
+
 def taken(options: dict[str, Any]) -> Settings:
     """The common options, taken out of `options`."""
     given = {common.field: options.pop(common.field, None) for common in COMMON}

@@ -191,4 +191,4 @@ def _new_member(member: dict[str, Any]) -> Iterator[str]:
         yield state
         with saved.open("w+b") as file, waiting("converting the state"):
             export.write(state, file, CLUSTER_VERSION)
-        make_member(saved, None, **member)
+        click.echo(make_member(saved, None, **member))

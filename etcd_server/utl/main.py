@@ -17,7 +17,7 @@ import click
 from etcd_server.utl.backup import backup
 from etcd_server.utl.directory import defrag, migrate
 from etcd_server.utl.options import check_bump, common_options, make_member, member_options, output_format
-from etcd_server.utl.output import Figure, write
+from etcd_server.utl.output import Figure, Unsupported, write
 from etcd_server.utl.sql import sql
 
 PROGRAM, LINK = "etcd-pyutl", "etcdutl"
@@ -140,7 +140,7 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
         if not has_checksum(file):
             raise click.ClickException("snapshot missing hash but --skip-hash-check=false")
         check_checksum(file)
-    make_member(Path(file), None, **member)
+    click.echo(make_member(Path(file), None, **member), err=True)  # etcdutl has no standard output here
 
 
 @commands.command(name="import")
@@ -166,7 +166,7 @@ def take_over(source: str, **member: Any) -> None:
             )
         path = found[0]
         log_folder = path.parents[1] / "wal"
-    make_member(path, log_folder, **member)
+    click.echo(make_member(path, log_folder, **member))
 
 
 @commands.command()
@@ -241,7 +241,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
         text = f"{error.format_message().rstrip('.')}{hint}"
         status = _status_of(error)
     except click.ClickException as error:
-        text, status = error.format_message(), FAILED
+        text, status = error.format_message(), FEATURE if isinstance(error, Unsupported) else FAILED
     except (click.Abort, KeyboardInterrupt):
         status = INTERRUPTED
     if text:

@@ -113,8 +113,8 @@ def check_bump(bump_revision: int, mark_compacted: bool) -> None:
 
 def make_member(
     file: Path, log_folder: Path | None, *, bump_revision: int, mark_compacted: bool, **member: str
-) -> None:
-    """Make the data directory of a new member from a database file of etcd, and print what it has."""
+) -> str:
+    """Make the data directory of a new member from a database file of etcd. Returns a line on what it has."""
     from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.load import Source
     from etcd_server.startup.restore import restore
@@ -125,7 +125,7 @@ def make_member(
     with BoltFile(file) as opened, waiting("writing the data directory"):
         made = restore(Source(opened), config, bump_revision, log_folder)
     loaded = made.loaded
-    click.echo(
+    return (
         f"{config.data_dir}: {made.identity}, revision {loaded.revision}, {loaded.keys} keys, "
         f"{loaded.leases} leases, {loaded.users} users"
     )

@@ -8,7 +8,14 @@ from typing import NamedTuple
 
 import click
 
-FORMATS = ("simple", "json", "fields", "table")
+FORMATS = ("simple", "json", "fields", "table", "protobuf")
+
+
+class Unsupported(click.ClickException):
+    """The command has no output in this format."""
+
+    def __init__(self, form: str) -> None:
+        super().__init__(f"{form} not supported as output format")
 
 
 class Figure(NamedTuple):
@@ -22,7 +29,9 @@ class Figure(NamedTuple):
 
 
 def write(figures: Sequence[Figure], form: str) -> None:
-    """Print the figures in one of FORMATS."""
+    """Print the figures in one of FORMATS. Raises Unsupported for "protobuf", as no message has them."""
+    if form == "protobuf":
+        raise Unsupported(form)
     if form == "json":
         click.echo(json.dumps({each.key: each.number for each in figures}, separators=(",", ":")))
     elif form == "fields":

@@ -182,6 +182,7 @@ WRITES = (
 )
 
 
+# With a real server. test_formats.py compares these, too, with fixed responses.
 _NOT_COMPARABLE = {
     # The widths of the columns follow a duration; the bytes have a revision.
     "endpoint health -w table",

@@ -17,7 +17,7 @@ from etcd_client import ops
 from etcd_client.admin.gateway import call
 from etcd_client.ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_client.ctl.completion import complete_key
-from etcd_client.ctl.formats import as_text, show
+from etcd_client.ctl.formats import as_text, show, write
 from etcd_client.ctl.moments import AT, chosen
 from etcd_client.ctl.output import show_answer
 from etcd_client.ctl.progress import waiting
@@ -246,5 +246,5 @@ def compaction(settings: Settings, *, revision: str, physical: bool) -> None:
     if not revision.isdigit():
         raise Failure(f"revision {revision!r}: expected a number")
     with settings.client() as client, waiting("compacting"):
-        done = call(client, "Compact", {"revision": revision, "physical": physical})
-    show(settings, "Compact", done, revision=revision)
+        call(client, "Compact", {"revision": revision, "physical": physical})
+    write(f"compacted revision {revision}\n")

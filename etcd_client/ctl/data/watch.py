@@ -107,6 +107,8 @@ def _follow(watch: Watch, settings: Settings, command: tuple[str, ...], *, progr
                 _run(command, revision, event)
     except Compacted as error:
         click.echo(f"watch was canceled ({error.text})", err=True)
+        last = message_of(WatchBatch(0, (), watch.cluster_id, error.header))
+        show(settings, "Watch", last | {"canceled": True, "compact_revision": error.compact_revision})
         oldest = f"; the oldest revision is {error.compact_revision}" if error.compact_revision else ""
         raise Failure(f"watch is canceled by the server{oldest}", ENDED) from None
 

@@ -159,7 +159,6 @@ def _said(template: str) -> Callable[[Message, dict[str, Any]], Lines]:
 _WITH_KEYS = {"Range": _get, "Put": _put, "DeleteRange": _delete, "Txn": _txn, "Watch": _watch}
 _LINES: dict[str, Callable[..., Lines]] = {
     **_WITH_KEYS,
-    "Compact": _said("compacted revision {revision}"),
     "LeaseGrant": _said("lease {ID:016x} granted with TTL({TTL}s)"),
     "LeaseRevoke": _said("lease {lease:016x} revoked"),
     "LeaseKeepAlive": _said("lease {ID:016x} keepalived with TTL({TTL})"),
