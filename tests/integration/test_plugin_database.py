@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import tempfile
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -341,8 +341,15 @@ def test_psql_and_pgbouncer_read_the_files(clusters: tuple[Cluster, Cluster], tm
         run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
         settings = {"listen_addr": "127.0.0.1", "listen_port": str(port), "unix_socket_dir": "",
                     "auth_type": "scram-sha-256", "auth_file": f"{run}/users"}  # fmt: skip
-        (run / "pgbouncer.ini").write_text(pool.ini(databases, model.Pool(settings, {})))
-        (run / "users").write_text(pool.userlist(databases, model.Pool(settings, {})))
+        own = model.Pool(
+            settings,
+            clients={},
+            users={},
+            peers={},
+            extra=dict.fromkeys(("databases", "users", "peers", "pgbouncer"), ()),
+        )
+        (run / "pgbouncer.ini").write_text(pool.ini(databases, own))
+        (run / "users").write_text(pool.userlist(databases, own))
         for path in (run, run / "pgbouncer.ini", run / "users"):
             postgres.give(path)
         pgbouncer = Pgbouncer(run / "pgbouncer.ini", run / "log")

@@ -148,7 +148,7 @@ def test_no_output_of_the_agent_contains_a_value(tmp_path: Path, monkeypatch: py
         try:
             with running(monkeypatch, config, store, chatty) as live:
                 wait_for(lambda: live.agent._endpoints._pages, "the pages")
-                port = live.agent._endpoints._pages.port  # type: ignore[union-attr]
+                [port] = [listener.port for listener in live.agent._endpoints._pages.values()]
                 for number, at in enumerate(OCCASIONS):
                     chatty.at = at
                     store.put({KEY: json.dumps({"password": PASSWORD, "number": number})})
