@@ -181,12 +181,7 @@ class Store:
         operations.put_bytes += sum(map(len, map(_kv, revisions)))
         operations.keys.changed += len(inserted)
         self.revision = main
-        tables.insert_revisions(revisions)
-        if inserted:
-            tables.insert_current(inserted)
-        if updated:
-            tables.update_current(updated)
-            tables.insert_history(superseded)
+        tables.put_all(revisions, inserted, updated, superseded)
         return outcomes
 
     def write(self) -> Write:
@@ -332,7 +327,7 @@ class Write:
         """Set a key. lease: 0 for none; otherwise it must exist."""
         tables, operations = self._puts, self._store.operations
         operations.puts += 1
-        packed = self._main << SUB_REVISION_BITS | len(self._events)
+        packed = pack(self._main, len(self._events))
         row = tables.current(key)
         if row is None:
             previous, create, version = 0, self._main, 1

@@ -264,7 +264,7 @@ class Node:
         log = raft.log
         return (
             log.handed_index == log.last_index
-            and not (apply and log.commit_index > log.applied_index < log.stable_index)
+            and not (apply and log.applied_index < min(log.commit_index, log.stable_index))
             and not self._save_commit
             and not (raft.messages or raft.promises or raft.read_states or raft.snapshot or raft.refused)
             and raft.leader_id == self._told_leader

@@ -39,10 +39,5 @@ class PutBuffer:
 
     def flush(self) -> None:
         """Write the puts, and forget all rows, so that the tables may be changed in other ways."""
-        tables = self._tables
-        tables.insert_revisions(self._revisions)
-        tables.insert_current(self._inserted)
-        if self._updated:
-            tables.update_current(self._updated)
-            tables.insert_history(self._superseded)
+        self._tables.put_all(self._revisions, self._inserted, self._updated, self._superseded)
         self._current, self._revisions, self._inserted, self._updated, self._superseded = {}, [], [], [], []

@@ -446,6 +446,21 @@ class KeyTables:
         """Overwritten keys: (packed revision, version, lease, key)."""
         self._executemany(_UPDATE_CURRENT, rows)
 
+    def put_all(
+        self,
+        revisions: Sequence[RevisionRow],
+        inserted: Sequence[tuple[bytes, int, int, int, int]],
+        updated: Sequence[tuple[int, int, int, bytes]],
+        superseded: Sequence[tuple[bytes, int, int, int, int]],
+    ) -> None:
+        """Write many puts. New keys are inserted first, because a later put may update one of them."""
+        self.insert_revisions(revisions)
+        if inserted:
+            self.insert_current(inserted)
+        if updated:
+            self.update_current(updated)
+            self.insert_history(superseded)
+
     def put(self, row: RevisionRow, key: bytes, create_revision: int, version: int, lease: int) -> None:
         """Write one put to `revisions`, `current` and `history`."""
         execute = self._execute
