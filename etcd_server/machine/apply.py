@@ -21,6 +21,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from etcd_server.api import errors
+from etcd_server.api.columns import Puts
 from etcd_server.api.encoding import integer_field
 from etcd_server.api.keys import NO_KEYS
 from etcd_server.api.proto import command_pb2, rpc_pb2, v2_pb2
@@ -34,7 +35,7 @@ from etcd_server.machine.hashing import KeySpaceHash, facts_hash
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
-from etcd_server.machine.mvcc import Operations, Outcome, Store
+from etcd_server.machine.mvcc import PUT_FIELDS, Operations, Outcome, Store
 from etcd_server.machine.observer import Observer
 from etcd_server.machine.range_stream import Part, Rest
 from etcd_server.machine.reading import LongOutcome, LongRead
@@ -51,6 +52,8 @@ _HASHED_ROWS, _HASHED_BYTES = 10_000, 16 * 1024 * 1024
 # In the units of storage/tables/limit.py: about 2 ms for one read, and 10 ms for all reads of a turn.
 LONGEST_READ = 10
 LONGEST_READS = 50
+LONGEST_READ_BESIDE_OTHERS = 1
+"""While other threads answer long reads, the next one is probably long too, and the attempt is wasted."""
 VALUES_BYTES = 8 * 1024 * 1024
 """The limit for reads of single keys in a turn: a client can request thousands of large values at once."""
 
@@ -85,6 +88,7 @@ class Machine:
         self._v2_counts = Counter[str]()
         self.observer = Observer()
         """Replaced by the runtime, to measure durations."""
+        self._longest_read = LONGEST_READ
         self._left_for_reads: float = inf
         self._left_for_values: float = inf
         self.reopen()
@@ -132,7 +136,7 @@ class Machine:
 
     # --- the log ----------------------------------------------------------------------------------
 
-    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command] | Puts) -> list[Outcome]:
         """Apply the commands of the entry at `index`; returns their outcomes, or none
         if it was applied before.
 
@@ -144,7 +148,7 @@ class Machine:
         try:
             self.database.begin()
             self.observer.begin()
-            outcomes = self._apply_all(commands)
+            outcomes = self._apply_puts(commands) if isinstance(commands, Puts) else self._apply_all(commands)
             self._set_applied(index, term)
         except StatementError as error:
             raise self._failed(error) from error
@@ -203,10 +207,28 @@ class Machine:
             self.reload()
         return meaning
 
+    def _apply_puts(self, puts: Puts) -> list[Outcome]:
+        """Apply the lists at once, unless an alarm or a permission may refuse some of the puts."""
+        if self.alarms or (self.auth.enabled and not self._permits(puts)):
+            return self._apply_all(puts.commands())
+        outcomes = self._store.put_all(puts.keys, puts.values, puts.leases, self.leases.exists)
+        # The observer needs only the first request, and their number.
+        first = rpc_pb2.PutRequest(key=puts.keys[0], value=puts.values[0])
+        self.observer.applied("put", [first] * len(outcomes), outcomes)
+        return outcomes
+
+    def _permits(self, puts: Puts) -> bool:
+        """Whether all puts are certainly permitted. Who may use a lease depends on its keys."""
+        if puts.signer is None or any(puts.leases):
+            return False
+        return all(map(self.auth.writable_by(*puts.signer).__contains__, puts.keys))
+
     def _apply_all(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
         """Apply runs of plain puts, and of txns, together, as these are most commands under load, and all
         others one by one."""
         commands = commands[:]  # Iterating over a list is faster.
+        if len(commands) == 1 and not self.auth.enabled:
+            return [self._apply_one(commands[0].WhichOneof("kind"), commands[0])]
         if commands and commands[0].HasField("v2") and (of_v2 := self._apply_v2(commands)):
             return of_v2
         outcomes: list[Outcome] = []
@@ -318,7 +340,8 @@ class Machine:
         return outcome
 
     def _put_all(self, run: Sequence[rpc_pb2.PutRequest]) -> list[Outcome]:
-        outcomes = self._store.put_all(run, self.leases.exists)
+        keys, values, leases = zip(*map(PUT_FIELDS, run), strict=True)
+        outcomes = self._store.put_all(keys, values, leases, self.leases.exists)
         self.observer.applied("put", run, outcomes)
         return outcomes
 
@@ -373,13 +396,14 @@ class Machine:
 
     # --- reads of the applied state ---------------------------------------------------------------
 
-    def limit_reads(self, most: float = LONGEST_READS) -> None:
+    def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:
         """Set the limits for the reads until the next call.
 
         A range raises ReadTooLong if it takes more work than LONGEST_READ, or all of them more than
         `most`; so do reads of single keys after VALUES_BYTES. `reading.answer` then answers them. inf, the
-        initial value: no limit.
+        initial value: no limit. beside_others: other threads are answering long reads.
         """
+        self._longest_read = LONGEST_READ_BESIDE_OTHERS if beside_others else LONGEST_READ
         self._left_for_reads = most
         self._left_for_values = inf if most == inf else VALUES_BYTES
 
@@ -431,7 +455,7 @@ class Machine:
             raise ReadTooLong
         limit = self._keys.limit
         begun = limit.done
-        limit.set(begun + min(LONGEST_READ, self._left_for_reads))
+        limit.set(begun + min(self._longest_read, self._left_for_reads))
         try:
             return read()
         except Interrupted:

@@ -30,8 +30,9 @@ Source of the behaviour: etcd server/storage/mvcc/{kvstore_txn,key_index}.go, se
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from operator import itemgetter
+from collections.abc import Callable, Iterable, Sequence
+from itertools import repeat
+from operator import attrgetter, itemgetter
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import SHORT_VARINTS, integer_field, read_varint, repeated_field, varint
@@ -46,12 +47,15 @@ from etcd_server.storage.schema import (
     main_revision,
     pack,
 )
-from etcd_server.storage.tables.buffer import PutBuffer
-from etcd_server.storage.tables.keys import Column, KeyTables, RevisionRow, Selection
+from etcd_server.storage.tables.keys import Column, CurrentRow, KeyTables, RevisionRow, Selection
 
 Outcome = tuple[int, bytes] | errors.EtcdError
 """The outcome of one command: the revision for the response's header and the other fields of the response,
 serialised; or the error."""
+
+Put = tuple[bytes, bytes, int]
+"""(key, value, lease or 0)."""
+PUT_FIELDS: Callable[[rpc_pb2.PutRequest], Put] = attrgetter("key", "value", "lease")
 
 _ORDERS = {
     rpc_pb2.RangeRequest.KEY: Column.KEY,
@@ -63,7 +67,8 @@ _ORDERS = {
 
 _MAX_LIMIT = (1 << 63) - 2
 _kv = itemgetter(3)  # of a RevisionRow
-_COUNT_ONE = b"\x20\x01"  # RangeResponse.count = 1
+_KEY_VALUE = b"\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b"  # What `serialize` returns for a value without a lease.
+_ONE_KEY_VALUE = b"\x12%b%b\x20\x01"  # RangeResponse.kvs, and count = 1
 MORE = b"\x18\x01"  # RangeResponse.more = true
 
 
@@ -127,62 +132,27 @@ class Store:
     # --- puts -------------------------------------------------------------------------------------
 
     def put_all(
-        self, puts: Sequence[rpc_pb2.PutRequest], lease_exists: Callable[[int], bool]
+        self,
+        keys: Sequence[bytes],
+        values: Sequence[bytes],
+        leases: Sequence[int],
+        lease_exists: Callable[[int], bool],
     ) -> list[Outcome]:
-        """Apply puts without options, each at its own revision, with one statement for each table.
-
-        The hot path of the server. `current` also takes the rows of this run, which are not in the tables
-        yet, for keys that are written more than once.
-        """
-        tables = self.tables
-        keys = [put.key for put in puts]
-        current = tables.current_of(keys)
-        outcomes: list[Outcome] = []
-        revisions: list[RevisionRow] = []
-        inserted: list[tuple[bytes, int, int, int, int]] = []
-        updated: list[tuple[int, int, int, bytes]] = []
-        superseded: list[tuple[bytes, int, int, int, int]] = []
-        changes = self.changes
-        main = self.revision
-        short = SHORT_VARINTS
-        for key, put in zip(keys, puts, strict=True):
-            value, lease = put.value, put.lease
-            if lease and not lease_exists(lease):
-                outcomes.append(errors.LeaseNotFound())
-                continue
-            main += 1
-            packed = main << SUB_REVISION_BITS
-            mod = varint(main)
-            row = current.get(key)
-            length = len(key)
-            start = b"\x0a" + (short[length] if length < 16384 else varint(length)) + key + b"\x10"
-            if row is None:
-                previous, create, version = 0, main, 1
-                kv = start + mod + b"\x18" + mod + b"\x20\x01"
-                inserted.append((key, packed, main, 1, lease))
-            else:
-                previous, create, version, _ = row
-                superseded.append((key, previous, packed, create, version))
-                version += 1
-                kv = start + varint(create) + b"\x18" + mod + b"\x20"
-                kv += short[version] if version < 16384 else varint(version)
-                updated.append((packed, version, lease, key))
-            if lease:
-                kv += b"\x30" + varint(lease)
-            size = len(value)
-            if size:
-                kv += b"\x2a" + (short[size] if size < 16384 else varint(size)) + value
-            current[key] = (packed, create, version, lease)
-            revisions.append((packed, previous, size, kv))
-            changes.append((main, [(PUT, key, packed, kv, previous)]))
-            outcomes.append((main, b""))
-        operations = self.operations
-        operations.puts += len(revisions)
-        operations.put_bytes += sum(map(len, map(_kv, revisions)))
-        operations.keys.changed += len(inserted)
-        self.revision = main
-        tables.put_all(revisions, inserted, updated, superseded)
-        return outcomes
+        """Apply puts without options, each at its own revision. The three lists have one element for each."""
+        puts: Iterable[Put] = zip(keys, values, leases, strict=True)
+        missing = any(leases) and {lease for lease in set(leases) if lease and not lease_exists(lease)}
+        if missing:
+            puts = [put for put in puts if put[2] not in missing]
+        run, first = PutRun(self, keys), self.revision + 1
+        events = run.add(puts, MAX_CHANGES_PER_REVISION)
+        run.flush()
+        self.revision += len(events)
+        revisions = range(first, self.revision + 1)
+        self.changes += zip(revisions, zip(events), strict=True)
+        outcomes = zip(revisions, repeat(b""))
+        if missing:
+            return [errors.LeaseNotFound() if lease in missing else next(outcomes) for lease in leases]
+        return list(outcomes)
 
     def write(self) -> Write:
         """Start the changes of one main revision."""
@@ -207,9 +177,7 @@ class Store:
         ):
             # One key at the current revision: the hot path of a get. Limit and order have no effect.
             kv = self.tables.latest(key)
-            if kv is None:
-                return b""
-            return b"\x12" + varint(len(kv)) + kv + _COUNT_ONE
+            return b"" if kv is None else _ONE_KEY_VALUE % (varint(len(kv)), kv)
         current = self.revision if revision is None else revision
         wanted = request.revision
         if wanted > current:
@@ -296,17 +264,98 @@ class Store:
         return self.tables.at(packed_revision) if packed_revision else None
 
 
+class _CurrentRows(dict[bytes, CurrentRow | None]):
+    """Rows of `current` by key; None for a key that is not live. One that is not here is looked up."""
+
+    __slots__ = ("tables",)
+    tables: KeyTables
+
+    def __missing__(self, key: bytes) -> CurrentRow | None:
+        return self.tables.current(key)
+
+
+class PutRun:
+    """Collects the rows of puts without options, and writes them with one statement for each table.
+
+    The hot path of the server. `current` answers as if the puts were in the tables. Nothing else may use the
+    tables until `flush`.
+    """
+
+    __slots__ = ("_inserted", "_revisions", "_store", "_superseded", "_updated", "current")
+
+    def __init__(self, store: Store, keys: Sequence[bytes]) -> None:
+        """keys: those that will probably be used; they are looked up together."""
+        self._store = store
+        self.current = _CurrentRows(zip(keys, repeat(None)))
+        self.current.tables = store.tables
+        self.current.update(store.tables.current_of(keys))
+        self._revisions: list[RevisionRow] = []
+        self._inserted: list[tuple[bytes, int, int, int, int]] = []
+        self._updated: list[tuple[int, int, int, bytes]] = []
+        self._superseded: list[tuple[bytes, int, int, int, int]] = []
+
+    def add_txn(self, puts: Iterable[Put]) -> int:
+        """Add puts that share the next main revision; returns the revision of the store."""
+        store = self._store
+        if events := self.add(puts, 1):
+            store.revision += 1
+            store.changes.append((store.revision, events))
+        return store.revision
+
+    def add(self, puts: Iterable[Put], step: int) -> list[Event]:
+        """Add puts from the next main revision on; the caller advances the store to their last one.
+
+        step: from one packed revision to the next.
+        """
+        current, revisions, short = self.current, self._revisions, SHORT_VARINTS
+        events: list[Event] = []
+        packed = (self._store.revision + 1 << SUB_REVISION_BITS) - step
+        for key, value, lease in puts:
+            packed += step
+            main = packed >> SUB_REVISION_BITS
+            mod = varint(main)
+            row = current[key]
+            if row is None:
+                previous, create, version = 0, main, 1
+                created, versioned = mod, b"\x01"
+                self._inserted.append((key, packed, main, 1, lease))
+            else:
+                previous, create, version, _ = row
+                self._superseded.append((key, previous, packed, create, version))
+                version += 1
+                created, versioned = varint(create), varint(version)
+                self._updated.append((packed, version, lease, key))
+            length, size = len(key), len(value)
+            if lease or not (0 < size < 16384 and length < 16384):
+                kv = serialize(key, create, main, version, lease, value)
+            else:
+                kv = _KEY_VALUE % (short[length], key, created, mod, versioned, short[size], value)
+            current[key] = (packed, create, version, lease)
+            revisions.append((packed, previous, size, kv))
+            events.append((PUT, key, packed, kv, previous))
+        return events
+
+    def flush(self) -> None:
+        """Write the puts, and forget all rows, so that the tables may be changed in other ways."""
+        self.current.clear()
+        if revisions := self._revisions:
+            operations = self._store.operations
+            operations.puts += len(revisions)
+            operations.put_bytes += sum(map(len, map(_kv, revisions)))
+            operations.keys.changed += len(self._inserted)
+            self._store.tables.put_all(revisions, self._inserted, self._updated, self._superseded)
+            self._revisions, self._inserted, self._updated, self._superseded = [], [], [], []
+
+
 class Write:
     """The changes of one request, all at one main revision, visible to its own reads at once.
 
     Call `finish` after the last change. Only one Write is open at a time.
     """
 
-    def __init__(self, store: Store, buffer: PutBuffer | None = None) -> None:
-        """buffer: takes the rows of puts; the request must not do anything else then."""
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._tables = store.tables
-        self._puts = buffer or store.tables
         self._main = store.revision + 1
         self._events: list[Event] = []
 
@@ -325,7 +374,7 @@ class Write:
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Set a key. lease: 0 for none; otherwise it must exist."""
-        tables, operations = self._puts, self._store.operations
+        tables, operations = self._tables, self._store.operations
         operations.puts += 1
         packed = pack(self._main, len(self._events))
         row = tables.current(key)

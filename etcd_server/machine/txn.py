@@ -81,15 +81,14 @@ def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
     changed twice on one path through the txn), and the errors of the single requests' checks.
     """
     for branch in _check_operations(request, max_ops, MAX_NESTED):
-        # One operation cannot change a key twice. This is the common txn: compare and put.
-        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
-            _written(branch)
+        _written(branch)
 
 
 def _check_operations(
     request: rpc_pb2.TxnRequest, max_ops: int, max_nested: int
 ) -> Iterable[Sequence[rpc_pb2.RequestOp]]:
-    """Returns both branches as lists, because iterating over a repeated field ends with a slow exception."""
+    """Returns the branches that may change a key twice: not the common ones, which have a single operation
+    or only puts of different keys. They are lists, because iterating over a repeated field is slow."""
     compares, success, failure = request.compare, request.success, request.failure
     operations = max(len(compares), len(success), len(failure))
     if operations > max_ops or max_nested < 0:
@@ -97,20 +96,26 @@ def _check_operations(
     for compare in compares[:]:
         if not compare.key:
             raise errors.KeyNotProvided
-    branches = success[:], failure[:]
-    for branch in branches:
+    branches = []
+    for branch in (success[:], failure[:]):
+        put_keys, is_nested = set(), False
         for operation in branch:
             match operation.WhichOneof("request"):
+                case "request_put":
+                    put = operation.request_put
+                    check_put(put)
+                    put_keys.add(put.key)
                 case "request_range":
                     check_range(operation.request_range)
-                case "request_put":
-                    check_put(operation.request_put)
                 case "request_delete_range":
                     check_delete_range(operation.request_delete_range)
                 case "request_txn":
                     _check_operations(operation.request_txn, max_ops - operations, max_nested - 1)
+                    is_nested = True
                 case _:
                     raise errors.KeyNotFound
+        if is_nested or len(branch) > max(1, len(put_keys)):
+            branches.append(branch)
     return branches
 
 

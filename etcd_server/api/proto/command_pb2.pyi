@@ -223,6 +223,146 @@ class Batch(_message.Message):
 Global___Batch: _TypeAlias = Batch  # noqa: Y015
 
 @_typing.final
+class PutColumns(_message.Message):
+    """A Batch, read so that the fields of all its puts are merged into lists (columns.py). It is never written."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Put(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        LEASE_FIELD_NUMBER: _builtins.int
+        PREV_KV_FIELD_NUMBER: _builtins.int
+        IGNORE_VALUE_FIELD_NUMBER: _builtins.int
+        IGNORE_LEASE_FIELD_NUMBER: _builtins.int
+        prev_kv: _builtins.bool
+        ignore_value: _builtins.bool
+        ignore_lease: _builtins.bool
+        @_builtins.property
+        def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        @_builtins.property
+        def value(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        @_builtins.property
+        def lease(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        def __init__(
+            self,
+            *,
+            key: _abc.Iterable[_builtins.bytes] | None = ...,
+            value: _abc.Iterable[_builtins.bytes] | None = ...,
+            lease: _abc.Iterable[_builtins.int] | None = ...,
+            prev_kv: _builtins.bool = ...,
+            ignore_value: _builtins.bool = ...,
+            ignore_lease: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["ignore_lease", b"ignore_lease", "ignore_value", b"ignore_value", "key", b"key", "lease", b"lease", "prev_kv", b"prev_kv", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Commands(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        PUT_FIELD_NUMBER: _builtins.int
+        DELETE_RANGE_FIELD_NUMBER: _builtins.int
+        TXN_FIELD_NUMBER: _builtins.int
+        COMPACTION_FIELD_NUMBER: _builtins.int
+        LEASE_GRANT_FIELD_NUMBER: _builtins.int
+        LEASE_REVOKE_FIELD_NUMBER: _builtins.int
+        ALARM_FIELD_NUMBER: _builtins.int
+        MEMBER_ATTRIBUTES_FIELD_NUMBER: _builtins.int
+        CLUSTER_VERSION_FIELD_NUMBER: _builtins.int
+        AUTH_FIELD_NUMBER: _builtins.int
+        V2_FIELD_NUMBER: _builtins.int
+        USER_FIELD_NUMBER: _builtins.int
+        AUTH_REVISION_FIELD_NUMBER: _builtins.int
+        delete_range: _builtins.bytes
+        txn: _builtins.bytes
+        compaction: _builtins.bytes
+        lease_grant: _builtins.bytes
+        lease_revoke: _builtins.bytes
+        alarm: _builtins.bytes
+        member_attributes: _builtins.bytes
+        cluster_version: _builtins.bytes
+        auth: _builtins.bytes
+        v2: _builtins.bytes
+        @_builtins.property
+        def put(self) -> Global___PutColumns.Put: ...
+        @_builtins.property
+        def user(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+        @_builtins.property
+        def auth_revision(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        def __init__(
+            self,
+            *,
+            put: Global___PutColumns.Put | None = ...,
+            delete_range: _builtins.bytes = ...,
+            txn: _builtins.bytes = ...,
+            compaction: _builtins.bytes = ...,
+            lease_grant: _builtins.bytes = ...,
+            lease_revoke: _builtins.bytes = ...,
+            alarm: _builtins.bytes = ...,
+            member_attributes: _builtins.bytes = ...,
+            cluster_version: _builtins.bytes = ...,
+            auth: _builtins.bytes = ...,
+            v2: _builtins.bytes = ...,
+            user: _abc.Iterable[_builtins.str] | None = ...,
+            auth_revision: _abc.Iterable[_builtins.int] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "other", b"other", "put", b"put", "txn", b"txn", "v2", b"v2"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "auth_revision", b"auth_revision", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "other", b"other", "put", b"put", "txn", b"txn", "user", b"user", "v2", b"v2"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "alarm", "member_attributes", "cluster_version", "auth", "v2"]  # noqa: Y015
+        _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
+
+    PROPOSAL_ID_FIELD_NUMBER: _builtins.int
+    COMMANDS_FIELD_NUMBER: _builtins.int
+    proposal_id: _builtins.int
+    @_builtins.property
+    def commands(self) -> Global___PutColumns.Commands: ...
+    def __init__(
+        self,
+        *,
+        proposal_id: _builtins.int = ...,
+        commands: Global___PutColumns.Commands | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "proposal_id", b"proposal_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutColumns: _TypeAlias = PutColumns  # noqa: Y015
+
+@_typing.final
+class CommandCount(_message.Message):
+    """A Batch, read without parsing its commands. It is never written."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMANDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def commands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        commands: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CommandCount: _TypeAlias = CommandCount  # noqa: Y015
+
+@_typing.final
 class MemberAttributes(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

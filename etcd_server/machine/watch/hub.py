@@ -328,7 +328,7 @@ class WatchHub:
 
     # --- events -------------------------------------------------------------------------------------------
 
-    def _publish(self, events: list[Event]) -> None:
+    def _publish(self, events: Sequence[Event]) -> None:
         """Send the events of the current revision to the SYNCED watchers."""
         matched: dict[Group, list[Event]] = {}
         for event in events:

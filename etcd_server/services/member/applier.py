@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_server.api import errors
+from etcd_server.api.columns import Puts
 from etcd_server.api.proto import command_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.raft.confchange import ChangeKind, ConfChange
@@ -35,7 +36,7 @@ RAFT_CHANGES = {
     command_pb2.ConfChange.PROMOTE: ChangeKind.ADD_VOTER,
 }
 
-Content = command_pb2.Batch | command_pb2.ConfChange | None
+Content = command_pb2.Batch | Puts | command_pb2.ConfChange | None
 """The data of an entry; None for those that raft adds itself."""
 
 
@@ -59,16 +60,16 @@ class Applier:
         except StateRolledBack:
             self.replay(entry.index - 1)
             outcomes = self._change_state(entry, content)
-        if type(content) is command_pb2.Batch:
-            self._answer(content.proposal_id, outcomes)
-            for applied in self._applied:
-                applied()
-        elif content is not None:
+        if type(content) is command_pb2.ConfChange:
             is_refused = outcomes and isinstance(outcomes[0], errors.EtcdError)
             kind = ChangeKind.NOTHING if is_refused else RAFT_CHANGES[content.kind]
             self._node.apply_conf_change(ConfChange(kind, content.member.ID))
             self._core.members_changed()
             self._answer(content.proposal_id, outcomes)
+        elif content is not None:
+            self._answer(content.proposal_id, outcomes)
+            for applied in self._applied:
+                applied()
         self.applied_total += 1
 
     def _content(self, entry: Entry) -> Content:
@@ -84,7 +85,8 @@ class Applier:
         if isinstance(content, command_pb2.ConfChange):
             outcome = machine.apply_conf_change(entry.index, entry.term, content)
             return () if outcome is None else (outcome,)
-        return machine.apply(entry.index, entry.term, () if content is None else content.commands)
+        commands = content.commands if isinstance(content, command_pb2.Batch) else content or ()
+        return machine.apply(entry.index, entry.term, commands)
 
     def _answer(self, proposal_id: int, outcomes: Sequence[Outcome]) -> None:
         core = self._core

@@ -15,6 +15,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from etcd_server.api import errors, urls
+from etcd_server.api.columns import Puts, read_entry
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.txn import MAX_NESTED, check_txn
@@ -89,13 +90,13 @@ class Entries:
     """Parses the data of entries for one member."""
 
     def __init__(self) -> None:
-        self._read: dict[int, tuple[bytes, command_pb2.Batch]] = {}
+        self._read: dict[int, tuple[bytes, command_pb2.Batch | Puts]] = {}
         self._read_bytes = 0
 
-    def read(self, data: bytes) -> command_pb2.Batch:
+    def read(self, data: bytes) -> command_pb2.Batch | Puts:
         """Parse the data of a NORMAL entry before it enters the log, and keep the result. Raises
         DecodeError."""
-        read = command_pb2.Batch.FromString(data)
+        read = read_entry(data)
         self._read_bytes += len(data)
         if self._read_bytes > MAX_KEPT_BYTES:
             self._read.clear()
@@ -104,11 +105,11 @@ class Entries:
         self._read[id(data)] = data, read
         return read
 
-    def take(self, data: bytes) -> command_pb2.Batch:
+    def take(self, data: bytes) -> command_pb2.Batch | Puts:
         """The parsed data of a NORMAL entry that is being applied."""
         found = self._read.pop(id(data), None)
         if found is None:
-            return command_pb2.Batch.FromString(data)
+            return read_entry(data)
         self._read_bytes -= len(data)
         return found[1]
 
@@ -129,7 +130,10 @@ class Entries:
         checks = PROPOSAL_CHECKS if is_proposed else ENTRY_CHECKS
         try:
             if kind is EntryKind.NORMAL:
-                commands = self.read(data).commands[:]  # Iterating over a list is faster.
+                read = self.read(data)
+                if isinstance(read, Puts):
+                    return None
+                commands = read.commands[:]  # Iterating over a list is faster.
                 kinds = {command.WhichOneof("kind") for command in commands}
                 if None in kinds:
                     return "a command of an unknown kind"

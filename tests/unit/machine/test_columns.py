@@ -1,0 +1,123 @@
+"""An entry that is read as columns has the effect of its commands, one by one."""
+
+from pathlib import Path
+from random import Random
+
+import pytest
+from google.protobuf.message import DecodeError
+
+from etcd_server.api.columns import Puts, read_entry
+from etcd_server.api.proto import command_pb2, rpc_pb2
+from tests.unit.machine.auth_commands import WRITE, add_role, add_user, enable
+from tests.unit.machine.machines import Lab
+
+LEASE, MISSING_LEASE = 7, 8
+Command = command_pb2.Command
+
+
+def entry(commands: list[Command]) -> bytes:
+    return command_pb2.Batch(proposal_id=5, commands=commands).SerializeToString()
+
+
+def plain(count: int = 8) -> list[Command]:
+    return [Command(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"v" * 200)) for number in range(count)]
+
+
+def draw(random: Random, auth_revision: int) -> list[Command]:
+    """Mostly puts of one form, and now and then one that differs."""
+    leases = random.choice(((0,), (0,), (LEASE,), (LEASE, MISSING_LEASE)))
+    sizes = random.choice(((200,), (1, 127, 128, 16_383, 16_384), (0,)))
+    commands = [
+        Command(
+            put=rpc_pb2.PutRequest(
+                key=b"a%0100d" % random.randrange(30),
+                value=b"v" * random.choice(sizes),
+                lease=random.choice(leases),
+            ),
+            user="writer" if auth_revision else "",
+            auth_revision=auth_revision,
+        )
+        for _ in range(random.randrange(10, 70))
+    ]
+    odd = random.choice(commands)
+    match random.randrange(16):
+        case 0:
+            odd.put.prev_kv = True
+        case 1:
+            odd.put.value = b"" if odd.put.value else b"v"
+        case 2:
+            odd.put.lease = 0 if odd.put.lease else LEASE
+        case 3:
+            odd.delete_range.key = odd.put.key
+        case 4:
+            odd.put.key = b"not permitted"
+        case 5:
+            odd.user = "unknown"
+        case 6:
+            odd.auth_revision = 1
+    return commands
+
+
+@pytest.mark.parametrize("has_users", [False, True])
+def test_columns_have_the_effect_of_their_commands(tmp_path: Path, has_users: bool) -> None:
+    random, labs = Random(1), []
+    users = [*add_role("a", (WRITE, b"a", b"b")), *add_user("root", "root"), *add_user("writer", "a")]
+    for name in ("together", "alone"):
+        (tmp_path / name).mkdir()
+        labs.append(Lab(tmp_path / name))
+        labs[-1].grant(LEASE)
+        for change in [*users, enable()] if has_users else ():
+            labs[-1].do(auth=change)
+    together, alone = (lab.machine for lab in labs)
+    as_columns = 0
+    for _ in range(100):
+        commands = draw(random, together.auth.revision if has_users else 0)
+        read = read_entry(entry(commands))
+        as_columns += isinstance(read, Puts)
+        assert read.proposal_id == 5
+        found = together.apply(together.applied_index + 1, 1, read if isinstance(read, Puts) else commands)
+        expected = [outcome for command in commands for outcome in labs[1].apply(command)]
+        assert list(map(repr, found)) == list(map(repr, expected))
+    assert 50 < as_columns < 100 and together.revision > 1000
+    tables = ("revisions", "current", "history")
+    assert labs[0].content(tables) == labs[1].content(tables)
+    changes = [[(main, list(events)) for main, events in one.take_changes()] for one in (together, alone)]
+    assert changes[0] == changes[1]
+
+
+def test_an_alarm_refuses_columns(tmp_path: Path) -> None:
+    lab = Lab(tmp_path)
+    lab.alarm(rpc_pb2.AlarmRequest.ACTIVATE, rpc_pb2.NOSPACE, 1)
+    read = read_entry(entry(plain()))
+    assert isinstance(read, Puts)
+    outcomes = lab.machine.apply(2, 1, read)
+    assert len(outcomes) == 8 and all(isinstance(outcome, Exception) for outcome in outcomes)
+
+
+def test_columns_know_each_kind_of_command_and_each_field_of_a_put() -> None:
+    def numbers(fields: object) -> dict[str, int]:
+        return {field.name: field.number for field in fields}  # type: ignore[attr-defined]
+
+    columns = command_pb2.PutColumns
+    others = numbers(columns.Commands.DESCRIPTOR.oneofs_by_name["other"].fields)
+    assert {"put": 1, **others} == numbers(Command.DESCRIPTOR.oneofs_by_name["kind"].fields)
+    assert numbers(columns.Put.DESCRIPTOR.fields) == numbers(rpc_pb2.PutRequest.DESCRIPTOR.fields)
+
+
+def test_a_command_of_an_unknown_kind_is_not_skipped() -> None:
+    assert isinstance(read_entry(entry([*plain(), Command()])), command_pb2.Batch)
+
+
+def test_damaged_data_are_read_as_columns_only_if_they_are_a_batch_of_as_many_puts() -> None:
+    random, data = Random(2), entry(plain())
+    for _ in range(20_000):
+        damaged = bytearray(data)
+        for _ in range(random.randrange(1, 4)):
+            # The tags and lengths are at the beginning of each command.
+            damaged[2 + random.randrange(8) * 213 + random.randrange(14)] = random.randrange(128)
+        try:
+            read = read_entry(bytes(damaged))
+        except DecodeError:
+            continue
+        if isinstance(read, Puts):
+            assert len(read.keys) == len(read.values) == len(read.leases) == len(read.commands())
