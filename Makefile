@@ -1,6 +1,6 @@
 # Every task of the project, one line each: `make help`.
 PYTHON := .venv/bin/python
-WIRE := etcd_server/transport/_wire.abi3.so
+LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/tables/_rows.abi3.so
 .DEFAULT_GOAL := help
 
 help:  ## this list
@@ -52,6 +52,6 @@ proto: setup-test ## generate the message classes from etcd_server/api/proto/*.p
 	@$(PYTHON) -m tools.generate_messages
 
 clean: ## remove what was built
-	rm -rf .venv build wire/target benchmarks/loadgen/target $(WIRE)
+	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES)
 
 .PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm deb machines test-packages proto clean

@@ -107,8 +107,8 @@ install_missing() {
 # A hash of the inputs shows whether the installation is up to date. Packages for tests are installed only on request.
 fingerprint() {
     {
-        cat pyproject.toml wire/Cargo.toml wire/Cargo.lock packaging/rpm/*requirements.txt
-        find wire/src -name '*.rs' -print0 | sort -z | xargs -0 cat
+        cat pyproject.toml wire/Cargo.* rows/Cargo.* packaging/rpm/*requirements.txt
+        find wire/src rows/src -name '*.rs' -print0 | sort -z | xargs -0 cat
         pwd
     } | sha256sum | cut -d' ' -f1
 }
@@ -125,7 +125,7 @@ tests=
 case "$purpose $made" in test* | packages* | *" $wanted tests") tests=' tests' ;; esac
 if [ "$made" = "$wanted$tests" ] && [ -x .venv/bin/etcd-py ]; then exit 0; fi
 [ -x .venv/bin/python ] || "$(python_path)" -m venv .venv
-say "setup: installing Python packages and building the wire (a few minutes the first time)"
+say "setup: installing Python packages and building the Rust crates (a few minutes the first time)"
 locks=packaging/rpm
 install --require-hashes -r $locks/build-requirements.txt
 # Without isolation, packages from source are built with the pinned tools that were just installed.

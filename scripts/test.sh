@@ -1,12 +1,12 @@
 #!/bin/sh
-# All tests of the project: those of the wire in Rust, then those in Python, several files at the same time, because many
+# All tests of the project: those in Rust, then those in Python, several files at the same time, because many
 # of them wait for servers. `make check` checks style, types and imports.
 set -eu
 cd "$(dirname "$0")/.."
 command -v cargo >/dev/null 2>&1 || PATH="$HOME/.cargo/bin:$PATH"
-# Both crates share what they build: the library for TLS alone takes a minute.
+# The crates share what they build: the library for TLS alone takes a minute.
 export CARGO_TARGET_DIR="$PWD/build/crates"
-for crate in wire benchmarks/loadgen; do
+for crate in wire rows benchmarks/loadgen; do
     cargo fmt --manifest-path "$crate/Cargo.toml" --check
     cargo clippy --quiet --manifest-path "$crate/Cargo.toml" --all-targets -- -D warnings
     cargo test --quiet --manifest-path "$crate/Cargo.toml"

@@ -73,12 +73,12 @@ copy_source() {
         (cd "$SOURCE" && git ls-files -z --cached --others --exclude-standard |
             tar --null --ignore-failed-read -cf - -T - 2>/dev/null) | tar -C "$OUTPUT/source" -xf -
     else
-        (cd "$SOURCE" && tar --exclude=./build --exclude=./.venv --exclude=./wire/target -cf - .) |
+        (cd "$SOURCE" && tar --exclude=./build --exclude=./.venv --exclude='./*/target' -cf - .) |
             tar -C "$OUTPUT/source" -xf -
     fi
 }
 
-# The project's own wheel. Its Rust module is linked by zig against the symbols of an old glibc.
+# The project's own wheel. Its Rust libraries are linked by zig against the symbols of an old glibc.
 build_wheel() {
     say "building etcd-py's wheel for glibc $GLIBC"
     printf '#!/bin/sh\nexec %s/bin/cargo-zigbuild zig cc -- -target %s-linux-gnu.%s "$@"\n' \
@@ -97,7 +97,7 @@ build_packages() {
     top=$OUTPUT/top
     rm -rf "$top"
     mkdir -p "$top/SOURCES" "$top/wheels"
-    (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude=./wire/target \
+    (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude='./*/target' \
         --transform "s,^\.,etcd-py-$version," -czf "$top/SOURCES/etcd-py-$version.tar.gz" .)
     cp "$OUTPUT"/vendored/*.whl "$OUTPUT"/own/*.whl "$top/wheels"
     tar -C "$top" -cf "$top/SOURCES/wheels.tar" wheels

@@ -1,9 +1,8 @@
 """The SQL statements on keys and their revisions: the tables `revisions`, `current` and `history`.
 
 Knows the schema and nothing of etcd: no request, no response, no rule about what may be changed. All
-statements run on the one connection of state.db, inside its open transaction. The text of each statement is
-one constant or cached object, so that apsw finds the prepared statement; hot statements have cursors of
-their own.
+statements run on the one connection of state.db, inside its open transaction. apsw finds a prepared
+statement by its text; hot statements are constants, and have cursors of their own.
 
 Errors of SQLite pass through as `StatementError`; `StateDatabase.failed` translates them.
 """
@@ -20,8 +19,9 @@ import apsw
 
 from etcd_server.api.encoding import repeated_field
 from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
+from etcd_server.storage.tables.extension import load_extension
 from etcd_server.storage.tables.insert import Insert
-from etcd_server.storage.tables.limit import ReadLimit
+from etcd_server.storage.tables.limit import ReadLimit, ReadTooLong
 
 Execute = Callable[..., Any]
 """A cursor's `execute`. The types of its rows follow from the schema, which the type
@@ -44,14 +44,6 @@ _CURRENT_OF_GROUP = (
 )
 _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
-RANGE = (
-    "SELECT r.kv FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
-    " WHERE c.key >= ?1 AND c.key < ?2 ORDER BY c.key"
-)
-RANGE_OPEN = (
-    "SELECT r.kv FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
-    " WHERE c.key >= ?1 ORDER BY c.key"
-)
 _INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", columns=4)
 _INSERT_CURRENT = Insert("current", columns=5)
 _UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
@@ -97,9 +89,15 @@ class Selection:
     limit_before_sort: bool = False
 
 
+_EVERYTHING = Selection()
+_MOST_JOINED_BYTES = 16 << 20
+"""A larger result is joined from rows, because the aggregate needs its memory three times."""
+
+
 @dataclass(frozen=True, slots=True)
 class ChunkLimit:
-    """A chunk has at most `rows` keys, and ends after the key with which it reaches `size_bytes`."""
+    """A chunk has at most `rows` keys. If these exceed `size_bytes` by half, it ends after the key with which
+    it reaches `size_bytes`."""
 
     rows: int
     size_bytes: int
@@ -121,6 +119,13 @@ _WITHOUT_VALUE = (
     " WHEN r.value_size < 128 THEN 2 WHEN r.value_size < 16384 THEN 3 WHEN r.value_size < 2097152 THEN 4"
     " WHEN r.value_size < 268435456 THEN 5 ELSE 6 END) END"
 )
+
+
+def _live(open_ended: bool) -> str:
+    """The tables and the condition for the live keys of an interval. CROSS JOIN makes `current` the outer
+    loop, so an aggregate gets the rows in the order of keys."""
+    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
+    return f"current c CROSS JOIN revisions r ON r.revision = c.revision WHERE {bounds}"
 
 
 @cache
@@ -234,6 +239,8 @@ class KeyTables:
     """Reads and writes `revisions`, `current` and `history`."""
 
     def __init__(self, connection: apsw.Connection) -> None:
+        """Raises StorageError if the extension cannot be loaded."""
+        load_extension(connection)
         self._connection = connection
         self.limit = ReadLimit(connection)
         """The limit of the reads; there is none until it is set."""
@@ -276,26 +283,41 @@ class KeyTables:
 
     def range(self, low: bytes, high: bytes | None) -> list[bytes]:
         """All live key-values of the interval in the order of keys, serialised."""
-        if high is None:
-            return self.limit.values(self._execute, RANGE_OPEN, (low,))
-        return self.limit.values(self._execute, RANGE, (low, high))
+        statement = f"SELECT kv FROM {_live(high is None)} ORDER BY c.key"
+        return self.limit.values(self._execute, statement, self._bindings(low, high, None))
 
     def range_fields(self, number: int, low: bytes, high: bytes | None) -> tuple[int, bytes]:
         """The number of key-values in the interval, and the key-values as elements of the repeated field
         `number`."""
+        if joined := self._joined(number, low, high, _EVERYTHING, _MOST_JOINED_BYTES):
+            return joined
         kvs = self.range(low, high)
         return len(kvs), repeated_field(number, kvs)
+
+    def _joined(
+        self, number: int, low: bytes, high: bytes | None, selection: Selection, most_bytes: int
+    ) -> tuple[int, bytes] | None:
+        """As `range_fields`, for a selection; None if it has more than `most_bytes`. Raises ReadTooLong."""
+        if selection == _EVERYTHING:
+            rows, bindings = _live(high is None), self._bindings(low, high, None)
+        else:
+            rows, bindings = self._selecting(low, high, selection)
+            rows = f"({rows})"
+        allowed_bytes = int(min(most_bytes, self.limit.left_bytes))
+        statement = f"SELECT count(*), repeated_field({number}, kv, :most_bytes) FROM {rows}"
+        try:
+            count, fields = self._execute(statement, bindings | {"most_bytes": allowed_bytes}).get
+        except apsw.TooBigError:
+            self.limit.count_bytes(allowed_bytes)
+            if allowed_bytes < most_bytes:
+                raise ReadTooLong from None
+            return None
+        self.limit.count_bytes(len(fields))
+        return count, fields
 
     def select(self, low: bytes, high: bytes | None, selection: Selection) -> list[bytes]:
         """The selected key-values, serialised, in the selection's order."""
         return [row[2] for row in self._execute(*self._selecting(low, high, selection))]
-
-    def select_fields(
-        self, number: int, low: bytes, high: bytes | None, selection: Selection
-    ) -> tuple[int, bytes]:
-        """As `range_fields`, for a selection."""
-        kvs = self.select(low, high, selection)
-        return len(kvs), repeated_field(number, kvs)
 
     @staticmethod
     def _selecting(low: bytes, high: bytes | None, selection: Selection) -> tuple[str, dict[str, Any]]:
@@ -326,21 +348,18 @@ class KeyTables:
         """The first chunk of an interval, as elements of the repeated field `number`.
 
         at: main revision; None: the current one. keys_only: omit the values.
+
+        To find the end of a chunk by its size, all its rows have to be read once more. So this first takes
+        `limit.rows`, and reads the sizes only if they exceed `limit.size_bytes` by half.
         """
+        selection = Selection(at=at, keys_only=keys_only)
+        end = self.key_after(low, high, at, limit.rows)
+        if joined := self._joined(number, low, end or high, selection, limit.size_bytes * 3 // 2):
+            return Chunk(*joined, end)
         bindings = self._bindings(low, high, at) | {"limit_rows": limit.rows, "limit_bytes": limit.size_bytes}
         end = self._execute(_chunk_end(high is None, at is not None, keys_only), bindings).get
-        return self._chunk(number, low, high, at, keys_only, end)
-
-    def _chunk(
-        self, number: int, low: bytes, high: bytes | None, at: int | None, keys_only: bool, end: bytes | None
-    ) -> Chunk:
-        """The chunk from `low` to `end`, or to `high` if `end` is None."""
-        until = high if end is None else end
-        if at is None and not keys_only:
-            count, fields = self.range_fields(number, low, until)
-        else:
-            count, fields = self.select_fields(number, low, until, Selection(at=at, keys_only=keys_only))
-        return Chunk(count, fields, end)
+        kvs = self.select(low, end or high, selection)
+        return Chunk(len(kvs), repeated_field(number, kvs), end)
 
     def key_after(self, low: bytes, high: bytes | None, at: int | None, rows: int) -> bytes | None:
         """The key that follows the first `rows` keys of an interval; None if there is none."""

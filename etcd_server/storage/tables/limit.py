@@ -17,6 +17,7 @@ _BYTES = 64 * 1024
 """Bytes of values in a unit of work."""
 
 
+Bindings = tuple[Any, ...] | dict[str, Any]
 Interrupted = apsw.InterruptError
 """Raised by a statement that reaches the limit."""
 
@@ -43,18 +44,28 @@ class ReadLimit:
         # Each call of the handler takes the interpreter lock, so there is none without a limit.
         self._connection.set_progress_handler(None if most == inf else self._is_over, _INSTRUCTIONS)
 
-    def values(self, execute: Any, statement: str, bindings: tuple[Any, ...]) -> list[bytes]:
+    @property
+    def left_bytes(self) -> float:
+        """The bytes of values that the running read may still return; inf: no limit."""
+        return max(0, self._most - self.done) * _BYTES
+
+    def count_bytes(self, size_bytes: int) -> None:
+        """The running read has fetched values of this size."""
+        if self._most != inf:
+            self.done += size_bytes // _BYTES
+
+    def values(self, execute: Any, statement: str, bindings: Bindings) -> list[bytes]:
         """All rows of a statement with a single column. Raises ReadTooLong, Interrupted."""
         return [value for (value,) in self.rows(execute, statement, bindings, 0)]
 
-    def rows(self, execute: Any, statement: str, bindings: tuple[Any, ...], column: int) -> list[Any]:
+    def rows(self, execute: Any, statement: str, bindings: Bindings, column: int) -> list[Any]:
         """All rows of a statement. column: where its values are, which can be large or None. Raises
         ReadTooLong, Interrupted."""
         if self._most == inf:
             rows: list[Any] = execute(statement, bindings).fetchall()
             return rows
         rows = []
-        size_bytes, most_bytes = 0, (self._most - self.done) * _BYTES
+        size_bytes, most_bytes = 0, self.left_bytes
         cursor = self._connection.cursor()
         try:
             for row in cursor.execute(statement, bindings):
@@ -63,7 +74,7 @@ class ReadLimit:
                 if size_bytes > most_bytes:
                     raise ReadTooLong
         finally:
-            self.done += size_bytes // _BYTES
+            self.count_bytes(size_bytes)
             cursor.close()  # an unfinished statement would prevent the reset of the journal
         return rows
 

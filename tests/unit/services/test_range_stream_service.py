@@ -48,7 +48,7 @@ def member(tmp_path: Path) -> Iterator[Separate]:
     member.close()
 
 
-def fill(member: Member, value: bytes = b"old" * 30) -> None:
+def fill(member: Member, value: bytes = b"old" * 1000) -> None:
     for first in range(0, KEYS, 500):
         puts = [rpc_pb2.PutRequest(key=b"k%04d" % n, value=value) for n in range(first, first + 500)]
         member.send(PUT, *puts)
@@ -68,7 +68,7 @@ def test_all_messages_are_of_one_revision(member: Separate) -> None:
     *others, last = heard(member, stream_id)
     kvs = [kv for message in (*others, last) for kv in message.kvs]
     assert [kv.key for kv in kvs] == [b"k%04d" % n for n in range(KEYS)]
-    assert {kv.value for kv in kvs} == {b"old" * 30}
+    assert {kv.value for kv in kvs} == {b"old" * 1000}
     assert (last.header.revision, last.count, last.more) == (KEYS + 1, KEYS, False)
     assert not any(message.HasField("header") or message.count for message in others)
 

@@ -1,0 +1,86 @@
+"""The aggregate of the crate `rows/` returns what its twin in Python, `repeated_field`, does."""
+
+from pathlib import Path
+from random import Random
+
+import apsw
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from etcd_server.api.encoding import repeated_field
+from etcd_server.api.proto import rpc_pb2
+from etcd_server.storage.errors import StorageError
+from etcd_server.storage.tables import extension, keys
+from tests.unit.machine.machines import ALL, Lab
+from tests.unit.machine.operations import put, read
+
+SIZES = st.one_of(st.integers(0, 300), st.sampled_from([16_383, 16_384, (1 << 21) - 1, 1 << 21]))
+
+
+@pytest.fixture(scope="module")
+def connection() -> apsw.Connection:
+    connection = apsw.Connection(":memory:")
+    extension.load_extension(connection)
+    connection.execute("CREATE TABLE messages (message)")
+    return connection
+
+
+def joined(connection: apsw.Connection, number: object, messages: list[object], most_bytes: object) -> object:
+    connection.execute("DELETE FROM messages")
+    connection.executemany("INSERT INTO messages VALUES (?)", [(message,) for message in messages])  # type: ignore[misc]
+    return connection.execute("SELECT repeated_field(?, message, ?) FROM messages", (number, most_bytes)).get  # type: ignore[arg-type]
+
+
+@settings(max_examples=100, deadline=None)
+@given(number=st.integers(1, 2047), sizes=st.lists(SIZES, max_size=6), margin=st.integers(-2, 2))
+def test_it_equals_its_twin_up_to_the_most_bytes(
+    connection: apsw.Connection, number: int, sizes: list[int], margin: int
+) -> None:
+    messages = [Random(position).randbytes(size) for position, size in enumerate(sizes)]
+    expected = repeated_field(number, messages)
+    most_bytes = max(0, len(expected) + margin)
+    if len(expected) <= most_bytes:
+        assert joined(connection, number, [*messages], most_bytes) == expected
+    else:
+        with pytest.raises(apsw.TooBigError):
+            joined(connection, number, [*messages], most_bytes)
+
+
+@pytest.mark.parametrize("wrong", [None, "text", -1, 1.5, 1 << 40])
+def test_a_wrong_argument_fails_only_its_statement(connection: apsw.Connection, wrong: object) -> None:
+    for arguments in ((wrong, [b"a"], 9), (2, [b"a", wrong], 9), (2, [b"a"], wrong)):
+        with pytest.raises(apsw.Error):
+            joined(connection, *arguments)
+        assert joined(connection, 2, [b"b"], 9) == b"\x12\x01b"
+
+
+def test_statements_cannot_load_libraries(connection: apsw.Connection) -> None:
+    with pytest.raises(apsw.Error, match="not authorized"):
+        connection.execute("SELECT load_extension(?)", (extension.LIBRARY,))
+
+
+def test_a_range_is_in_the_order_of_keys_whatever_its_size(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also inside a txn that writes, where an error would end each member."""
+    lab, written = Lab(tmp_path), [b"%03d" % number for number in Random(1).sample(range(300), 300)]
+    for key in written:
+        lab.put(key, b"v" * 100)
+    assert lab.keys() == sorted(written)
+    whole = lab.range(**ALL)
+    monkeypatch.setattr(keys, "_MOST_JOINED_BYTES", 1000)
+    response = lab.txn(rpc_pb2.TxnRequest(success=[put(b"x", b"v"), read(b"0", range_end=b"9")]))
+    assert response.responses[1].response_range.kvs == whole.kvs and lab.get(b"x") is not None
+
+
+@pytest.mark.parametrize("content", [None, b"no library"])
+def test_a_store_without_the_extension_is_refused_in_one_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: bytes | None
+) -> None:
+    library = tmp_path / "_rows.abi3.so"
+    if content is not None:
+        library.write_bytes(content)
+    monkeypatch.setattr(extension, "LIBRARY", str(library))
+    with pytest.raises(StorageError, match=rf"^{library}: cannot be loaded \(.+\); install etcd-py again$"):
+        Lab(tmp_path)
