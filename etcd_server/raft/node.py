@@ -201,17 +201,21 @@ class Node:
 
     # Output
 
-    def ready(self, *, tell_commit: bool = True, apply: bool = True) -> Ready | None:
+    def ready(
+        self, *, tell_commit: bool = True, serve_spares: bool = True, apply: bool = True
+    ) -> Ready | None:
         """The next tasks of the caller, each returned once; None when there are none.
 
         tell_commit: if False, the commit index alone is not sent to followers without waiting clients. The
         next entries carry it. If there are none, call this again soon with True (`owes_commit`).
+        serve_spares: if False, entries are sent only to the followers that made the latest commit, and to
+        those with waiting clients. Call this again soon with True (`owes_entries`).
         apply: if False, committed entries are left for a later Ready.
         """
         raft = self._raft
         log = raft.log
-        if raft.append_due or raft.reads.waiting:
-            replication.flush(raft, tell_commit=tell_commit)
+        if raft.append_due or raft.reads.waiting or (serve_spares and raft.spares_due):
+            replication.flush(raft, tell_commit=tell_commit, serve_spares=serve_spares)
         if self._has_nothing_new(apply):
             return None
         unsaved = log.take_unsaved()
@@ -327,9 +331,14 @@ class Node:
         return self._raft.append_due
 
     @property
+    def owes_entries(self) -> bool:
+        """After `ready(serve_spares=False)` returned None: whether entries were held back."""
+        return self._raft.spares_due
+
+    @property
     def awaits_acknowledgements(self) -> bool:
         """Whether the responses of followers can have an effect now. False for a leader whose entries are all
-        committed and sent: the responses may wait for the next event."""
+        committed, and sent or held back: the responses may wait for the next event."""
         raft, last_index = self._raft, self._raft.log.last_index
         if raft.role is not Role.LEADER or raft.transfer_target != NO_MEMBER:
             return True
@@ -337,7 +346,8 @@ class Node:
             return True
         for peer in raft.peers:
             progress = raft.progress[peer]
-            if progress.next_index <= last_index or progress.state is not ProgressState.REPLICATE:
+            is_behind = progress.next_index <= last_index and not (progress.is_spare and raft.spares_due)
+            if is_behind or progress.state is not ProgressState.REPLICATE:
                 return True
         return False
 

@@ -30,13 +30,15 @@ class Progress:
     commit index that was sent. `recheck` requests one message even without new entries, because something may
     have been lost. `read_round` is the latest round of reads that the member has confirmed. `awaited_index`
     is an entry that a client of the member waits for, so its commitment is sent without delay.
-    `recently_active` is reset by each check of the quorum.
+    `recently_active` is reset by each check of the quorum. `is_spare`: the latest entry was committed without
+    this member.
     """
 
     __slots__ = (
         "_max_inflight",
         "awaited_index",
         "inflights",
+        "is_spare",
         "match_index",
         "next_index",
         "pending_snapshot",
@@ -61,6 +63,7 @@ class Progress:
         self.read_round = 0
         self.sent_commit = 0
         self.awaited_index = 0
+        self.is_spare = False
 
     @property
     def paused(self) -> bool:

@@ -20,17 +20,20 @@ from etcd_server.raft.progress import Progress, ProgressState
 from etcd_server.raft.quorum import agreed
 from etcd_server.raft.state import Raft, Role
 
-_PROBE = ProgressState.PROBE  # Looking up a member of an enum takes as long as a call.
+# Looking up a member of an enum takes as long as a call.
+_PROBE, _REPLICATE = ProgressState.PROBE, ProgressState.REPLICATE
 
 # The leader's side
 
 
-def flush(raft: Raft, *, tell_commit: bool) -> None:
+def flush(raft: Raft, *, tell_commit: bool, serve_spares: bool) -> None:
     """Opens a round for the waiting reads, and sends entries and the commit index to the followers.
 
     tell_commit: if False, do not send messages that contain only a new commit index, unless a
     client of the follower waits for it. `append_due` stays set, and the next entries or a later
     flush carry the commit index.
+    serve_spares: if False, send no entries to followers that the latest commit did not need, unless a client
+    of the follower waits for one. `spares_due` is then set.
     """
     if raft.reads.waiting and raft.log.commit_index >= raft.term_start_index:
         raft.reads.begin(raft.log.commit_index)
@@ -38,12 +41,15 @@ def flush(raft: Raft, *, tell_commit: bool) -> None:
         if not raft.sole_voter:
             broadcast_heartbeat(raft)
         confirm_reads(raft)
-    if raft.append_due:
-        raft.append_due = False
+    if raft.append_due or (serve_spares and raft.spares_due):
+        raft.append_due = raft.spares_due = False
         last_index, commit_index = raft.log.last_index, raft.log.commit_index
         for peer in raft.peers:
             progress = raft.progress[peer]
             if progress.next_index <= last_index or progress.recheck or progress.state is _PROBE:
+                if progress.is_spare and not serve_spares and _can_wait(raft, progress):
+                    raft.spares_due = True
+                    continue
                 while (
                     not progress.paused
                     and _send_append(raft, peer, progress)
@@ -55,6 +61,16 @@ def flush(raft: Raft, *, tell_commit: bool) -> None:
                     _send_append(raft, peer, progress)
                 else:
                     raft.append_due = True
+
+
+def _can_wait(raft: Raft, progress: Progress) -> bool:
+    """Whether nothing but its own copy of the log depends on a follower's next entries."""
+    return (
+        progress.state is _REPLICATE
+        and not progress.recheck
+        and progress.awaited_index <= progress.sent_commit
+        and not raft.transfer_target
+    )
 
 
 def _send_append(raft: Raft, peer: int, progress: Progress) -> bool:
@@ -108,6 +124,9 @@ def maybe_commit(raft: Raft) -> None:
     if index > log.commit_index and log.term(index) == raft.term:
         log.commit_index = index
         raft.append_due = True
+        for peer in raft.peers:
+            progress = raft.progress[peer]
+            progress.is_spare = progress.match_index < index
 
 
 def own_log_persisted(raft: Raft) -> None:

@@ -117,6 +117,7 @@ class Raft:
     term_start_index: the leader's EMPTY entry; once it is committed, commit_index is that of the cluster.
     pending_change_index: no change of the membership is accepted before this index is applied.
     append_due: there may be something to send to followers.
+    spares_due: entries were held back from spare followers.
     transfer_target: the member that will lead next.
     find_fault: the caller's check of the data of entries.
     election_elapsed: ticks since the last message of the leader (follower), the start of the campaign
@@ -147,6 +148,7 @@ class Raft:
         "role",
         "snapshot",
         "sole_voter",
+        "spares_due",
         "term",
         "term_start_index",
         "transfer_target",
@@ -247,7 +249,7 @@ class Raft:
         self.progress = {}
         self.reads = ReadQueue()
         self.transfer_target = NO_MEMBER
-        self.append_due = False
+        self.append_due = self.spares_due = False
         self.uncommitted_bytes = 0
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import apsw
 from google.protobuf.message import Message as Request
 
+from etcd_server.api.columns import Puts
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine import reading
@@ -91,8 +92,10 @@ class ObservedNode(Node):
         self.host = host
         self.invariants = invariants
 
-    def ready(self, *, tell_commit: bool = True, apply: bool = True) -> Ready | None:
-        ready = super().ready(tell_commit=tell_commit, apply=apply)
+    def ready(
+        self, *, tell_commit: bool = True, serve_spares: bool = True, apply: bool = True
+    ) -> Ready | None:
+        ready = super().ready(tell_commit=tell_commit, serve_spares=serve_spares, apply=apply)
         if ready is not None:
             self.invariants.taken(self.host, ready)
         return ready
@@ -110,7 +113,7 @@ class ObservedMachine(Machine):
         self.invariants = invariants
         super().__init__(database)
 
-    def apply(self, index: int, term: int, commands: Iterable[command_pb2.Command]) -> list[Outcome]:
+    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command] | Puts) -> list[Outcome]:
         is_new = index > self.applied_index
         outcomes = super().apply(index, term, commands)
         if is_new:
@@ -123,10 +126,10 @@ class ObservedMachine(Machine):
             self.invariants.applied(self.host, index, [outcome], self.revision)
         return outcome
 
-    def limit_reads(self, most: float = LONGEST_READS) -> None:
+    def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:
         """In one run of eight, treat every range as a long read."""
         reads_beside = self.host.world.plan.seed % 8 == 6
-        super().limit_reads(0 if reads_beside and most != inf else most)
+        super().limit_reads(0 if reads_beside and most != inf else most, beside_others=beside_others)
 
 
 class Process:

@@ -106,6 +106,9 @@ the v2 API are served over plain HTTP only."""
 # The leader may delay a new commit index by this time for followers that do not wait for it. It is then
 # usually sent with the next entries, which saves a message to each follower and its answer.
 COMMIT_DELAY_S = 0.001
+# A follower that commits do not need gets entries at most once in this time, and syncs them together. If a
+# needed follower stalls, a write waits no longer than this and COMMIT_DELAY_S until the other has it.
+SPARE_INTERVAL_S = 0.004
 
 SHORT_ELECTION_LIMIT_S = 5.0
 """The first election is shortened only if the others connect within this time after this member's start."""
@@ -199,6 +202,7 @@ class Engine:
         self.snapshots = Snapshots(self.core, node, self.applier, self.hub)
         self._upkeep = Upkeep(self.core, self.applier, self.hub, self.kv, self.snapshots)
         self._owes_commit_since_s: float | None = None
+        self._serve_spares_s = -inf
         self._delay = ApplyDelay()
         self.core.members_changed()
 
@@ -233,7 +237,7 @@ class Engine:
         if batch.restored:
             self.snapshots.restored()
             self._upkeep.restored()
-        self.machine.limit_reads()
+        self.machine.limit_reads(beside_others=bool(core.reading))
         if batch.long_reads:
             self.kv.answer_long_reads(batch.long_reads)
         if batch.passwords:
@@ -312,7 +316,7 @@ class Engine:
             return self.handle(Batch(persisted=number), now)
         effects = Effects(more_work=former.more_work)
         core.turn = Turn(now, core.turn.unix_time_s, effects)
-        self.machine.limit_reads()
+        self.machine.limit_reads(beside_others=bool(core.reading))
         node.advance(number)
         if node.leader_id != core.leader_id or node.term != core.header.term:
             self._update_leader()
@@ -544,9 +548,14 @@ class Engine:
         node, since_s = self.node, self._owes_commit_since_s
         effects, now = self.core.turn.effects, self.core.turn.now
         tell_commit = since_s is not None and now - since_s >= COMMIT_DELAY_S
-        while (ready := node.ready(tell_commit=tell_commit)) is not None:
+        serve_spares = now >= self._serve_spares_s
+        if serve_spares and node.owes_entries:
+            self._serve_spares_s = now + SPARE_INTERVAL_S
+        while (ready := node.ready(tell_commit=tell_commit, serve_spares=serve_spares)) is not None:
             if ready.must_persist:
                 effects.persist.append(ready)
+                if serve_spares:
+                    self._serve_spares_s = now + SPARE_INTERVAL_S
             if ready.snapshot is not None:
                 self.snapshots.install(ready.snapshot)
             if ready.messages:
@@ -559,6 +568,9 @@ class Engine:
                 self.forwarding.reject(ready.refused)
             if not (ready.committed_entries or ready.snapshot):
                 break  # Only these two can give raft more to do.
+        if not serve_spares and node.owes_entries:
+            # A little later than due, so that the next write usually takes them along.
+            effects.again_within_s = self._serve_spares_s - now + COMMIT_DELAY_S
         if not node.owes_commit:
             self._owes_commit_since_s = None
         else:

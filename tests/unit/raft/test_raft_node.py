@@ -302,10 +302,10 @@ def leading() -> tuple[Node, int]:
     return node, index
 
 
-def persist(node: Node, *, tell_commit: bool = True) -> list[Message]:
+def persist(node: Node, *, tell_commit: bool = True, serve_spares: bool = True) -> list[Message]:
     """Write everything at once; returns the messages of the node."""
     said: list[Message] = []
-    while (ready := node.ready(tell_commit=tell_commit)) is not None:
+    while (ready := node.ready(tell_commit=tell_commit, serve_spares=serve_spares)) is not None:
         said += ready.messages
         node.advance(ready.number)
     return said
@@ -354,6 +354,58 @@ def test_a_member_with_a_waiting_request_learns_of_the_commit_at_once() -> None:
     said = persist(node, tell_commit=False)
     assert [type(message) for message in said] == [ForwardReadResponse, AppendRequest]
     assert {message.to for message in said} == {2} and not node.owes_commit
+
+
+def with_a_spare() -> tuple[Node, int]:
+    """A leader whose last entry was committed without member 3, which has confirmed it since."""
+    node, index = leading()
+    node.step(AppendResponse(1, 3, 1, index))
+    node.propose(b"first")
+    persist(node)
+    commit(node, index + 1)
+    node.step(AppendResponse(1, 3, 1, index + 1))
+    persist(node)
+    return node, index + 1
+
+
+def entries_sent(node: Node, *, serve_spares: bool) -> dict[int, int]:
+    """The number of entries by receiver."""
+    said = persist(node, tell_commit=False, serve_spares=serve_spares)
+    return {one.to: len(one.entries) for one in said if isinstance(one, AppendRequest)}
+
+
+def test_a_follower_that_the_commits_do_not_need_gets_entries_together() -> None:
+    node, index = with_a_spare()
+    for number in (1, 2):
+        node.propose(b"next")
+        assert entries_sent(node, serve_spares=False) == {2: 1}
+        commit(node, index + number)
+        assert entries_sent(node, serve_spares=False) == {}
+        assert node.owes_entries and not node.awaits_acknowledgements
+    assert entries_sent(node, serve_spares=True) == {3: 2} and not node.owes_entries
+
+
+def test_a_spare_follower_takes_the_place_of_one_that_stalls() -> None:
+    node, index = with_a_spare()
+    node.propose(b"next")
+    assert entries_sent(node, serve_spares=False) == {2: 1}
+    assert entries_sent(node, serve_spares=True) == {3: 1}
+    node.step(AppendResponse(1, 3, 1, index + 1))
+    node.propose(b"last")
+    assert node.status.commit_index == index + 1
+    assert entries_sent(node, serve_spares=False) == {3: 1}
+
+
+def test_a_spare_follower_with_a_client_or_about_to_lead_gets_entries_at_once() -> None:
+    node, _ = with_a_spare()
+    node.step(ForwardProposal(1, 3, 1, EntryKind.NORMAL, b"next"))
+    assert entries_sent(node, serve_spares=False) == {2: 1, 3: 1}
+
+    node, _ = with_a_spare()
+    node.propose(b"next")
+    assert entries_sent(node, serve_spares=False) == {2: 1}
+    node.transfer_leadership(3)
+    assert entries_sent(node, serve_spares=False) == {3: 1}
 
 
 def test_a_leader_awaits_acknowledgements_until_all_entries_are_committed_and_sent() -> None:

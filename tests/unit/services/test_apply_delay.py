@@ -10,6 +10,7 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.member.apply_delay import DELAY_S
+from etcd_server.services.member.engine import COMMIT_DELAY_S, SPARE_INTERVAL_S
 from etcd_server.services.turn.events import Batch
 from tests.cluster import Cluster, ClusterMember
 
@@ -50,6 +51,19 @@ def test_a_follower_confirms_at_once_and_applies_within_the_delay(cluster: Clust
     cluster.now += DELAY_S
     follower.turn()
     assert follower.engine.machine.revision == 4 and not follower.engine.is_busy
+
+
+def test_the_leader_serves_a_spare_follower_by_itself_within_the_interval(cluster: Cluster) -> None:
+    put_twice(cluster)
+    leader, spare = cluster.leader, cluster.followers[1]
+    spare.turn()
+    assert spare.log.last_index() == leader.log.last_index() - 1
+    cluster.now += COMMIT_DELAY_S * 1.5
+    assert leader.turn().again_within_s <= SPARE_INTERVAL_S
+    cluster.now += SPARE_INTERVAL_S
+    leader.turn()
+    spare.turn()
+    assert spare.log.last_index() == leader.log.last_index()
 
 
 def test_a_serializable_read_sees_all_that_the_follower_knows_to_be_committed(cluster: Cluster) -> None:

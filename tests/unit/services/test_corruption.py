@@ -137,7 +137,7 @@ def test_no_false_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
             case 12:
                 cluster.cut()
                 apart = []
-        cluster.pass_time(0.1)
+        cluster.pass_time(0.2)
         assert not leader.engine.machine.alarms
     assert compared.count(4) > 3 and len(compared) > 20
     cluster.close()
