@@ -11,6 +11,7 @@ member that starts on a full disk serves reads.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import logging
 import resource
@@ -63,6 +64,8 @@ OBSERVE_INTERVAL_S = 1.0
 SINGLE_CLIENT_BYTES = 2048
 # The time that systemd allows for the start, counted from the latest request for it.
 START_LIMIT_S = 30.0
+# Parameters of mallopt(3).
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
 class Loop:
@@ -158,10 +161,12 @@ class Loop:
         """Whether a single client is waiting in the cluster.
 
         On its own member, its call is the only one. Another member can only judge by the size of the entries.
-        A client that receives a snapshot does not count: it can wait for a write.
+        A client that receives a snapshot or a long read does not count: it can wait for a write.
         """
-        open_calls = self._transport.open_calls - self._exchange.running_backups
-        if open_calls or not effects.persist:
+        open_calls = (
+            self._transport.open_calls - self._exchange.running_backups - len(self._engine.core.reading)
+        )
+        if open_calls > 0 or not effects.persist:
             return open_calls == 1
         return (
             sum(len(entry.data) for ready in effects.persist for entry in ready.entries)
@@ -255,7 +260,10 @@ class Loop:
         if effects.install is not None:
             self._exchange.install(effects.install, effects)
         elif effects.persist:
+            self._transport.expect_answer(False)
             number = self._writer.append(effects.persist, alone=alone)
+            if number and not self._links.size:
+                self._transport.expect_answer(True)  # The only member commits what it has synced.
         self._transport.perform(effects)
         self._exchange.perform(effects)
         if effects.long_reads:
@@ -380,13 +388,17 @@ def allow_deep_messages() -> None:
 
 
 def tune_interpreter() -> None:
-    """Set garbage collection and thread switches for low latency.
+    """Set garbage collection, thread switches and the allocator for low latency.
 
     Reference cycles are rare, so the collector runs rarely, and it skips the objects that exist at the start.
     Threads release the interpreter lock sooner than by default, because each put waits for the log writer,
-    which needs the lock only for microseconds.
+    which needs the lock only for microseconds. The allocator of glibc keeps the memory of a few parts of a
+    large read: otherwise the kernel provides each page anew, which takes 40 % of the time of a RangeStream.
     """
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 50, 100)
     sys.setswitchinterval(0.0005)
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(M_MMAP_THRESHOLD, 4 << 20)
+        mallopt(M_TRIM_THRESHOLD, 8 << 20)

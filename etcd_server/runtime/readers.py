@@ -6,6 +6,7 @@ posted to the loop as `LongReadDone` or `Done`.
 
 from __future__ import annotations
 
+import os
 import queue
 import threading
 import time
@@ -22,6 +23,9 @@ from etcd_server.services.turn.state import Guard
 from etcd_server.storage.reading import StateReader
 
 READERS = 2
+LONGEST_WAIT_FOR_CORE_S = 0.1
+"""The readers leave one core to the loop: on two cores, a put took 7 ms beside two readers and 0.6 ms beside
+one. A read that has waited this long begins anyway, so that a huge one does not block all others."""
 MAX_UNHANDLED_READS = 4
 """The maximum number of finished reads that wait for the loop: each may be large, and a client can send
 thousands of requests at once."""
@@ -109,6 +113,8 @@ class Readers:
         self._guard = guard
         self._pause_from_bytes = LONG_JOURNAL_BYTES
         self.untaken = threading.Semaphore(MAX_UNHANDLED_READS)
+        self._cores = threading.Semaphore(max(1, len(os.sched_getaffinity(0)) - 1))
+        self._next_for_core = threading.Lock()
         self._may_read = threading.Event()
         self._may_read.set()
         # Responses may be nested as deeply as requests.
@@ -129,6 +135,8 @@ class Readers:
             self._may_read.set()
         if call_id not in self._wanted:
             return Done(lambda: None)
+        with self._next_for_core:  # Otherwise the thread that releases a core would take it again.
+            has_core = self._cores.acquire(timeout=LONGEST_WAIT_FOR_CORE_S)
         begun_s = time.monotonic()
         try:
             outcome = reader.read(request)
@@ -137,6 +145,9 @@ class Readers:
         except Exception as error:
             self._guard.caught("long read", error)
             return LongReadDone(call_id, Internal())
+        finally:
+            if has_core:
+                self._cores.release()
 
     def follow_journal(self, size_bytes: int) -> None:
         """Pause new reads while the journal is long. Call it after each commit with the journal's size.

@@ -203,6 +203,9 @@ class Wire:
     def send(self, replies: list[tuple[Any, ...]]) -> None:
         """Send a batch of replies. Never blocks. A malformed tuple raises TypeError or ValueError, and
         nothing of the batch is sent."""
+    def expect_answer(self, is_soon: bool) -> None:
+        """A hint for a single client's latency. True: an answer follows within microseconds, so the thread of
+        the sockets wakes up now. False: none does, so that thread need not stay awake."""
     def open_link(
         self, link: int, urls: list[str], headers: list[tuple[str, str]], queue_bytes: int = 67_108_864
     ) -> None:

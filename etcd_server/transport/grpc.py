@@ -134,6 +134,8 @@ class Transport:
             max_message_bytes=max_request_bytes + MESSAGE_OVERHEAD_BYTES,
             **limits,
         )
+        self.expect_answer = self._wire.expect_answer
+        """Wakes the thread of the sockets ahead of an answer, or lets it sleep."""
         self.guard = Guard()
         """Handles exceptions that fail one event or reply."""
         self._refusal_log = SparingLog()

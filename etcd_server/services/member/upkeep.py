@@ -7,6 +7,8 @@ follower may need.
 
 from __future__ import annotations
 
+from math import inf
+
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.snapshots import Snapshots
@@ -14,8 +16,14 @@ from etcd_server.services.rpc.kv import KV
 from etcd_server.services.turn.state import MemberState
 from etcd_server.storage.errors import StateRolledBack
 
-COMPACTION_STEP_ROWS = 1_000
-RELEASE_STEP_PAGES = 256
+# A request may wait for one step, so a step takes about half a millisecond. That of a compaction grows
+# with the revisions since the last one, so that it keeps up with any load.
+COMPACTION_STEP_ROWS = 100
+LARGEST_STEP_ROWS = 2_000
+RELEASE_STEP_PAGES = 32
+# While clients write, steps begin this far apart. Most writes then meet none, and commits stay short.
+PAUSE_S = 0.003
+RECENT_WRITE_S = 0.1
 # Later writes reuse free pages, so only those beyond this share of the file are returned to the file system,
 # unless Defragment was called.
 FREE_SHARE = 1 / 8
@@ -35,6 +43,8 @@ class Upkeep:
         self._snapshots = snapshots
         self._compacting = core.machine.compaction_pending
         self._releasing = False
+        self._stepped_revision = core.machine.revision
+        self._stepped_s = self._written_s = -inf
         self._committed_s = 0.0
         self._cut_to = 0
         self._checkpoint_index = 0
@@ -59,10 +69,10 @@ class Upkeep:
             interval_s = COMMIT_RETRY_S
         else:
             interval_s = settings.commit_interval_s
-            if self._compacting:
-                self._compact()
-            elif self._releasing or core.wants_release:
-                self._release()
+            if self._compacting or self._releasing or core.wants_release:
+                self._free_space()
+            else:
+                self._stepped_revision = machine.revision
         reads_committed = effects.long_reads or effects.backups
         is_due = now - self._committed_s >= interval_s or (reads_committed and not core.state_full)
         if (machine.database.in_transaction or core.state_full) and is_due:
@@ -88,11 +98,27 @@ class Upkeep:
             self._checkpoint_index = applied_index
             self._core.turn.effects.checkpoint = True
 
-    def _compact(self) -> None:
+    def _free_space(self) -> None:
+        """Do a step of a compaction, or of the release after it, unless it has to pause for clients."""
+        machine, turn = self._core.machine, self._core.turn
+        revisions = max(0, machine.revision - self._stepped_revision)
+        pause_s = self._stepped_s + PAUSE_S - turn.now
+        if pause_s > 0 and turn.now - self._written_s < RECENT_WRITE_S and revisions < COMPACTION_STEP_ROWS:
+            turn.effects.again_within_s = min(turn.effects.again_within_s, pause_s)
+            return
+        if revisions:
+            self._written_s = turn.now
+        self._stepped_revision, self._stepped_s = machine.revision, turn.now
+        if self._compacting:
+            self._compact(COMPACTION_STEP_ROWS + min(2 * revisions, LARGEST_STEP_ROWS))
+        else:
+            self._release()
+
+    def _compact(self, rows: int) -> None:
         machine = self._core.machine
         applied_index = machine.applied_index
         try:
-            self._compacting = machine.compact_step(COMPACTION_STEP_ROWS)
+            self._compacting = machine.compact_step(rows)
         except StateRolledBack:
             self._applier.replay(applied_index)
             return

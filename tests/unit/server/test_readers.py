@@ -3,6 +3,7 @@ for a snapshot."""
 
 from __future__ import annotations
 
+import os
 import queue
 import threading
 import weakref
@@ -12,8 +13,10 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.machine import reading
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.reading import LongRange
+from etcd_server.runtime import readers as module
 from etcd_server.runtime.readers import LONG_JOURNAL_BYTES, MAX_UNHANDLED_READS, Done, LongReadDone, Readers
 from etcd_server.services.turn.state import NoGuard
 from etcd_server.storage.database import StateDatabase
@@ -107,3 +110,27 @@ def test_the_number_of_results_that_wait_for_the_loop_is_limited(world: World) -
     assert world.news.empty()
     world.readers.taken()
     assert world.next() == LongReadDone(1, LongRange(1, (b"",)))
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_a_second_read_waits_for_the_spare_core_but_not_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gives_up: bool
+) -> None:
+    begun, may_end = threading.Semaphore(0), threading.Event()
+
+    def answer(reader: object, request: object) -> tuple[int, bytes]:
+        begun.release()
+        assert may_end.wait(WAIT_S)
+        return 1, b""
+
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
+    monkeypatch.setattr(module, "LONGEST_WAIT_FOR_CORE_S", 0.01 if gives_up else WAIT_S)
+    monkeypatch.setattr(reading, "answer", answer)
+    world = World(tmp_path)
+    world.readers.read([(1, EVERYTHING), (2, EVERYTHING)])
+    assert begun.acquire(timeout=WAIT_S)
+    assert begun.acquire(timeout=WAIT_S if gives_up else 0.05) is gives_up
+    may_end.set()
+    assert {world.next(), world.next()} == {LongReadDone(1, (1, b"")), LongReadDone(2, (1, b""))}
+    world.readers.close(WAIT_S)
+    world.database.close()

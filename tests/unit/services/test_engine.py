@@ -9,6 +9,7 @@ import pytest
 from etcd_server.api import errors
 from etcd_server.api.proto import health_pb2, rpc_pb2
 from etcd_server.machine.apply import VALUES_BYTES
+from etcd_server.services.member.upkeep import PAUSE_S, RECENT_WRITE_S
 from etcd_server.services.turn import proposals
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.events import STREAM_HALF_CLOSE, STREAM_PAUSED, STREAM_RESUMED, Batch
@@ -121,6 +122,22 @@ def test_a_physical_compaction_is_answered_after_the_rows_are_removed(member: Me
     with pytest.raises(errors.Compacted):
         member.call(RANGE, get(b"k", revision=1399))
     assert member.call(RANGE, get(b"k", revision=1400)).kvs[0].version == 1399
+
+
+def test_a_compaction_pauses_between_its_steps_only_while_clients_write(member: Member) -> None:
+    member.send(PUT, *[put(b"k")] * 2000)
+    member.call(COMPACT, rpc_pb2.CompactionRequest(revision=2000))
+    member.call(PUT, put(b"other"))
+    member.now += PAUSE_S * 1.5
+    member.turn()
+    operations = member.engine.machine.operations
+    removed = operations.compacted
+    effects = member.turn()
+    assert operations.compacted == removed and not effects.more_work
+    assert effects.again_within_s == pytest.approx(PAUSE_S)
+    member.now += RECENT_WRITE_S * 1.5
+    assert sum(member.turn().more_work for _ in range(20)) > 10
+    assert not member.engine.machine.compaction_pending
 
 
 def test_requests_that_time_out_have_an_unknown_result(member: Member) -> None:

@@ -270,6 +270,10 @@ impl Wire {
         Ok(())
     }
 
+    fn expect_answer(&self, is_soon: bool) {
+        self.shared.busy_poll.record(usize::from(is_soon));
+    }
+
     #[pyo3(signature = (link, urls, headers, queue_bytes = 67_108_864))]
     fn open_link(
         &self,
