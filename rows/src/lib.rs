@@ -10,54 +10,28 @@
 //! each other's file locks. It knows no table and no rule of etcd. `etcd_server/storage/tables/extension.py` loads
 //! it; `tests/properties/test_extension.py` compares it with `repeated_field` of `etcd_server/api/encoding.py`.
 
-use std::cell::Cell;
 use std::ffi::{c_char, c_int};
 
 use rusqlite::functions::{Aggregate, Context, FunctionFlags};
-use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, Error, Result, ToSql, ffi};
+use rusqlite::{Connection, Error, Result, ffi};
 
 /// Protobuf's wire type of a field with a length.
 const LENGTH_DELIMITED: u64 = 2;
 
-/// A larger buffer is freed after its aggregation.
-const KEPT_BYTES: usize = 2 << 20;
-
-thread_local! {
-    /// The buffer of this thread's last aggregation. Fresh memory would cost a page fault for each 4 KiB.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
-
 struct RepeatedField;
 
 /// The state of one aggregation. The first and the last argument are those of its first row.
-#[derive(Default)]
 struct Field {
     tag: u64,
     most_bytes: usize,
     joined: Vec<u8>,
 }
 
-impl ToSql for Field {
-    fn to_sql(&self) -> Result<ToSqlOutput<'_>> {
-        self.joined.to_sql()
-    }
-}
-
-impl Drop for Field {
-    fn drop(&mut self) {
-        if self.joined.capacity() <= KEPT_BYTES {
-            self.joined.clear();
-            SPARE.set(std::mem::take(&mut self.joined));
-        }
-    }
-}
-
-impl Aggregate<Field, Field> for RepeatedField {
+impl Aggregate<Field, Vec<u8>> for RepeatedField {
     fn init(&self, arguments: &mut Context<'_>) -> Result<Field> {
         let (number, most_bytes): (u32, u32) = (arguments.get(0)?, arguments.get(2)?);
         let tag = u64::from(number) << 3 | LENGTH_DELIMITED;
-        Ok(Field { tag, most_bytes: most_bytes as usize, joined: SPARE.take() })
+        Ok(Field { tag, most_bytes: most_bytes as usize, joined: Vec::new() })
     }
 
     fn step(&self, arguments: &mut Context<'_>, field: &mut Field) -> Result<()> {
@@ -67,17 +41,12 @@ impl Aggregate<Field, Field> for RepeatedField {
         if field.joined.len() + message.len() > field.most_bytes {
             return Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), None));
         }
-        if field.joined.capacity() - field.joined.len() < message.len() {
-            // Doubling a capacity that is a power of two reaches KEPT_BYTES exactly.
-            let wanted = (field.joined.len() + message.len()).next_power_of_two();
-            field.joined.reserve_exact(wanted - field.joined.len());
-        }
         field.joined.extend_from_slice(message);
         Ok(())
     }
 
-    fn finalize(&self, _: &mut Context<'_>, field: Option<Field>) -> Result<Field> {
-        Ok(field.unwrap_or_default())
+    fn finalize(&self, _: &mut Context<'_>, field: Option<Field>) -> Result<Vec<u8>> {
+        Ok(field.map(|field| field.joined).unwrap_or_default())
     }
 }
 
