@@ -157,11 +157,11 @@ impl ExchangeState {
         match command {
             _ if exchange.finished => {}
             Command::Respond { status, headers, body } if matches!(exchange.answer, Answer::None) => {
-                exchange.answer = Answer::Whole(status, headers, self.payload(body));
+                exchange.answer = Answer::Whole(status, *headers, self.payload(body));
                 exchange.finished = true;
             }
             Command::Begin { status, headers } if matches!(exchange.answer, Answer::None) => {
-                exchange.answer = Answer::Streamed(status, headers);
+                exchange.answer = Answer::Streamed(status, *headers);
             }
             Command::Chunk { body } if !matches!(exchange.answer, Answer::None) => {
                 exchange.unsent_bytes += body.len();

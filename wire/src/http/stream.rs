@@ -143,7 +143,9 @@ impl Stream {
     /// Sends one gRPC message, preceded by the headers if necessary.
     pub fn send_message(&mut self, message: Framed, gauge: &Arc<Gauge>) {
         let gzip = matches!(self.role, Role::Grpc { gzip: true, .. });
-        self.begin(response(StatusCode::OK, grpc::response_headers(gzip)));
+        if self.sending.is_none() {
+            self.begin(response(StatusCode::OK, grpc::response_headers(gzip)));
+        }
         let message = if gzip { message.compress() } else { message };
         for part in message.into_parts() {
             self.send(part, gauge, false);

@@ -40,12 +40,13 @@ pub enum Command {
     },
     Respond {
         status: StatusCode,
-        headers: HeaderMap,
+        /// Boxed, because each command is moved several times, and would be twice as large.
+        headers: Box<HeaderMap>,
         body: Bytes,
     },
     Begin {
         status: StatusCode,
-        headers: HeaderMap,
+        headers: Box<HeaderMap>,
     },
     Chunk {
         body: Bytes,

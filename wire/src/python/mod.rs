@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use self::arguments::{WireError, read_headers, read_keys, read_methods, read_urls, seconds};
 use self::events::{KINDS, SharedObjects};
-use self::replies::{LatestHeaders, OPERATIONS, Reply, parse_reply};
+use self::replies::{Latest, OPERATIONS, Reply, parse_reply};
 use crate::hub::busy_poll::{BusyPoll, SpareCpu};
 use crate::hub::counters::Counters;
 use crate::hub::event::{Event, Object};
@@ -252,7 +252,7 @@ impl Wire {
     fn send(&self, replies: &Bound<'_, PyList>) -> PyResult<()> {
         let mut commands = Vec::with_capacity(replies.len());
         let mut frames = Vec::new();
-        let mut latest = LatestHeaders::default();
+        let mut latest = Latest::default();
         for reply in replies.iter() {
             match parse_reply(&reply, self.shared.settings.max_frame_bytes, &mut latest)? {
                 Reply::Command(id, command) => commands.push((id, command)),

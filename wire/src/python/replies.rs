@@ -52,10 +52,10 @@ pub enum Reply {
 }
 
 /// Parses one tuple; the errors are Python exceptions.
-pub fn parse_reply(
-    reply: &Bound<'_, PyAny>,
+pub fn parse_reply<'py>(
+    reply: &Bound<'py, PyAny>,
     max_frame_bytes: usize,
-    latest: &mut LatestHeaders,
+    latest: &mut Latest<'py>,
 ) -> PyResult<Reply> {
     let tuple = reply.cast::<PyTuple>()?;
     let size = tuple.len();
@@ -81,17 +81,17 @@ pub fn parse_reply(
     }
     let command = match kind {
         operations::REPLY => Command::Reply { message: framed(tuple)? },
-        operations::DELIVER => Command::Deliver { message: framed(tuple)? },
+        operations::DELIVER => Command::Deliver { message: latest.message(tuple)? },
         operations::FAIL => Command::Fail {
             code: tuple.get_borrowed_item(2)?.extract()?,
             text: tuple.get_borrowed_item(3)?.extract()?,
         },
         operations::RESPOND => {
-            let (status, headers) = status_and_headers(tuple, false, latest)?;
+            let (status, headers) = status_and_headers(tuple, false, &mut latest.headers)?;
             Command::Respond { status, headers, body: body(tuple, 4)? }
         }
         operations::BEGIN => {
-            let (status, headers) = status_and_headers(tuple, true, latest)?;
+            let (status, headers) = status_and_headers(tuple, true, &mut latest.headers)?;
             Command::Begin { status, headers }
         }
         operations::CHUNK => Command::Chunk { body: body(tuple, 2)? },
@@ -169,7 +169,7 @@ fn status_and_headers(
     tuple: &Bound<'_, PyTuple>,
     may_upgrade: bool,
     latest: &mut LatestHeaders,
-) -> PyResult<(StatusCode, HeaderMap)> {
+) -> PyResult<(StatusCode, Box<HeaderMap>)> {
     let number: u16 = tuple.get_borrowed_item(2)?.extract()?;
     let status = StatusCode::from_u16(number)
         .ok()
@@ -178,13 +178,36 @@ fn status_and_headers(
         })
         .ok_or_else(|| PyValueError::new_err(format!("{number} is not a final HTTP status")))?;
     let pairs = tuple.get_borrowed_item(3)?;
-    Ok((status, latest.parse(&*pairs.cast::<PyList>()?)?))
+    Ok((status, Box::new(latest.parse(&*pairs.cast::<PyList>()?)?)))
+}
+
+/// What a reply can share with the one before it in a batch.
+#[derive(Default)]
+pub struct Latest<'py> {
+    headers: LatestHeaders,
+    message: Option<(Bound<'py, PyAny>, Option<Framed>)>,
+}
+
+impl<'py> Latest<'py> {
+    /// The message of a delivery. Watchers of an event often get the same object; from the second one on they
+    /// share a copy. Sharing the first would cost each single message an allocation.
+    fn message(&mut self, tuple: &Bound<'py, PyTuple>) -> PyResult<Framed> {
+        let item = tuple.get_item(2)?;
+        match &mut self.message {
+            Some((known, Some(shared))) if known.is(&item) => Ok(shared.clone()),
+            Some((known, shared)) if known.is(&item) => Ok(shared.insert(framed(tuple)?).clone()),
+            _ => {
+                self.message = Some((item, None));
+                framed(tuple)
+            }
+        }
+    }
 }
 
 /// The headers of the latest answer in a batch. The next answer usually has the same names, and most of the values,
 /// in the same order; these are shared, and not checked and copied again.
 #[derive(Default)]
-pub struct LatestHeaders(Vec<(HeaderName, HeaderValue)>);
+struct LatestHeaders(Vec<(HeaderName, HeaderValue)>);
 
 impl LatestHeaders {
     fn parse(&mut self, pairs: &Bound<'_, PyList>) -> PyResult<HeaderMap> {
