@@ -76,8 +76,10 @@ class _Search:
                 "test", self._environment.tests)  # fmt: skip
             if each.name not in there:
                 tell(each, f"no {kind} named {each.name!r}")
-        for call in tree.find_all(nodes.Call):
-            reason = self._unwatched(call) or self._refused(call)
+        calls = list(tree.find_all(nodes.Call))
+        tested = {_only_key(call, ("exists",)) for call in calls}
+        for call in calls:
+            reason = self._unwatched(call) or self._never_there(call, tested) or self._refused(call)
             if reason:
                 tell(call, reason)
         inner = known | {each.name for each in tree.find_all(nodes.Name) if each.ctx != "load"}
@@ -97,6 +99,13 @@ class _Search:
         except RenderError as error:
             return str(error)
         return ""
+
+    def _never_there(self, call: nodes.Call, tested: Collection[str]) -> str:
+        """The same for a file of confd, which may read such a key with a default, or after a test."""
+        key = _only_key(call, ("get", "getv"))
+        if not key or key in tested or not self._view.always_fails(key):
+            return ""
+        return f"key {key!r} lies outside the resource's keys {list(self._view.resource.keys)}: never there"
 
     def _refused(self, call: nodes.Call) -> str:
         """Why a call fails whatever the keys are."""
@@ -123,6 +132,14 @@ class _Search:
             except jinja2.TemplateNotFound:
                 if number == len(choices):
                     yield name
+
+
+def _only_key(call: nodes.Call, functions: Collection[str]) -> str:
+    """The argument of a call of one of these functions, if it is a single literal text; otherwise empty."""
+    match call:
+        case nodes.Call(node=nodes.Name(name=name), args=[nodes.Const(value=str(key))]) if name in functions:
+            return key
+    return ""
 
 
 def _undeclared(environment: Environment, tree: nodes.Template) -> set[str]:

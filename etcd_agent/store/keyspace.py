@@ -183,6 +183,13 @@ class View:
         """Whether any value contains ``text``."""
         return any(text.encode() in entry.value for entry in self._entries.values())
 
+    def always_fails(self, key: str) -> bool:
+        """Whether `getv` without a default fails whatever the store holds. Unlike reading the key, this also
+        tells it for a file of confd, where a key outside ``keys`` is only missing."""
+        names = (self._resource.prefix + key, key)  # Keys outside the prefix keep their whole names.
+        is_read = any(in_subtree(name, top) for name in names for top in self._resource.ranges)
+        return self._error_on_missing_key and not is_read
+
     def exists(self, key: str) -> bool:
         return self._watched(key) in self._entries
 

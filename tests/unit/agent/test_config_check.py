@@ -53,6 +53,22 @@ def test_templates(tmp_path: Path, template: str, wanted: list[str]) -> None:
         assert line.startswith(begins)
 
 
+@pytest.mark.parametrize(
+    ("template", "is_wrong"),
+    [
+        ('{{ getv("/b") }}', True),
+        ('{% if false %}{{ get("/ab").Value }}{% endif %}', True),
+        ('{{ getv("/a") }}{{ getv("/a/below") }}{{ getv("/other/x") }}{{ getv("/b", "default") }}', False),
+        ('{% if exists("/b") %}{{ getv("/b") }}{% endif %}{{ gets("/b/*") }}', False),
+    ],
+)
+def test_a_file_of_confd_needs_a_key_outside_its_keys(tmp_path: Path, template: str, is_wrong: bool) -> None:
+    resource = f'[template]\nprefix = "/p"\nkeys = ["/a", "../other"]\nsrc = "t"\ndest = "{tmp_path}/out"\n'
+    config = load_config(tmp_path, {"r": resource}, {"t": template})
+    said = list(problems(config, applier_of(config)))
+    assert ["lies outside the resource's keys" in line for line in said] == [True] * is_wrong
+
+
 def test_folders_programs_and_owners(tmp_path: Path) -> None:
     assert found(tmp_path, "", dest="no/out") == [
         "F/no/out: there is no folder F/no (make_directories = true makes it)"
