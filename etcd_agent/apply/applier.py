@@ -163,11 +163,11 @@ class ResourceApplier:
         defer = defer and not self._config.sync_only
         revision = snapshot.revision if snapshot else 0
         with concealed(self._secrets(resource, snapshot)):
-            before = self._executor.manifest(resource).current
+            before = self._executor.manifest(resource)
             result = cleaned(self._tried(resource, snapshot, before, noop=noop, defer=defer, force=force))
             if self._gate is not None and not (isinstance(result, PassOutcome) and result.kind == WAITING):
                 self._gate.release(resource, result)
-            self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
+            self._tell(resource, result, revision, before.current, snapshot, time.monotonic() - started_s)
         if isinstance(result, AgentError):
             raise result
         return result
@@ -176,7 +176,7 @@ class ResourceApplier:
         self,
         resource: Resource,
         snapshot: Snapshot | None,
-        before: Content,
+        before: Manifest,
         *,
         noop: bool,
         defer: bool,
@@ -184,8 +184,8 @@ class ResourceApplier:
     ) -> PassOutcome | AgentError:
         """The result of the pass, or the error that ended it."""
         try:
-            outcome = self._pass(resource, snapshot, noop=noop, defer=defer, force=force)
-            if snapshot is not None and _goes_back(snapshot, before):
+            outcome = self._pass(resource, snapshot, before, noop=noop, defer=defer, force=force)
+            if snapshot is not None and _goes_back(snapshot, before.current):
                 self._accepted.pop(resource.name, None)
             return outcome
         except AgentError as error:
@@ -271,11 +271,17 @@ class ResourceApplier:
         return outcome
 
     def _pass(
-        self, resource: Resource, snapshot: Snapshot | None, *, noop: bool, defer: bool, force: bool
+        self,
+        resource: Resource,
+        snapshot: Snapshot | None,
+        manifest: Manifest,
+        *,
+        noop: bool,
+        defer: bool,
+        force: bool,
     ) -> PassOutcome:
         waits = False
         if snapshot is not None and resource.trigger is not None and not force:
-            manifest = self._executor.manifest(resource)
             waits = awaits_trigger(resource, snapshot, manifest)
             if waits and defer and manifest.phase is Phase.WRITTEN:
                 return PassOutcome(WRITTEN, snapshot.revision)
@@ -287,7 +293,7 @@ class ResourceApplier:
             plan = self.plan(resource, snapshot)
             detail = f"{len(plan.actions)} changes, not applied"
             return PassOutcome("planned", plan.target.revision, plan.changed, detail, drift=plan.drift)
-        if self._executor.manifest(resource).phase is Phase.WRITTEN:
+        if manifest.phase is Phase.WRITTEN:
             return self._pass_written(resource, snapshot, defer=defer, force=force)
         owed: AgentError | None = None
         settled = None

@@ -114,9 +114,12 @@ class Executor:
         """The resource's manifest. A damaged one is set aside, and its replacement requires a reload."""
         manifest = self._stored(resource)
         current, target = manifest.current, manifest.target
+        files = self.own(resource, current.files)
+        if files is current.files and target is None:
+            return manifest  # The usual case; a pass asks several times.
         return replace(
             manifest,
-            current=replace(current, files=self.own(resource, current.files)),
+            current=replace(current, files=files),
             target=target and replace(target, files=self.own(resource, target.files)),
         )
 
@@ -163,7 +166,8 @@ class Executor:
         """
         manifest = self.manifest(resource)
         if not plan.actions and not force:
-            settled = self.settle(resource, defer=defer)
+            is_pending = manifest.phase is not Phase.IDLE or manifest.reload_pending
+            settled = self.settle(resource, defer=defer) if is_pending else None
             if settled is None:
                 self._check_standing(resource, plan, snapshot)
             return settled or self._acknowledge(resource, manifest, plan)
