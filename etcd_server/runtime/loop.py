@@ -11,7 +11,6 @@ member that starts on a full disk serves reads.
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import logging
 import resource
@@ -24,6 +23,7 @@ from types import FrameType
 from google._upb import _message
 
 from etcd_server.config.settings import ConfigError
+from etcd_server.runtime.allocator import keep_some_memory
 from etcd_server.runtime.audit.trail import AuditTrail
 from etcd_server.runtime.chronicle import Chronicle
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
@@ -64,8 +64,6 @@ OBSERVE_INTERVAL_S = 1.0
 SINGLE_CLIENT_BYTES = 2048
 # The time that systemd allows for the start, counted from the latest request for it.
 START_LIMIT_S = 30.0
-# Parameters of mallopt(3).
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
 class Loop:
@@ -392,13 +390,10 @@ def tune_interpreter() -> None:
 
     Reference cycles are rare, so the collector runs rarely, and it skips the objects that exist at the start.
     Threads release the interpreter lock sooner than by default, because each put waits for the log writer,
-    which needs the lock only for microseconds. The allocator of glibc keeps the memory of a few parts of a
-    large read: otherwise the kernel provides each page anew, which takes 40 % of the time of a RangeStream.
+    which needs the lock only for microseconds.
     """
     gc.collect()
     gc.freeze()
     gc.set_threshold(50_000, 50, 100)
     sys.setswitchinterval(0.0005)
-    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
-        mallopt(M_MMAP_THRESHOLD, 4 << 20)
-        mallopt(M_TRIM_THRESHOLD, 8 << 20)
+    keep_some_memory()

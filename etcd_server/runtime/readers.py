@@ -11,13 +11,14 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
 from etcd_server.api.errors import Internal
 from etcd_server.machine import reading
 from etcd_server.machine.reading import LongOutcome, LongRead
+from etcd_server.runtime.allocator import release_memory
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.services.turn.state import Guard
 from etcd_server.storage.reading import StateReader
@@ -26,6 +27,8 @@ READERS = 2
 LONGEST_WAIT_FOR_CORE_S = 0.1
 """The readers leave one core to the loop: on two cores, a put took 7 ms beside two readers and 0.6 ms beside
 one. A read that has waited this long begins anyway, so that a huge one does not block all others."""
+IDLE_S = 1.0
+"""After this time without a read, the responses have usually been sent."""
 MAX_UNHANDLED_READS = 4
 """The maximum number of finished reads that wait for the loop: each may be large, and a client can send
 thousands of requests at once."""
@@ -76,11 +79,20 @@ class Reader:
                 self._state = StateReader.open(self._pool.path)
             return reading.answer(self._state, request)
 
+    def _next_job(self, *, has_read: bool) -> Callable[[Reader], object] | None:
+        """Wait for a job. If reads have ended, return the memory of their responses meanwhile."""
+        if has_read:
+            with suppress(queue.Empty):
+                return self.jobs.get(timeout=IDLE_S)
+            release_memory()
+        return self.jobs.get()
+
     def _run(self) -> None:
         pool = self._pool
-        while (job := self.jobs.get()) is not None:
+        has_read = False
+        while (job := self._next_job(has_read=has_read)) is not None:
             done = job(self)
-            if isinstance(done, LongReadDone):
+            if has_read := isinstance(done, LongReadDone):
                 pool.untaken.acquire()
             pool.post(done)
             del job, done  # They may be large, and the next job may come much later.

@@ -17,7 +17,7 @@ from etcd_server.services.turn.state import MemberState
 from etcd_server.storage.errors import StateRolledBack
 
 # A request may wait for one step, so a step takes about half a millisecond. That of a compaction grows
-# with the revisions since the last one, so that it keeps up with any load.
+# with the changes since the last one, so that it keeps up with any load.
 COMPACTION_STEP_ROWS = 100
 LARGEST_STEP_ROWS = 2_000
 RELEASE_STEP_PAGES = 32
@@ -43,7 +43,7 @@ class Upkeep:
         self._snapshots = snapshots
         self._compacting = core.machine.compaction_pending
         self._releasing = False
-        self._stepped_revision = core.machine.revision
+        self._stepped_changes = 0
         self._stepped_s = self._written_s = -inf
         self._committed_s = 0.0
         self._cut_to = 0
@@ -72,7 +72,7 @@ class Upkeep:
             if self._compacting or self._releasing or core.wants_release:
                 self._free_space()
             else:
-                self._stepped_revision = machine.revision
+                self._stepped_changes = self._changes
         reads_committed = effects.long_reads or effects.backups
         is_due = now - self._committed_s >= interval_s or (reads_committed and not core.state_full)
         if (machine.database.in_transaction or core.state_full) and is_due:
@@ -98,19 +98,24 @@ class Upkeep:
             self._checkpoint_index = applied_index
             self._core.turn.effects.checkpoint = True
 
+    @property
+    def _changes(self) -> int:
+        """The number of keys that were put or deleted since the start."""
+        operations = self._core.machine.operations
+        return operations.puts + operations.deletes
+
     def _free_space(self) -> None:
         """Do a step of a compaction, or of the release after it, unless it has to pause for clients."""
-        machine, turn = self._core.machine, self._core.turn
-        revisions = max(0, machine.revision - self._stepped_revision)
+        turn, changes = self._core.turn, self._changes - self._stepped_changes
         pause_s = self._stepped_s + PAUSE_S - turn.now
-        if pause_s > 0 and turn.now - self._written_s < RECENT_WRITE_S and revisions < COMPACTION_STEP_ROWS:
+        if pause_s > 0 and turn.now - self._written_s < RECENT_WRITE_S and changes < COMPACTION_STEP_ROWS:
             turn.effects.again_within_s = min(turn.effects.again_within_s, pause_s)
             return
-        if revisions:
+        if changes:
             self._written_s = turn.now
-        self._stepped_revision, self._stepped_s = machine.revision, turn.now
+        self._stepped_changes, self._stepped_s = self._changes, turn.now
         if self._compacting:
-            self._compact(COMPACTION_STEP_ROWS + min(2 * revisions, LARGEST_STEP_ROWS))
+            self._compact(COMPACTION_STEP_ROWS + min(2 * changes, LARGEST_STEP_ROWS))
         else:
             self._release()
 

@@ -17,6 +17,7 @@ from etcd_server.machine import reading
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.reading import LongRange
 from etcd_server.runtime import readers as module
+from etcd_server.runtime.allocator import release_memory
 from etcd_server.runtime.readers import LONG_JOURNAL_BYTES, MAX_UNHANDLED_READS, Done, LongReadDone, Readers
 from etcd_server.services.turn.state import NoGuard
 from etcd_server.storage.database import StateDatabase
@@ -134,3 +135,11 @@ def test_a_second_read_waits_for_the_spare_core_but_not_for_ever(
     assert {world.next(), world.next()} == {LongReadDone(1, (1, b"")), LongReadDone(2, (1, b""))}
     world.readers.close(WAIT_S)
     world.database.close()
+
+
+def test_memory_is_returned_when_reads_have_ended(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    is_released = threading.Event()
+    monkeypatch.setattr(module, "IDLE_S", 0.01)
+    monkeypatch.setattr(module, "release_memory", lambda: (release_memory(), is_released.set()))
+    world.readers.read([(1, EVERYTHING)])
+    assert is_released.wait(WAIT_S)
