@@ -24,6 +24,7 @@ ALARM = "/etcdserverpb.Maintenance/Alarm"
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path, strict_reconfig_check=False)
+    cluster.pass_time(0.2)  # Until each follower has all entries of the start.
     yield cluster
     cluster.close()
 
@@ -77,7 +78,7 @@ def test_the_loss_of_a_leader_and_the_next_one(cluster: Cluster, caplog: pytest.
     assert asking.getMessage() == "asking the other members for their votes"
     assert vars(asking)["reached-members"] == 2
     assert reader.look(REMINDER_S / 2) == []
-    [still] = reader.look(REMINDER_S)
+    [still] = reader.look(REMINDER_S + 0.1)
     assert (still.getMessage(), vars(still)["without-leader-s"]) == ("there is still no leader", 60)
     cluster.cut()
     cluster.wait_for_leader()

@@ -40,8 +40,10 @@ def test_the_parts_grow_with_the_turns_of_the_loop() -> None:
     assert backups.part_bytes(3600.0) == backups.LARGEST_PART_BYTES
 
 
-def test_a_snapshot_does_not_count_as_a_second_client() -> None:
-    loop = Mock(**{"_transport.open_calls": 2, "_exchange.running_backups": 1})
+def test_a_snapshot_or_a_long_read_does_not_count_as_a_second_client() -> None:
+    loop = Mock(**{"_transport.open_calls": 2, "_exchange.running_backups": 1, "_engine.core.reading": {}})
     assert Loop._is_alone(loop, Effects())
     loop._exchange.running_backups = 0
     assert not Loop._is_alone(loop, Effects())
+    loop._engine.core.reading = {7: None}
+    assert Loop._is_alone(loop, Effects())
