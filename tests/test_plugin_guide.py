@@ -58,7 +58,9 @@ def test_the_tutorial(tmp_path: Path) -> None:
     with start_server(STORES[-1], tmp_path) as store:
         environment = {
             **os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "PYTHONPATH": str(ROOT), "ETCDCTL_ENDPOINTS": store.url, "PYTEST_ADDOPTS": "-p no:cacheprovider",
+            "PYTHONPATH": str(ROOT), "ETCDCTL_ENDPOINTS": store.url,
+            # Without --basetemp, pytest ends by removing the folders of earlier runs, which can take minutes.
+            "PYTEST_ADDOPTS": f"-p no:cacheprovider --basetemp={tmp_path / 'pytest'}",
         }  # fmt: skip
         ran = 0
         try:

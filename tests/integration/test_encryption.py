@@ -15,7 +15,7 @@ LIMIT_S = 380.0
 
 
 @pytest.mark.parametrize("name", ["encrypted_files", "encrypted_members", "rekey"])
-def test_with_encryption(name: str) -> None:
+def test_with_encryption(name: str, tmp_path: Path) -> None:
     if not (PACKAGES / "apsw").exists():
         pytest.skip(f"{PACKAGES}: missing; scripts/setup.sh test installs it")
     paths = (str(PACKAGES), str(ROOT), os.environ.get("PYTHONPATH", ""))
@@ -28,6 +28,7 @@ def test_with_encryption(name: str) -> None:
             "-n0",
             "-p",
             "no:cacheprovider",
+            f"--basetemp={tmp_path}",  # Otherwise it also removes the folders of earlier runs.
             f"tests/encryption/test_{name}.py",
         ],
         cwd=ROOT,
