@@ -176,7 +176,9 @@ def _measure(row: Row, binaries: list[Binary], scale: Scale, folder: Path) -> li
         for binary, taken in zip(binaries, samples, strict=True):
             try:
                 starting = (
-                    running_three(binary, folder) if row.members > 1 else running(binary, folder, tls=row.tls)
+                    running_three(binary, folder, row.delay_s)
+                    if row.members > 1
+                    else running(binary, folder, tls=row.tls)
                 )
                 with starting as server:
                     taken.append(row.measure(server, scale))

@@ -10,10 +10,12 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.servers import POLL_S, BenchError, Binary, Memory, Server, places
+from benchmarks.delay import delayed
+from benchmarks.servers import POLL_S, BenchError, Binary, Memory, Place, Server, places
 
 NAMES = ("m0", "m1", "m2")
 LEADER_LIMIT_S = 60.0
@@ -22,9 +24,8 @@ LEADER_LIMIT_S = 60.0
 class Trio:
     """Three running members."""
 
-    def __init__(self, binary: Binary, folder: Path) -> None:
+    def __init__(self, binary: Binary, folder: Path, members: Sequence[Place]) -> None:
         self.binary = binary
-        members = places(NAMES)
         self.members = [
             Server(binary, folder / place.name, members, number) for number, place in enumerate(members)
         ]
@@ -79,10 +80,18 @@ class Trio:
 
 
 @contextlib.contextmanager
-def running_three(binary: Binary, directory: Path) -> Iterator[Trio]:
-    """Three members with empty data directories, which are removed afterwards."""
-    with tempfile.TemporaryDirectory(dir=directory, prefix="bench-") as folder:
-        trio = Trio(binary, Path(folder))
+def running_three(binary: Binary, directory: Path, delay_s: float = 0.0) -> Iterator[Trio]:
+    """Three members with empty data directories, which are removed afterwards. delay_s: between any two of
+    them, in each direction."""
+    with (
+        tempfile.TemporaryDirectory(dir=directory, prefix="bench-") as folder,
+        contextlib.ExitStack() as relays,
+    ):
+        members = places(NAMES)
+        for number, place in enumerate(members if delay_s else ()):
+            port = relays.enter_context(delayed(int(place.peer_url.rpartition(":")[2]), delay_s))
+            members[number] = replace(place, relay_url=f"http://127.0.0.1:{port}")
+        trio = Trio(binary, Path(folder), members)
         try:
             trio.start()
             yield trio

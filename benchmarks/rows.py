@@ -35,7 +35,7 @@ class Target:
 @dataclass(frozen=True)
 class Row:
     """A line of the table. figure: the one whose ratio is shown. measure: gets a running server, or three if
-    `members` is 3. cores: those of the server; 0: as --cores says."""
+    `members` is 3. cores: those of the server; 0: as --cores says. delay_s: between members, each way."""
 
     name: str
     title: str
@@ -45,6 +45,7 @@ class Row:
     members: int = 1
     tls: bool = False
     cores: int = 0
+    delay_s: float = 0.0
 
 
 def faster(ratio: float) -> tuple[Target, ...]:
@@ -121,6 +122,14 @@ ROWS = (
         if cores <= len(CORES)
     ),
     Row("three-put-1", "three members: put, 1 client", loads.put_1, faster(1.0), members=3),
+    Row(
+        "three-put-1-delayed",
+        "three members, 0.5 ms apart: put, 1 client",
+        loads.put_1,
+        faster(1.0),
+        members=3,
+        delay_s=0.0005,
+    ),
     Row("three-put-1000", "three members: put, 1,000 clients", loads.put_1000, faster(1.2), members=3),
     Row("three-get-leader", "three members: get at the leader, 1,000 clients", GET, faster(2.5), members=3),
     Row(

@@ -71,11 +71,17 @@ class Binary:
 
 @dataclass(frozen=True)
 class Place:
-    """A member's name, and its addresses as URLs."""
+    """A member's name, and its addresses as URLs. relay_url: where the others reach `peer_url`, if not
+    directly."""
 
     name: str
     client_url: str
     peer_url: str
+    relay_url: str = ""
+
+    @property
+    def advertised_peer_url(self) -> str:
+        return self.relay_url or self.peer_url
 
 
 def places(names: Sequence[str]) -> list[Place]:
@@ -145,8 +151,8 @@ class Server:
             "--listen-client-urls": self.url,
             "--advertise-client-urls": self.url,
             "--listen-peer-urls": place.peer_url,
-            "--initial-advertise-peer-urls": place.peer_url,
-            "--initial-cluster": ",".join(f"{one.name}={one.peer_url}" for one in members),
+            "--initial-advertise-peer-urls": place.advertised_peer_url,
+            "--initial-cluster": ",".join(f"{one.name}={one.advertised_peer_url}" for one in members),
             "--quota-backend-bytes": str(64 << 30),
         }
         if self.certificates is not None:

@@ -1,14 +1,17 @@
 """The benchmark: its calculations, and how it measures and ends its servers."""
 
 import os
+import socket
 import stat
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from benchmarks import bench
 from benchmarks.cluster import running_three
+from benchmarks.delay import delayed
 from benchmarks.loads import Sample, Scale
 from benchmarks.rows import CORES, ROWS, Row, Target
 from benchmarks.servers import BenchError, Binary, Server, running
@@ -68,6 +71,19 @@ def test_three_members_are_measured_as_one(tmp_path: Path) -> None:
         assert trio.cpu_s() >= max(member.cpu_s() for member in trio.members)
         assert trio.memory().resident >= 3 << 20
     assert not any(member._process for member in trio.members)
+
+
+def test_the_relay_delays_both_directions_and_passes_the_end_on() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, delayed(listener.getsockname()[1], 0.05) as port:
+        listener.settimeout(30)
+        with socket.create_connection(("127.0.0.1", port), 30) as near, listener.accept()[0] as far:
+            far.settimeout(30)
+            started_s = time.monotonic()
+            near.sendall(b"?")
+            far.sendall(far.recv(1) + b"!")
+            far.shutdown(socket.SHUT_WR)
+            assert near.makefile("rb").read() == b"?!"
+            assert time.monotonic() - started_s >= 0.1
 
 
 def test_a_server_that_does_not_start_is_reported_with_its_log(tmp_path: Path) -> None:
