@@ -206,8 +206,11 @@ class LiveServer(EtcdPy):
     def make_patient(self, close_grace_s: float = 1.0) -> None:
         """For tests of a quick stop: the server waits for minutes where it would wait for seconds, so that a
         needless wait exceeds the limit of `wait_for_exit`, and a loaded machine does not."""
-        program = PATIENT.format(close_grace_s=close_grace_s)
-        self._command = [sys.executable, "-c", program, *self._command[1:]]
+        self.run_through("-c", PATIENT.format(close_grace_s=close_grace_s))
+
+    def run_through(self, *arguments: str) -> None:
+        """Start Python with these arguments and the server's flags, instead of the command `etcd-py`."""
+        self._command = [sys.executable, *arguments, *self._command[1:]]
 
     def launch(self) -> subprocess.Popen[bytes]:
         """Start the process without waiting until it serves."""
