@@ -24,8 +24,8 @@ import pytest
 from etcd_agent import View
 from etcd_agent.apply.render import Renderer
 from etcd_agent.cli import main as cli
-from etcd_agent.cli.support import applier_of
 from etcd_agent.config.agent_file import load
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.daemon.status import read_status
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import Entry, Snapshot

@@ -13,8 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from etcd_agent.cli.support import applier_of
 from etcd_agent.config.agent_file import load
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.model.results import PassOutcome
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import ended, plugin_module, snapshot_of, wait_for

@@ -194,17 +194,23 @@ class ResourceApplier:
             logger.debug("%s: unexpected", resource.name, exc_info=True)
             return unexpected(error)
 
+    def has_secrets(self, resource: Resource) -> bool:
+        """Whether the resource is sensitive, or shares keys with one that is."""
+        return resource.sensitive or any(
+            in_subtree(top, mine) or in_subtree(mine, top)
+            for top in self._sensitive
+            for mine in resource.ranges
+        )
+
     def _secrets(self, resource: Resource, snapshot: Snapshot | None) -> Secrets | None:
         """The values that messages about the resource must not contain, or None.
 
         These are the values that it shares with a sensitive resource, now and in the previous pass. If
         neither is known, the contents of its files are used.
         """
-        tops = resource.ranges if resource.sensitive else self._sensitive
-        if not any(
-            in_subtree(top, mine) or in_subtree(mine, top) for top in tops for mine in resource.ranges
-        ):
+        if not self.has_secrets(resource):
             return None
+        tops = resource.ranges if resource.sensitive else self._sensitive
         seen = [each for each in (snapshot, self._seen.get(resource.name)) if each is not None]
         if snapshot is not None:
             self._seen[resource.name] = snapshot

@@ -19,7 +19,6 @@ import click
 from etcd_agent.apply.audit import Audit
 from etcd_agent.cli.support import (
     LoadConfig,
-    applier_of,
     read,
     resource_argument,
     selected,
@@ -28,7 +27,7 @@ from etcd_agent.cli.support import (
 from etcd_agent.cli.terminal import json_option, progress
 from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
-from etcd_agent.daemon.passes import answer_of
+from etcd_agent.daemon.passes import answer_of, applier_of
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome

@@ -16,9 +16,10 @@ import click
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.render import owner_ids
-from etcd_agent.cli.support import LoadConfig, applier_of
+from etcd_agent.cli.support import LoadConfig
 from etcd_agent.cli.terminal import counted, progress
 from etcd_agent.daemon import logs
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError
 from etcd_agent.model.settings import AgentConfig, Command, Resource
 from etcd_agent.process import commands

@@ -16,9 +16,10 @@ import click
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.cli.fleet import Host, read_hosts, table
-from etcd_agent.cli.support import CHANGES, LoadConfig, applier_of, complete_key, store_of, unread
+from etcd_agent.cli.support import CHANGES, LoadConfig, complete_key, store_of, unread
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.daemon import logs
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError, ConfigError, StoreError, printable
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource

@@ -17,14 +17,16 @@ from typing import Any
 
 import click
 
+from etcd_agent.apply.preview import Change
 from etcd_agent.cli import preview, terminal
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, literal, samples, template_text, with_settings
-from etcd_agent.cli.support import CHANGES, applier_of, common, read, selected, store_of
+from etcd_agent.cli.support import CHANGES, common, read, selected, store_of
 from etcd_agent.cli.terminal import echo
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import instance_path, load
 from etcd_agent.daemon import logs
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
 
@@ -366,7 +368,7 @@ def _first_plan(
             return error.exit_status, examples
         if examples:
             echo(f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:\n")
-        change = preview.Change({key: value.encode() for key, value in examples.items()})
+        change = Change({key: value.encode() for key, value in examples.items()})
         found = preview.previews(config, store, [resource], change)
     preview.show(found)
     status = preview.exit_status(found)

@@ -28,7 +28,6 @@ from etcd_agent.cli.support import (
     USAGE,
     Commands,
     LoadConfig,
-    applier_of,
     config_of,
     in_order,
     read,
@@ -39,7 +38,7 @@ from etcd_agent.cli.support import (
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.daemon import logs
-from etcd_agent.daemon.passes import builtin_plugins
+from etcd_agent.daemon.passes import applier_of, builtin_plugins
 from etcd_agent.daemon.status import AgentStatus, read_status, report
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock

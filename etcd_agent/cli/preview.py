@@ -7,22 +7,21 @@ from __future__ import annotations
 
 import json
 import sys
-import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import click
 
-from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.apply.plan import Plan, diff
+from etcd_agent.apply.applier import snapshot_with
+from etcd_agent.apply.plan import diff
+from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.cli.support import (
     CHANGES,
     LoadConfig,
-    applier_of,
     read,
-    readers,
     resource_arguments,
     selected,
     setting,
@@ -31,14 +30,13 @@ from etcd_agent.cli.support import (
 )
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.daemon import logs
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import (
-    AgentError,
     ConfigError,
     GuardError,
     SchemaError,
     StoreError,
     printable,
-    unexpected,
 )
 from etcd_agent.model.results import ActionKind, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -61,18 +59,6 @@ _STYLES: dict[str, dict[str, Any]] = {
 """The style of a line of a diff, by how the line starts; the first match is used."""
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
-    """Keys to write and keys to delete, all absolute."""
-
-    values: Mapping[str, bytes] = field(default_factory=dict)
-    deleted: Sequence[str] = ()
-
-    @property
-    def keys(self) -> list[str]:
-        return [*self.values, *self.deleted]
-
-
 def _change(settings: Sequence[str], deleted: Sequence[str]) -> Change:
     """The change that a command line asks for. Raises ConfigError."""
     values = dict(map(setting, settings))
@@ -84,26 +70,11 @@ def _change(settings: Sequence[str], deleted: Sequence[str]) -> Change:
     return Change(values, deleted)
 
 
-@dataclass(frozen=True, slots=True)
-class Preview:
-    """What an apply would do to one resource.
-
-    ``snapshot`` has the keys as the store has them, without the change. It and ``plan`` are None if ``error``
-    came before them. ``held`` is the reason for which exactly these files were rolled back.
-    """
-
-    resource: Resource
-    snapshot: Snapshot | None = None
-    plan: Plan | None = None
-    error: AgentError | None = None
-    held: str = ""
-
-    @property
-    def status(self) -> int:
-        """The exit status of ``plan`` for this resource alone."""
-        if self.error is not None:
-            return self.error.exit_status
-        return 0 if self.plan is None or self.plan.empty else CHANGES
+def _status(preview: Preview) -> int:
+    """The exit status of ``plan`` for this resource alone."""
+    if preview.error is not None:
+        return preview.error.exit_status
+    return 0 if preview.plan is None or preview.plan.empty else CHANGES
 
 
 def previews(
@@ -115,39 +86,13 @@ def previews(
     with progress("planning"):
         for number, resource in enumerate(resources, start=1):
             with progress(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
-                found.append(_preview(config, store, applier, resource, change, check))
+                found.append(preview_of(applier, resource, partial(read, config, store), change, check=check))
     return found
-
-
-def _preview(
-    config: AgentConfig,
-    store: Store,
-    applier: ResourceApplier,
-    resource: Resource,
-    change: Change,
-    check: bool,
-) -> Preview:
-    preview = Preview(resource)
-    try:
-        stored = read(config, store, resource)
-        preview = replace(preview, snapshot=stored)
-        snapshot = snapshot_with(stored, change.values, change.deleted)
-        made = applier.plan(resource, snapshot)
-        manifest = applier.manifest(resource)
-        preview = replace(preview, plan=made)
-        if made.actions and manifest.bad is not None and manifest.refuses(made.target):
-            preview = replace(preview, held=manifest.bad.error)
-        if check and made.actions:
-            with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
-                applier.check(resource, made, snapshot, f"{directory}/stage")
-    except Exception as error:  # an error must not hide the other resources
-        return replace(preview, error=error if isinstance(error, AgentError) else unexpected(error))
-    return preview
 
 
 def exit_status(found: Iterable[Preview]) -> int:
     """An error has priority, because the status ``CHANGES`` promises that no change would be refused."""
-    return max((each.status for each in found), key=lambda each: (each not in (0, CHANGES), each), default=0)
+    return max(map(_status, found), key=lambda each: (each not in (0, CHANGES), each), default=0)
 
 
 # --- views --------------------------------------------------------------------------------------------------
@@ -181,7 +126,7 @@ def totals(found: Sequence[Preview]) -> dict[str, int]:
     kinds = Counter(action.kind for made in accepted for action in made.actions)
     return {
         "resources": len(found),
-        "changed": sum(each.status == CHANGES for each in found),
+        "changed": sum(_status(each) == CHANGES for each in found),
         "failed": sum(each.error is not None for each in found),
         "create": kinds[ActionKind.CREATE],
         "change": kinds[ActionKind.REPLACE] + kinds[ActionKind.ATTRIBUTES],

@@ -13,18 +13,13 @@ from typing import Any
 
 import click
 
-from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.cli.terminal import progress
 from etcd_agent.config.agent_file import DEFAULT_PATH, instance_path, load, srv_of
 from etcd_agent.config.toml_table import nearest
-from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import ConfigError, printable
-from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import Gate, Snapshot
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store.follower import Store
-from etcd_agent.store.keyspace import in_subtree
-from etcd_agent.store.schema import schemas_of
+from etcd_agent.store.follower import Store, read_resource
 
 LoadConfig = Callable[[], AgentConfig]
 USAGE, CHANGES, INTERRUPTED = 2, 6, 130
@@ -194,11 +189,6 @@ resource_arguments = click.argument(
 # --- opening and selecting ----------------------------------------------------------------------------------
 
 
-def applier_of(config: AgentConfig, gate: Gate | None = None) -> ResourceApplier:
-    """Raises ConfigError."""
-    return make_applier(config, PluginSet(config.plugins, builtin_plugins()), gate=gate)
-
-
 @contextmanager
 def store_of(config: AgentConfig) -> Iterator[Store]:
     store = Store(config)
@@ -211,11 +201,7 @@ def store_of(config: AgentConfig) -> Iterator[Store]:
 def read(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
     """The keys of a resource, and the schemas of their values. Raises StoreError."""
     with progress(f"reading the keys of {resource.name} from the store"):
-        snapshot = store.read(resource.ranges)
-    if not config.schema_prefix:
-        return snapshot
-    schemas = schemas_of(config.schema_prefix, store.read([config.schema_prefix]).entries)
-    return Snapshot(snapshot.cluster_id, snapshot.revision, snapshot.entries, schemas)
+        return read_resource(store, config.schema_prefix, resource)
 
 
 def selected(config: AgentConfig, names: Sequence[str]) -> list[Resource]:
@@ -225,11 +211,6 @@ def selected(config: AgentConfig, names: Sequence[str]) -> list[Resource]:
         if name not in known:
             raise ConfigError(f"there is no resource {name!r}; known: {', '.join(known) or 'none'}")
     return [known[name] for name in names] if names else list(config.resources)
-
-
-def readers(config: AgentConfig, key: str) -> list[Resource]:
-    """The resources whose ``keys`` include this absolute key."""
-    return [each for each in config.resources if any(in_subtree(key, top) for top in each.ranges)]
 
 
 def unread(config: AgentConfig, key: str) -> str:

@@ -26,6 +26,7 @@ from etcd_agent.model.settings import (
     AgentConfig,
     Backend,
     Credentials,
+    Plans,
     PluginsConfig,
     RenderLimits,
     Report,
@@ -108,6 +109,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
         resources=load_resources(confdir, defaults),
         rollout=rollout,
         report=_report(root.table("report")),
+        plan=_plans(root.table("plan")),
         render=_render(root.table("render")),
         services=load_services(confdir, host_id),
         credentials=_credentials(root, instance),
@@ -160,6 +162,15 @@ def _report(table: Table) -> Report:
     )
     table.finish()
     return report
+
+
+def _plans(table: Table) -> Plans:
+    plans = Plans(
+        enabled=table.take("enabled", tables.boolean, False),
+        prefix=table.take("prefix", tables.key_path, "/_agents/plan"),
+    )
+    table.finish()
+    return plans
 
 
 def _backend(root: Table) -> Backend:

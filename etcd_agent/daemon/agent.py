@@ -37,6 +37,7 @@ from etcd_agent.daemon.systemd import Notifier
 from etcd_agent.disk import paths
 from etcd_agent.disk.locks import DestinationLocks, StateLock, state_lock
 from etcd_agent.errors import AgentError, ConfigError, GuardError
+from etcd_agent.fleet.plans import Planner
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import ResourceStatus, Snapshot
@@ -111,6 +112,7 @@ class Agent:
         self._file = StatusFile(config.state_dir)
         self._turned_at = time.monotonic()
         self._endpoints = Endpoints(self)
+        self._planner: Planner | None = None
 
     def _make_applier(self, config: AgentConfig, services: Services) -> ResourceApplier:
         plugins = PluginSet(config.plugins, passes.builtin_plugins())
@@ -144,6 +146,7 @@ class Agent:
                 self._expect_applied()
                 self._watch_groups.follow(self._config, self._store)
                 self._services.offer(self._config)
+                self._answer_plans()
                 while not self._stopping.is_set():
                     self._keep_state(lock)
                     self._turn()
@@ -170,6 +173,14 @@ class Agent:
     def reload(self) -> None:
         """As SIGHUP, from any thread."""
         self._inbox.put(signal.SIGHUP)
+
+    def _answer_plans(self) -> None:
+        """Answer requests for plans as the present configuration says, instead of as the former one."""
+        if self._planner is not None:
+            self._planner.close()
+        config = self._config
+        new_applier = partial(passes.applier_of, config)
+        self._planner = Planner(config, self._store, new_applier) if config.plan.enabled else None
 
     def _expect_applied(self) -> None:
         """Refuse keys from the store that are older than those applied here."""
@@ -371,9 +382,10 @@ class Agent:
         self._scheduler.set_resources(config.resources, now)
         for resource in config.resources:  # templates may have changed as well
             self._scheduler.changed(resource, now)
+        old_store, self._store = self._store, store
+        self._answer_plans()
         if new_store:
-            self._store.close()
-            self._store = store
+            old_store.close()
         self._watch_groups.follow(config, store, anew=new_store or old.watch != config.watch)
 
     # Status, systemd, end.
@@ -385,6 +397,7 @@ class Agent:
 
     def _publish(self) -> None:
         now = time.monotonic()
+        self._services.report_offered()
         if self._watch_groups.check_troubles(now):
             self._file.touch()
         if self._file.due_in_s(now) <= 0:
@@ -466,6 +479,8 @@ class Agent:
         self._notifier.stopping()
         self._notifier.status(summary(self.status()))
         self._watch_groups.stop()
+        if self._planner is not None:
+            self._planner.close()
         self._applier.stop()
         deadline = time.monotonic() + STOP_LIMIT_S
         while self._scheduler.running and time.monotonic() < deadline:

@@ -57,6 +57,11 @@ def make_applier(
     return ResourceApplier(config, plugins, executor, gate=gate, audit=audit, limits=config.render)
 
 
+def applier_of(config: AgentConfig, gate: Gate | None = None) -> ResourceApplier:
+    """An applier with plugins of its own. Raises ConfigError."""
+    return make_applier(config, PluginSet(config.plugins, builtin_plugins()), gate=gate)
+
+
 @dataclass(frozen=True, slots=True)
 class Finished:
     """A pass has ended. ``pending``: a reload is still due; ``complete``: it had the store's keys."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from etcd_agent.fleet.plans import answers_prefix, requests_prefix
 from etcd_agent.fleet.report import host_key
 from etcd_agent.fleet.rules import Paths, limits
 from etcd_agent.model.keys import subtree_range
@@ -46,6 +47,9 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         host = host_key(config.report.prefix, config.host_id)
         yield Need(Permission("write", _key(host)), "report of the host")
         yield Need(Permission("readwrite", _below(f"{host}/")), "reports of its resources")
+    if config.plan.enabled:
+        yield Need(Permission("read", _below(requests_prefix(config))), "requests for plans")
+        yield Need(Permission("write", _below(answers_prefix(config))), "plans of the host")
 
 
 def _key(key: str) -> Span:

@@ -24,6 +24,8 @@ from etcd_client.registry import Registration
 
 logger = logging.getLogger(__name__)
 
+NOT_CHECKED = "not checked yet"
+
 
 # --- checking ---------------------------------------------------------------------------------------------
 
@@ -86,7 +88,7 @@ class Watcher(threading.Thread):
     ) -> None:
         super().__init__(name=f"service {service.name}", daemon=True)
         self.service = service
-        self.reason: str | None = "not checked yet"
+        self.reason: str | None = NOT_CHECKED
         self._client = client
         self._run_check = run_check
         self._health = HealthState(
@@ -99,6 +101,24 @@ class Watcher(threading.Thread):
     def registered(self) -> bool:
         registration = self._registration
         return registration is not None and registration.registered
+
+    @property
+    def state(self) -> str:
+        """Either "registered", or why it is not."""
+        return "registered" if self.registered else (self.reason or "registering")
+
+    def document(self) -> dict[str, object]:
+        """For the host's report. It omits the reason of a failed check, which can have a URL with a password,
+        or the output of a command."""
+        service, reason = self.service, self.reason
+        checks = {"tcp": service.check.tcp, "http": service.check.http, "cmd": service.check.cmd}
+        return {
+            "name": service.name,
+            "key": service.key,
+            "address": service.address,
+            "checks": [kind for kind, check in checks.items() if check is not None],
+            "passing": None if reason is NOT_CHECKED else reason is None,
+        }
 
     def run(self) -> None:
         check = self.service.check
@@ -172,10 +192,11 @@ class Registrar:
 
     def states(self) -> dict[str, str]:
         """The state of each service, for the status: "registered", or why not."""
-        return {
-            watcher.service.name: "registered" if watcher.registered else (watcher.reason or "registering")
-            for watcher in self._watchers.values()
-        }
+        return {watcher.service.name: watcher.state for watcher in self._watchers.values()}
+
+    def documents(self) -> list[dict[str, object]]:
+        """The services as they appear in the host's report."""
+        return [watcher.document() for watcher in self._watchers.values()]
 
     def close(self) -> None:
         """Remove all services from the store; the agent stops."""

@@ -1,7 +1,7 @@
 """Writes each host's reports to the store.
 
-    <prefix>/<host>             {version, started, group, labels}, with a lease: the key is there while the
-                                agent lives
+    <prefix>/<host>             {version, started, group, labels, canary, plans, services}, with a lease: the
+                                key is there while the agent lives
     <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
                                 lease: the last report stays readable when the host is gone
 
@@ -21,7 +21,7 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from importlib import metadata
 from typing import Any
 
@@ -61,9 +61,7 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
         "revision": status.revision,
         "hash": status.hash,
         "since": round(status.since, 3),
-        "error": "see the agent's log on the host: this resource is sensitive"
-        if error and sensitive
-        else error,
+        "error": SENSITIVE if error and sensitive else error,
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
     }
@@ -86,6 +84,7 @@ def check_prefixes(config: AgentConfig) -> None:
     written = {
         "report.prefix": config.report.prefix if config.report.enabled else None,
         "rollout.prefix": config.rollout.prefix if config.rollout.group else None,
+        "plan.prefix": config.plan.prefix if config.plan.enabled else None,
     }
     for setting, prefix in written.items():
         for resource in config.resources:
@@ -128,12 +127,16 @@ class StoreReporter:
             each.name: any(template.sensitive for template in each.templates) for each in config.resources
         }
         self._keys = {each.name: list(each.ranges) for each in config.resources}
-        self._about = {
+        self._about: Document = {
             "version": metadata.version("etcd-py"),
             "started": round(time.time(), 3),
             "group": config.rollout.group,
             "labels": dict(config.labels),
+            "canary": config.host_id in config.rollout.canary,
+            "plans": config.plan.enabled,
+            "services": [],
         }
+        self._written_about: Document = self._about
         self._settle_s = settle_s
         self._clock = clock
         self._news = threading.Condition()
@@ -151,6 +154,12 @@ class StoreReporter:
         with self._news:
             self._latest[status.name] = document
             self._news.notify()
+
+    def offered(self, services: Sequence[Document]) -> None:
+        with self._news:
+            if services != self._about["services"]:
+                self._about = {**self._about, "services": services}
+                self._news.notify()
 
     def close(self) -> None:
         """Write the remaining reports and revoke the lease. Takes at most as long as a request."""
@@ -185,7 +194,9 @@ class StoreReporter:
                 return
 
     def _has_work(self) -> bool:
-        return self._closing or self._lease is None or self._lease.lost.is_set() or bool(self._due())
+        if self._closing or self._lease is None or self._lease.lost.is_set():
+            return True
+        return self._about is not self._written_about or bool(self._due())
 
     def _next_revisions_s(self) -> float:
         return max(0.0, self._revisions_at - self._clock())
@@ -200,23 +211,26 @@ class StoreReporter:
         }
 
     def _write(self) -> None:
-        self._renew_lease()
+        lease = self._renewed_lease()
         with self._news:
-            due = self._due()
+            due, about = self._due(), self._about
             if self._clock() >= self._revisions_at:
                 self._revisions_at = self._clock() + REVISION_S
         puts = [self._put(self._resource_key(name), document) for name, document in due.items()]
+        if about is not self._written_about:
+            puts.append(self._put(host_key(self._prefix, self._host), about, lease.lease_id))
         for first in range(0, len(puts), _OPERATIONS):
             self._client.txn(success=puts[first : first + _OPERATIONS])
         with self._news:
             self._written.update(due)
+            self._written_about = about
 
-    def _renew_lease(self) -> None:
-        """Grant a lease, write the host's key with it, and delete reports of resources that
-        are not configured.
+    def _renewed_lease(self) -> Lease:
+        """The host's lease. Without a valid one: grant a lease, write the host's key with it, and delete
+        reports of resources that are not configured.
         """
         if self._lease is not None and not self._lease.lost.is_set():
-            return
+            return self._lease
         if self._lease is not None:
             self._lease.stop_keeping_alive()
         top = host_key(self._prefix, self._host)
@@ -224,15 +238,18 @@ class StoreReporter:
         found = self._client.get_prefix(f"{top}/", keys_only=True)
         stale = [ops.delete(kv.key) for kv in found.kvs if kv.key not in known]
         lease = self._client.lease(max(1, round(self._ttl_s)))
+        about = self._about
         try:
-            self._client.txn(success=[self._put(top, self._about, lease.lease_id), *stale[: _OPERATIONS - 1]])
+            self._client.txn(success=[self._put(top, about, lease.lease_id), *stale[: _OPERATIONS - 1]])
         except RequestError:
             lease.revoke()  # otherwise each attempt would leave a lease
             raise
         with self._news:
             self._written.clear()
+            self._written_about = about
         self._lease = lease
         lease.keep_alive(on_lost=self._poke)
+        return lease
 
     def _poke(self) -> None:
         with self._news:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from etcd_agent.fleet.gate import open_gate
 from etcd_agent.fleet.registrar import Registrar
-from etcd_agent.fleet.report import open_reporter
+from etcd_agent.fleet.report import check_prefixes, open_reporter
 from etcd_agent.model.results import Gate, Reporter, ResourceStatus
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client
@@ -17,6 +17,7 @@ class Services:
 
     def __init__(self, config: AgentConfig, client: Client, wake: Callable[[str], None]) -> None:
         """Raises ConfigError: settings that cannot work together."""
+        check_prefixes(config)
         self._settings = _settings(config)
         self.gate: Gate | None = open_gate(config, client, wake) if config.rollout.group else None
         self._reporter: Reporter | None = open_reporter(config, client) if config.report.enabled else None
@@ -45,6 +46,11 @@ class Services:
         if self._reporter is not None:
             self._reporter.changed(status)
 
+    def report_offered(self) -> None:
+        """Report the state of the host's services, if it has changed."""
+        if self._reporter is not None:
+            self._reporter.offered(self._registrar.documents())
+
     def close(self) -> None:
         """Remove the services, leave the rollout, and report that the agent has stopped."""
         self._registrar.close()
@@ -56,4 +62,4 @@ class Services:
 
 def _settings(config: AgentConfig) -> tuple[object, ...]:
     ranges = tuple(sorted(top for resource in config.resources for top in resource.ranges))
-    return config.rollout, config.report, config.host_id, config.labels, ranges
+    return config.rollout, config.report, config.plan, config.host_id, config.labels, ranges

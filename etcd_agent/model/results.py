@@ -8,7 +8,7 @@ Keys become a ``Snapshot`` (one revision, never a mixture). Rendering makes ``Re
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -271,6 +271,9 @@ class Reporter(Protocol):
     """Receives every change of a resource's status, in order, from the main loop. It must not wait."""
 
     def changed(self, status: ResourceStatus) -> None: ...
+
+    def offered(self, services: Sequence[Mapping[str, object]]) -> None:
+        """The present state of the host's services, whether or not it has changed."""
 
     def close(self) -> None:
         """The agent stops."""

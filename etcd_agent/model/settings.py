@@ -257,6 +257,14 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True)
+class Plans:
+    """``[plan]``: whether and where the host answers what a proposed value would change."""
+
+    enabled: bool = False
+    prefix: str = "/_agents/plan"
+
+
+@dataclass(frozen=True, slots=True)
 class PluginsConfig:
     """The folder of plugins, and the names of disabled ones."""
 
@@ -329,6 +337,7 @@ class AgentConfig:
     resources: tuple[Resource, ...]
     rollout: Rollout = Rollout()
     report: Report = Report()
+    plan: Plans = Plans()
     services: tuple[ServiceConfig, ...] = ()
     credentials: Credentials = Credentials()
     listen: str = ""

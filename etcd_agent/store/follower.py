@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Protocol
 from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
-from etcd_agent.model.settings import AgentConfig, Retry
+from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.keyspace import in_subtree, key_text
+from etcd_agent.store.schema import schemas_of
 from etcd_client import (
     Client,
     Compacted,
@@ -181,6 +182,15 @@ def _store_error(error: Exception, tops: Sequence[str]) -> StoreError:
         return StoreError(f"store: {error}")
     keys = ", ".join(top or "/" for top in tops[:_NAMED]) + (", ..." if len(tops) > _NAMED else "")
     return StoreError(f"store: the agent's user may not read all of {keys}: {with_remedy(error)}")
+
+
+def read_resource(store: Store, schema_prefix: str, resource: Resource) -> Snapshot:
+    """The keys of a resource, and the schemas of their values; without a prefix, no schemas."""
+    snapshot = store.read(resource.ranges)
+    if not schema_prefix:
+        return snapshot
+    schemas = schemas_of(schema_prefix, store.read([schema_prefix]).entries)
+    return Snapshot(snapshot.cluster_id, snapshot.revision, snapshot.entries, schemas)
 
 
 def with_remedy(error: Exception) -> str:

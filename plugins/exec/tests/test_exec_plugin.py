@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.cli.support import applier_of
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError, RenderError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied, Event, Snapshot, Staged, StagedFile

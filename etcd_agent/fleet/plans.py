@@ -1,0 +1,136 @@
+"""Answers the question what a value would change on this host, before the value is put.
+
+    <prefix>/request/<id>         {key, value}, both in base64; written by the console, with a lease
+    <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
+
+A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
+resource that shares keys with a sensitive one.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import random
+import threading
+from base64 import b64decode
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.apply.plan import diff
+from etcd_agent.apply.preview import Change, Preview, preview_of, readers
+from etcd_agent.fleet.report import MAX_ERROR, SENSITIVE, host_key, parse
+from etcd_agent.model.settings import AgentConfig
+from etcd_agent.process.backoff import backoff_s
+from etcd_agent.store.follower import Store, read_resource, with_remedy
+from etcd_agent.store.keyspace import key_text
+from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing
+
+logger = logging.getLogger(__name__)
+
+ANSWER_TTL_S = 60
+MAX_DIFF = 16_000
+"""Characters for each resource: thousands of hosts may answer one request."""
+MAX_RESOURCES = 20
+
+
+def requests_prefix(config: AgentConfig) -> str:
+    return f"{config.plan.prefix}/request/"
+
+
+def answers_prefix(config: AgentConfig) -> str:
+    return f"{host_key(f'{config.plan.prefix}/answer', config.host_id)}/"
+
+
+def parse_request(value: bytes) -> Change | None:
+    """The proposed change; None if the request is not valid."""
+    document = parse(value)
+    try:
+        key, proposed = (b64decode(document[name], validate=True) for name in ("key", "value"))
+    except (KeyError, TypeError, ValueError):
+        return None
+    return Change({key_text(key): proposed})
+
+
+def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
+    """A resource in an answer."""
+    made, error = preview.plan, str(preview.error or preview.held)[:MAX_ERROR]
+    if made is None:
+        text = ""
+    elif has_secrets:
+        text = "".join(
+            f"# {each.dest}: {each.kind} (sensitive, content not shown)\n" for each in made.actions
+        )
+    else:
+        text = diff(made)
+    if len(text) > MAX_DIFF:
+        text = f"{text[:MAX_DIFF]}\n# {len(text) - MAX_DIFF} more characters are not shown\n"
+    return {
+        "name": preview.resource.name,
+        "diff": text,
+        "error": SENSITIVE if error and has_secrets else error,
+    }
+
+
+class Planner:
+    """Follows the requests in a thread of its own, and answers one at a time, until ``close``.
+
+    ``new_applier`` is called for each request, because a plan claims the destinations of its files, which
+    must affect neither real passes nor other plans.
+    """
+
+    def __init__(self, config: AgentConfig, store: Store, new_applier: Callable[[], ResourceApplier]) -> None:
+        self._config = config
+        self._store = store
+        self._new_applier = new_applier
+        self._closing = threading.Event()
+        self._follow = Follow(store.client, requests_prefix(config))
+        threading.Thread(target=self._run, name="plans", daemon=True).start()
+
+    def close(self) -> None:
+        self._closing.set()
+        self._follow.cancel()
+
+    def _run(self) -> None:
+        failures = 0
+        while not self._closing.is_set():
+            try:
+                for item in self._follow:
+                    failures = 0
+                    if isinstance(item, Listing):
+                        requests = list(item.kvs)
+                    else:
+                        requests = [event.kv for event in item.events if event.kind is EventKind.PUT]
+                    for request in requests:
+                        self._answer(request)
+                return
+            except Exception as error:  # any error: later requests must still be answered
+                failures += 1
+                if self._closing.is_set():
+                    return
+                if failures == 1:
+                    text = with_remedy(error)
+                    logger.warning("plans: %s; tried again", text, exc_info=not isinstance(error, EtcdError))
+                self._closing.wait(backoff_s(self._config.backend.retry, failures, random.random))
+
+    def _answer(self, request: KeyValue) -> None:
+        config, client = self._config, self._store.client
+        change = parse_request(request.value)
+        resources = readers(config, change.keys[0])[:MAX_RESOURCES] if change else []
+        # The request may have been withdrawn while earlier ones were answered.
+        if change is None or not resources or client.get(request.key) is None:
+            return
+        applier = self._new_applier()
+        read = partial(read_resource, self._store, config.schema_prefix)
+        try:
+            documents = [
+                document_of(preview_of(applier, each, read, change), has_secrets=applier.has_secrets(each))
+                for each in resources
+            ]
+        finally:
+            applier.stop()
+        key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
+        answer = json.dumps({"resources": documents}, separators=(",", ":"))
+        client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)

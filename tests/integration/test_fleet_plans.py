@@ -1,0 +1,143 @@
+"""An agent answers requests for plans, with only the permissions that it prints, and reports its services."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.errors import ConfigError
+from etcd_agent.fleet.permissions import needs
+from etcd_agent.fleet.plans import MAX_DIFF, Planner, parse_request
+from etcd_agent.fleet.report import SENSITIVE
+from etcd_agent.fleet.sharing import Services
+from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
+from etcd_agent.store.follower import Store
+from etcd_client import Client
+from tests.live import LiveServer, wait_until
+from tests.unit.agent.support import load_config
+
+RESOURCE = """
+[resource]
+keys = ["/{keys}"]
+[[template]]
+src = "{keys}.j2"
+dest = "{folder}/{name}.conf"
+sensitive = {sensitive}
+[check]
+cmd = ["sh", "-c", '! grep BAD "$0"', "{{{{src}}}}"]
+"""
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
+    with LiveServer(tmp_path_factory.mktemp("store")) as server:
+        yield server
+
+
+@pytest.fixture
+def config(server: LiveServer, tmp_path: Path) -> AgentConfig:
+    kinds = {"app": ("app", "false"), "secret": ("db", "true"), "sharing": ("db", "false")}
+    resources = {
+        name: RESOURCE.format(name=name, keys=keys, sensitive=sensitive, folder=tmp_path)
+        for name, (keys, sensitive) in kinds.items()
+    }
+    templates = {
+        "app.j2": "{{ getv('/app/value') }}\n",
+        "db.j2": "{{ getv('/db/password') }} {{ getv('/db/host') }}\n",
+    }
+    head = f'nodes = ["{server.url}"]\nhost.id = "a/b"\nplan.enabled = true\nreport.enabled = true\n'
+    return load_config(tmp_path, resources, templates, head)
+
+
+def request(client: Client, name: str, key: bytes, value: bytes) -> None:
+    document = {"key": b64encode(key).decode(), "value": b64encode(value).decode()}
+    client.put(f"/_agents/plan/request/{name}", json.dumps(document))
+
+
+def answer(client: Client, name: str) -> Any:
+    found = wait_until(lambda: client.get(f"/_agents/plan/answer/a%2Fb/{name}"), f"the answer to {name}")
+    assert found.lease
+    return json.loads(found.value)["resources"]
+
+
+def test_requests_are_answered_without_secrets_and_without_a_change(
+    config: AgentConfig, tmp_path: Path
+) -> None:
+    store = Store(config)
+    client = store.client
+    client.put("/db/password", "hunter2")
+    request(client, "before the start", b"/app/value", b"new")
+    planner = Planner(config, store, partial(applier_of, config))
+    try:
+        (resource,) = answer(client, "before the start")
+        assert resource["name"] == "app" and resource["diff"].endswith("+new\n") and not resource["error"]
+        client.put("/_agents/plan/request/broken", '{"key": 1}')
+        request(client, "unread", b"/other", b"")
+        request(client, "refused", b"/app/value", b"BAD")
+        assert "exit status 1" in answer(client, "refused")[0]["error"]
+        assert client.get_prefix("/_agents/plan/answer/").count == 2
+        request(client, "long", b"/app/value", b"line\n" * MAX_DIFF)
+        assert answer(client, "long")[0]["diff"][MAX_DIFF:].endswith("more characters are not shown\n")
+        request(client, "secret", b"/db/host", b"BAD")
+        resources = answer(client, "secret")
+        assert [each["error"] for each in resources] == [SENSITIVE] * 2
+        assert all("content not shown" in each["diff"] for each in resources) and "hunter2" not in str(
+            resources
+        )
+        assert list(tmp_path.glob("*.conf")) == [] and client.get("/app/value") is None
+    finally:
+        planner.close()
+        store.close()
+
+
+@given(st.one_of(st.binary(), st.dictionaries(st.sampled_from(["key", "value"]), st.text() | st.integers())))
+def test_any_request_is_a_change_or_none(document: object) -> None:
+    change = parse_request(document if isinstance(document, bytes) else json.dumps(document).encode())
+    assert change is None or len(change.keys) == 1
+
+
+def test_a_host_may_write_only_its_own_plans(config: AgentConfig) -> None:
+    assert [str(need.permission) for need in needs(config) if "plans" in need.reason] == [
+        "read prefix /_agents/plan/request/",
+        "write prefix /_agents/plan/answer/a%2Fb/",
+    ]
+
+
+def test_no_resource_may_watch_the_plans(config: AgentConfig, server: LiveServer) -> None:
+    alone = replace(config, report=replace(config.report, enabled=False))
+    with Client(server.url) as client, pytest.raises(ConfigError, match=r"meets plan\.prefix /app/plans"):
+        Services(replace(alone, plan=replace(config.plan, prefix="/app/plans")), client, print)
+
+
+def test_the_checks_of_services_are_reported(config: AgentConfig, server: LiveServer, tmp_path: Path) -> None:
+    check = ServiceCheck(cmd=("test", "-e", str(tmp_path / "up")), interval_s=0.05, rise=1)
+    service = ServiceConfig("web", "web.toml", "a:80", "/services/web/a", check=check)
+    wanted = {"name": "web", "key": "/services/web/a", "address": "a:80", "checks": ["cmd"]}
+    with Client(server.url) as client:
+        services = Services(config, client, print)
+
+        def is_reported(passing: bool) -> bool:
+            services.report_offered()
+            found = client.get("/_agents/status/a%2Fb")
+            return found is not None and json.loads(found.value)["services"] == [
+                wanted | {"passing": passing}
+            ]
+
+        try:
+            services.offer(replace(config, services=(service,)))
+            wait_until(partial(is_reported, False), "the failing check is reported")
+            (tmp_path / "up").touch()
+            wait_until(partial(is_reported, True), "the passing check is reported")
+        finally:
+            services.close()
+        assert client.get("/_agents/status/a%2Fb") is None
