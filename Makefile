@@ -1,6 +1,7 @@
 # Every task of the project, one line each: `make help`.
 PYTHON := .venv/bin/python
 LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/tables/_rows.abi3.so
+CONSOLE := console/node_modules etcd_server/transport/http/console/static
 .DEFAULT_GOAL := help
 
 help:  ## this list
@@ -20,6 +21,7 @@ test: setup-test check ## all checks and tests
 
 check: setup-test ## style, types and floors
 	@$(PYTHON) -m ruff check . && $(PYTHON) -m ruff format --check . && $(PYTHON) -m mypy && .venv/bin/lint-imports
+	@cd console && npm run --silent check
 
 sim: setup-test ## simulate whole clusters: SEED=n, or SEEDS=a..b
 	@$(PYTHON) -m tests.sim.run $(or $(SEED),$(SEEDS),1..40) $(ARGS)
@@ -32,6 +34,9 @@ bench: setup-test ## compare with etcd on this machine: rates, latencies, CPU, m
 
 bench-agent: setup-test ## measure the agent: from a put to file and reload, idle CPU, a thousand watchers
 	@$(PYTHON) -m benchmarks.agent $(ARGS)
+
+screenshots: setup-test ## take a picture of each view of the console: docs/images
+	@$(PYTHON) -m tests.console.screenshots docs/images
 
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
 	@packaging/client/build.sh build/wheels
@@ -48,10 +53,10 @@ machines: setup-packages ## build the root file system of the machines that test
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@TEST_PACKAGES=1 $(PYTHON) -m pytest -n 2 --dist loadfile --durations 10 tests/packages
 
-proto: setup-test ## generate the message classes from etcd_server/api/proto/*.proto
-	@$(PYTHON) -m tools.generate_messages
+proto: setup-test ## generate the message classes and the console's client from etcd_server/api/proto/*.proto
+	@$(PYTHON) -m tools.generate_messages && $(PYTHON) -m tools.generate_gateway
 
 clean: ## remove what was built
-	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES)
+	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES) $(CONSOLE)
 
-.PHONY: help setup demo test check sim fuzz bench bench-agent wheels rpm deb machines test-packages proto clean
+.PHONY: help setup demo test check sim fuzz bench bench-agent screenshots wheels rpm deb machines test-packages proto clean

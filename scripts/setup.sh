@@ -9,6 +9,7 @@ say() { printf '%s\n' "$*" >&2; }
 
 # tool, Debian package, EL package, and the task that needs it: setup (the README's tour), demo, test, packages; * is all
 needs='cc gcc gcc *
+npm npm npm setup,test,packages
 curl curl curl setup,test
 etcdctl etcd-client etcd setup,test
 nginx nginx nginx demo,test
@@ -32,6 +33,8 @@ ip iproute2 iproute test
 tc iproute2 iproute-tc test
 nft nftables nftables test
 promtool prometheus golang-github-prometheus test
+chromium chromium chromium test,packages
+certutil libnss3-tools nss-tools test,packages
 apt-ftparchive apt-utils apt-utils packages
 rpmbuild rpm rpm-build packages
 createrepo_c createrepo-c createrepo_c packages
@@ -116,6 +119,8 @@ fingerprint() {
 install() { .venv/bin/python -m pip install --quiet --disable-pip-version-check "$@"; }
 
 install_missing
+# Only the tests cannot do without the console.
+console/build.sh || case $purpose in test | packages) exit 1 ;; *) say "setup: continuing without the console" ;; esac
 cargo=$(cargo_path)
 PATH="$(dirname "$cargo"):$PATH"
 export PATH

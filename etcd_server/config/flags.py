@@ -147,6 +147,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "Longest time between two commits of the state; the log is synced at once. 0: 100ms.",
         ),
         _switch("enable-grpc-gateway", "true", "Serve the JSON gateway."),
+        _switch("enable-console", "true", "Serve the web console at /console/; it needs the JSON gateway."),
         _switch("enable-v2", "true", "Serve the keys of the v2 API at /v2/keys. (etcd 3.4, 3.5: false.)"),
         _count("max-txn-ops", "128", "Largest number of operations in one transaction."),
         _count("max-request-bytes", "1572864", "Largest request taken from a client, in bytes."),

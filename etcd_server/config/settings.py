@@ -90,6 +90,7 @@ class Config:
     backend_batch_interval_s: float
     """0: the default of 0.1 s."""
     enable_grpc_gateway: bool
+    enable_console: bool
     enable_v2: bool
     snapshot_count: int
     snapshot_catchup_entries: int

@@ -58,6 +58,7 @@ from etcd_server.storage.snapshots.install import Installation, recover
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, MESSAGE_OVERHEAD_BYTES, PEER, Transport
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules
+from etcd_server.transport.http.console.pages import Console
 from etcd_server.transport.http.front import HttpFront
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.v2.auth import AuthV2
@@ -160,16 +161,16 @@ def run(config: Config) -> int:
         observer = observe(engine, measured, config)
         snapshot_worker = SnapshotWorker(directory, transport.post, measured.copied)
         files = build_files(engine, transport, snapshot_worker, links, directory)
-        audit, audit_metrics = open_audit(config, engine, transport.post, stack)
+        audit = open_audit(config, engine, transport.post, stack)
         archive_metrics = open_archive(config, engine, directory, raft_log, snapshot_worker, stack)
         readers = Readers(
             directory.state_path, transport.post, engine.core.reading, transport.guard, observer.read
         )
         collector = build_collector(
-            config, engine, transport, measured, links, files, audit_metrics, archive_metrics, certificates
+            config, engine, transport, measured, links, files, audit.metrics, archive_metrics, certificates
         )
         times, note = open_times(directory, engine, stack)
-        front = build_front(config, engine, transport, collector, readers, times)
+        front = build_front(config, engine, transport, collector, readers, times, audit.tail)
         maintenance = build_maintenance(directory, reserve, raft_log, transport, database, measured, note)
         writer = LogWriter(raft_log, transport.post, measured.wrote_log, maintenance.check_free_space)
         exchange = SnapshotExchange(
@@ -194,7 +195,7 @@ def run(config: Config) -> int:
             maintenance=maintenance,
             readers=readers,
             passwords=Passwords(transport.post),
-            audit=audit,
+            audit=audit.trail,
             on_serving=lambda: tell_listeners(addresses, for_clients=True),
             on_ready=lambda: announce(config, engine, readers),
             on_removed=lambda: tell_removed(config, identity),
@@ -410,17 +411,26 @@ def build_front(
     collector: Collector,
     readers: Readers,
     times: RevisionTimes,
+    audit_tail: Callable[[], bytes] | None,
 ) -> HttpFront:
     """The HTTP side of the ports."""
     guard = GuardV2(engine)
     keys = KeysV2(engine, guard)
     pages = Pages(engine, transport, collector, VERSION, readers.run, times, guard)
+    has_console = config.enable_console and config.enable_grpc_gateway
+
+    def client_urls() -> list[str]:
+        return [url for member in engine.machine.members.all() for url in member.clientURLs]
+
+    access = AccessRules(
+        frozenset(config.cors), frozenset(config.host_whitelist), client_urls if has_console else tuple
+    )
     return HttpFront(
         transport,
         SERVED,
         config.max_request_bytes + MESSAGE_OVERHEAD_BYTES,
         pages,
-        AccessRules(frozenset(config.cors), frozenset(config.host_whitelist)),
+        access,
         beside=readers.run,
         has_own_port=bool(config.listen_client_http_urls),
         has_gateway=config.enable_grpc_gateway,
@@ -428,6 +438,7 @@ def build_front(
         auth=AuthV2(engine, guard).take if config.enable_v2 else None,
         tokens=DiscoveryPages(engine, guard, keys).take if config.enable_v2 else None,
         guard=guard,
+        console=Console(access, readers.run, pages.has_certified_user, audit_tail) if has_console else None,
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import ExitStack
+from typing import NamedTuple
 
 from etcd_server.config.settings import Config, ConfigError
 from etcd_server.runtime.audit.trail import AuditTrail, Level, log_refusals
@@ -18,10 +19,16 @@ log = logging.getLogger("etcd_server")
 CLOSE_LIMIT_S = 5.0
 
 
-def open_audit(
-    config: Config, engine: Engine, post: Post, stack: ExitStack
-) -> tuple[AuditTrail, Callable[[], AuditMetrics]]:
-    """The audit trail for the main loop, and its metrics. `stack` closes the file at the end.
+class Audit(NamedTuple):
+    """trail: for the main loop. tail: returns the latest lines; None without an audit log."""
+
+    trail: AuditTrail
+    metrics: Callable[[], AuditMetrics]
+    tail: Callable[[], bytes] | None = None
+
+
+def open_audit(config: Config, engine: Engine, post: Post, stack: ExitStack) -> Audit:
+    """`stack` closes the file at the end.
 
     Raises ConfigError when the file cannot be opened.
     """
@@ -31,7 +38,7 @@ def open_audit(
 
     if not config.audit_log:
         trail = AuditTrail(Level.NONE, has_users, engine.access.user_of, log_refusals())
-        return trail, lambda: AuditMetrics(audit_lines=0, audit_dropped=0)
+        return Audit(trail, lambda: AuditMetrics(audit_lines=0, audit_dropped=0))
     try:
         output = open_output(config.audit_log)
     except OSError as error:
@@ -42,6 +49,5 @@ def open_audit(
 
     writer = AuditWriter(output, failed, post)
     stack.callback(writer.close, CLOSE_LIMIT_S)
-    return AuditTrail(
-        Level(config.audit_level), has_users, engine.access.user_of, writer.write
-    ), writer.metrics
+    trail = AuditTrail(Level(config.audit_level), has_users, engine.access.user_of, writer.write)
+    return Audit(trail, writer.metrics, output.tail)

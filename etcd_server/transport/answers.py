@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from etcd_server.services.turn.caller import Caller, CallerKind
 from etcd_server.transport.connections import Connection
 
 Headers = list[tuple[str, str]]
@@ -17,6 +18,7 @@ class Request(NamedTuple):
     """A plain HTTP request.
 
     path: decoded, without the query. query: as sent. headers: names in lower case. arrived_s: monotonic time.
+    caller_kind: CLIENT if its client certificate counts as it does over gRPC.
     """
 
     method: str
@@ -26,6 +28,11 @@ class Request(NamedTuple):
     body: bytes
     connection: Connection
     arrived_s: float
+    caller_kind: CallerKind = CallerKind.GATEWAY
+
+    def caller(self) -> Caller:
+        """The caller of a page that takes the token of a user."""
+        return self.connection.caller_with(self.caller_kind, dict(self.headers))
 
 
 class HttpAnswer(NamedTuple):

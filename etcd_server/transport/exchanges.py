@@ -31,6 +31,17 @@ class Exchange:
         status, headers, body = answer
         self.transport.respond(self.exchange_id, status, headers + self._headers, body)
 
+    def respond_beside(self, beside: Beside, make: Callable[[], HttpAnswer]) -> None:
+        """Respond with an answer that another thread makes. An exception there ends only this request."""
+
+        def made() -> Callable[[], None]:
+            try:
+                return partial(self.respond, make())
+            except Exception as error:
+                return partial(self.fail, error)
+
+        beside(made)
+
     def begin(self, status: int, headers: Headers) -> None:
         self.transport.begin(self.exchange_id, status, [*headers, *self._headers])
 

@@ -73,7 +73,7 @@ copy_source() {
         (cd "$SOURCE" && git ls-files -z --cached --others --exclude-standard |
             tar --null --ignore-failed-read -cf - -T - 2>/dev/null) | tar -C "$OUTPUT/source" -xf -
     else
-        (cd "$SOURCE" && tar --exclude=./build --exclude=./.venv --exclude='./*/target' -cf - .) |
+        (cd "$SOURCE" && tar --exclude=./build --exclude=./.venv --exclude='./*/target' --exclude=node_modules -cf - .) |
             tar -C "$OUTPUT/source" -xf -
     fi
 }
@@ -97,7 +97,7 @@ build_packages() {
     top=$OUTPUT/top
     rm -rf "$top"
     mkdir -p "$top/SOURCES" "$top/wheels"
-    (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude='./*/target' \
+    (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude='./*/target' --exclude=node_modules \
         --transform "s,^\.,etcd-py-$version," -czf "$top/SOURCES/etcd-py-$version.tar.gz" .)
     cp "$OUTPUT"/vendored/*.whl "$OUTPUT"/own/*.whl "$top/wheels"
     tar -C "$top" -cf "$top/SOURCES/wheels.tar" wheels
@@ -143,6 +143,7 @@ require gpg gnupg gnupg2
 require objdump binutils binutils
 command -v cargo >/dev/null 2>&1 || PATH=$HOME/.cargo/bin:$PATH
 require cargo cargo cargo
+require npm npm npm
 export LC_ALL=C.UTF-8
 mkdir -p "$OUTPUT"
 make_tools

@@ -22,7 +22,7 @@ Name:           etcd-py
 Version:        %{ver}
 Release:        %{rel}
 Summary:        Distributed key-value store that speaks etcd's protocols
-License:        Apache-2.0 AND MIT AND BSD-3-Clause AND BSD-2-Clause AND MPL-2.0 AND PSF-2.0
+License:        Apache-2.0 AND MIT AND BSD-3-Clause AND BSD-2-Clause AND ISC AND MPL-2.0 AND PSF-2.0
 Packager:       etcd-py <packages@etcd-py.invalid>
 URL:            https://github.com/etcd-py/etcd-py
 Source0:        etcd-py-%{ver}.tar.gz

@@ -24,12 +24,16 @@ JOURNAL = "journal"
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 IDENTIFIER = "etcd-py-audit"
 RETRY_S = 1.0
+TAIL_BYTES = 512 * 1024
 
 
 class Output(Protocol):
-    """Where lines go. Both methods raise OSError."""
+    """Where lines go. All methods raise OSError."""
 
     def write(self, lines: Iterable[str]) -> None: ...
+
+    def tail(self) -> bytes:
+        """The last TAIL_BYTES, from any thread. The first and the last line can be incomplete."""
 
     def close(self) -> None: ...
 
@@ -66,6 +70,14 @@ class FileOutput:
             os.ftruncate(self._descriptor, begun_at)
             raise
 
+    def tail(self) -> bytes:
+        try:
+            descriptor = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
+        except FileNotFoundError:  # It was rotated, and nothing has been recorded since.
+            return b""
+        with open(descriptor, "rb") as file:
+            return os.pread(descriptor, TAIL_BYTES, max(file.seek(0, os.SEEK_END) - TAIL_BYTES, 0))
+
     def close(self) -> None:
         os.close(self._descriptor)
 
@@ -77,11 +89,17 @@ class JournalOutput:
         os.stat(path)
         self._path = path
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+        self._tail = bytearray()  # The member may not read the journal.
 
     def write(self, lines: Iterable[str]) -> None:
         for one in lines:
             message = f"MESSAGE={one}\nPRIORITY=5\nSYSLOG_IDENTIFIER={IDENTIFIER}\n"
             self._socket.sendto(message.encode(), self._path)
+            self._tail += f"{one}\n".encode()
+            del self._tail[:-TAIL_BYTES]
+
+    def tail(self) -> bytes:
+        return bytes(self._tail)
 
     def close(self) -> None:
         self._socket.close()

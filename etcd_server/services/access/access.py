@@ -2,7 +2,7 @@
 
 A caller is identified by the token in its metadata. Over gRPC without a token, it is identified by the common
 name of its client certificate if `--client-cert-auth` is set. The JSON gateway ignores the certificate, as in
-etcd.
+etcd, except for the console.
 
 This member may not have applied yet the entry that assigned a token or granted a permission. So a call that
 fails the check waits until all that was committed at its arrival is applied, and is then checked again. Only

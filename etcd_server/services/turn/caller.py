@@ -17,7 +17,7 @@ class CallerKind(Enum):
     """How a request has reached this member."""
 
     CLIENT = auto()
-    """gRPC on a client port."""
+    """gRPC on a client port; also the console with a client certificate."""
     GATEWAY = auto()
     """JSON on a client port."""
     BASIC = auto()

@@ -3,15 +3,21 @@
 The order is that of etcd (server/embed/serve.go, accessController): a request for a host that is not listed
 is refused, unless TLS has verified the host; an allowed origin gets CORS headers; OPTIONS is answered here.
 Unlike in etcd, a request of a web page of another origin is refused unless its origin is listed: browsers
-send some requests without an OPTIONS request before them (docs/adr/0006-tls.md).
+send some requests without an OPTIONS request before them (docs/adr/0006-tls.md). Neither may a page use a
+host name that a stranger may have pointed to this member (docs/adr/0020-console.md).
 """
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from etcd_server.transport.answers import Headers, HttpAnswer, error_text, header_of
 
 ANY = frozenset({"*"})
+_ORIGIN = re.compile(r"https?://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
+_USUAL_PORT = re.compile(r"(?<=^http://)(.*):80$|(?<=^https://)(.*):443$")
+_NOT_IN_PUBLIC_DNS = re.compile(r"[^.]*|[0-9.]+")
+"""An address, or a name without a domain."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,11 +25,13 @@ class AccessRules:
     """In both sets "*" allows everything.
 
     cors: origins whose pages may send requests from a browser. host_whitelist: the allowed host names of
-    requests without TLS; empty: all.
+    requests without TLS; empty: all. client_urls: returns those of all members, whose consoles may send
+    requests to each other.
     """
 
     cors: frozenset[str] = frozenset()
     host_whitelist: frozenset[str] = ANY
+    client_urls: Callable[[], Iterable[str]] = tuple
 
     def answer(self, method: str, headers: Sequence[tuple[str, str]], *, over_tls: bool) -> HttpAnswer | None:
         """The answer to a request that is refused or is complete; otherwise None.
@@ -31,35 +39,72 @@ class AccessRules:
         headers: names in lower case.
         """
         if not over_tls and self.host_whitelist and "*" not in self.host_whitelist:
-            host = _hostname(header_of(headers, "host") or header_of(headers, ":authority"))
+            host = _hostname(_host(headers))
             if host not in self.host_whitelist:
                 refusal = "is not in the host white list: refused as a possible DNS rebinding"
                 return error_text(421, f"the Host header names {host!r}, which {refusal}")
         origin = header_of(headers, "origin")
-        if origin and not self.cors & {origin, "*"} and not _is_same(origin, headers):
-            return error_text(403, f"web pages of {origin!r} may not send requests: it is not in --cors")
+        if origin and not self.cors & {origin, "*"} and not self.is_own_page(headers, over_tls=over_tls):
+            if not _is_same(origin, headers):
+                return error_text(403, f"web pages of {origin!r} may not send requests: it is not in --cors")
+            # A page can send a GET request to its own host without an origin anyway.
+            if method != "GET" and not _is_program(headers):
+                return error_text(
+                    403,
+                    f"web pages of {origin!r} may not send requests, as a protection against DNS rebinding: "
+                    "expected an IP address, TLS, or a name of --advertise-client-urls or --host-whitelist",
+                )
         if method == "OPTIONS":
             return HttpAnswer(200, self.headers(headers), b"")
         return None
 
     def headers(self, headers: Sequence[tuple[str, str]]) -> Headers:
         """The headers to add to the answer to a request with these headers."""
-        if not self.cors:
-            return []
+        origin = header_of(headers, "origin")
+        if origin and not _is_same(origin, headers) and origin in self.member_origins():
+            # Without this, a browser does not present its client certificate to another member.
+            return [*_permitting(origin), ("Access-Control-Allow-Credentials", "true")]
         if "*" in self.cors:
-            origin = "*"
-        elif (origin := header_of(headers, "origin")) not in self.cors:
-            return []
-        return [
-            ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
-            ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
-            ("Access-Control-Allow-Origin", origin),
-        ]
+            return _permitting("*")
+        return _permitting(origin) if origin in self.cors else []
+
+    def member_origins(self) -> frozenset[str]:
+        """The origins of the members' consoles, as browsers write them. Other URLs are left out."""
+        urls = (url.lower().removesuffix("/") for url in self.client_urls())
+        return frozenset(_USUAL_PORT.sub(r"\1\2", url) for url in urls if _ORIGIN.fullmatch(url))
+
+    def is_own_page(self, headers: Sequence[tuple[str, str]], *, over_tls: bool) -> bool:
+        """Whether a request is from a page that a member of this cluster has served."""
+        origin = header_of(headers, "origin")
+        if origin and _is_same(origin, headers):
+            host = _hostname(_host(headers))
+            if over_tls or host in self.host_whitelist or _NOT_IN_PUBLIC_DNS.fullmatch(host):
+                return True
+        return bool(origin) and origin in self.member_origins()
+
+
+def _permitting(origin: str) -> Headers:
+    return [
+        ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+        ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
+        ("Access-Control-Allow-Origin", origin),
+    ]
+
+
+def _is_program(headers: Sequence[tuple[str, str]]) -> bool:
+    """Libraries for WebSockets send an origin, too. A page can neither set the key of a WebSocket, nor change
+    the name of the browser there."""
+    is_browser = header_of(headers, "user-agent").startswith("Mozilla/")
+    return bool(header_of(headers, "sec-websocket-key")) and not is_browser
 
 
 def _is_same(origin: str, headers: Sequence[tuple[str, str]]) -> bool:
-    """Whether the page itself comes from this server."""
-    return origin.partition("://")[2] == (header_of(headers, "host") or header_of(headers, ":authority"))
+    """Whether the page has the host and port to which the request was sent."""
+    return origin.partition("://")[2] == _host(headers)
+
+
+def _host(headers: Sequence[tuple[str, str]]) -> str:
+    return header_of(headers, "host") or header_of(headers, ":authority")
 
 
 def _hostname(host: str) -> str:

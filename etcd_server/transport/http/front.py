@@ -5,13 +5,16 @@ A handler adds the calls that it needs to the engine's batch, and answers when t
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
 from typing import Any
 from urllib.parse import unquote
 
-from etcd_server.api.errors import DeadlineExceeded, EtcdError, Unimplemented
+from google.protobuf.message import Message
+
+from etcd_server.api.errors import Code, DeadlineExceeded, EtcdError, Unimplemented
 from etcd_server.api.methods import Kind, Rpc
 from etcd_server.services.turn.caller import Caller, CallerKind
 from etcd_server.services.turn.events import Batch, Response
@@ -21,6 +24,7 @@ from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
 from etcd_server.transport.http import gateway, websocket
 from etcd_server.transport.http.access import AccessRules
+from etcd_server.transport.http.console.pages import Console
 from etcd_server.transport.http.health import CHECK_PAGES
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.peer_changes import PROMOTE_PREFIX
@@ -31,6 +35,7 @@ from etcd_server.transport.http.v2 import keys as keys_v2
 from etcd_server.transport.http.v2 import stats as stats_v2
 from etcd_server.transport.http.v2.guard import GuardV2
 from etcd_server.transport.http.websocket import WebSocketExchange
+from etcd_server.transport.metrics.calls import Arrival
 
 LARGE_ANSWER_BYTES = 64 * 1024
 """Answers of at least this size are converted to JSON in another thread."""
@@ -117,8 +122,8 @@ class Front:
         self._beside = beside
         # ID of an open call or stream -> its deadline, and the function that ends it then.
         self._deadlines: dict[int, tuple[float, Callable[[Batch], None]]] = {}
-        # ID of the HTTP exchange -> ID of its unary call, while it is not answered.
-        self._calls: dict[int, int] = {}
+        # ID of the HTTP exchange -> its unary call, while it is not answered.
+        self._calls: dict[int, _Unary] = {}
         # Calls that arrived before the member serves.
         self._held: list[tuple[Exchange, Callable[[Batch, float], None]]] = []
 
@@ -141,6 +146,8 @@ class Front:
             return
         path, _, query = target.partition("?")
         request = Request(method, unquote(path), query, headers, body, connection, now)
+        if connection.caller.certificate_name and self._access.is_own_page(headers, over_tls=True):
+            request = request._replace(caller_kind=CallerKind.CLIENT)
         route = find(self.routes, connection.listener, method, request.path)
         if isinstance(route, HttpAnswer):
             exchange.respond(route)
@@ -168,14 +175,14 @@ class Front:
             socket.accept(request)
             self._transport.read_messages(socket.exchange_id, partial(self._take_first, socket, request))
             return
-        if self._refuses_certificate(request.connection):
+        if request.caller_kind is CallerKind.GATEWAY and self._refuses_certificate(request.connection):
             exchange.respond(error_text(400, NAME_IS_IGNORED))
             return
         call = gateway.decode(request, self._max_message_bytes)
         if isinstance(call, HttpAnswer):
             exchange.respond(call)
         else:
-            caller = request.connection.caller_with(CallerKind.GATEWAY, call.metadata)
+            caller = request.connection.caller_with(request.caller_kind, call.metadata)
             self._call(exchange, call, caller, batch, now, request.arrived_s)
 
     def _take_first(self, socket: WebSocketExchange, request: Request, message: bytes, batch: Batch) -> None:
@@ -213,12 +220,11 @@ class Front:
         elif deadline_s < now + LEAST_TIME_S:
             exchange.respond(gateway.failure(DeadlineExceeded(TIME_IS_UP)))
         elif call.rpc.kind is Kind.UNARY:
-            unary = _Unary(exchange, call.rpc, self._beside, self._calls)
+            unary = _Unary(exchange, Arrival(call.rpc.path, arrived_s), call.rpc, self._beside, self._calls)
             (request,) = call.requests
-            call_id = exchange.ask_for_parts(batch, call.rpc.path, request, unary.answer, caller)
-            self._calls[exchange.exchange_id] = call_id
+            unary.ask(batch, request, caller)
             if deadline_s < inf:
-                self._deadlines[call_id] = (deadline_s, unary.time_out)
+                self._deadlines[unary.call_id] = (deadline_s, unary.time_out)
         else:
             stream = _Stream(exchange, call.rpc)
             transport.open_stream(
@@ -241,7 +247,7 @@ class Front:
         """
         for exchange_id in list(batch.cancelled) if self._calls else ():
             if exchange_id in self._calls:
-                self._transport.end_call(batch, self._calls.pop(exchange_id))
+                self._calls[exchange_id].cancel(batch, Code.CANCELLED)
         if self._held and self._transport.is_serving:
             held, self._held = self._held, []
             cancelled = set(batch.cancelled)
@@ -281,14 +287,16 @@ class HttpFront(Front):
         auth: Handler | None = None,
         tokens: Handler | None = None,
         guard: GuardV2 | None = None,
+        console: Console | None = None,
     ) -> None:
         """The arguments of `Front`, and:
 
         has_own_port: clients have listeners for HTTP; those for gRPC serve only the pages for monitoring.
         has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
         discovery; None: it is not served. guard: continues requests whose password was checked.
+        console: None: it is not served.
         """
-        super().__init__(transport, served, max_message_bytes, access, beside, pages.refuses_certificate)
+        super().__init__(transport, served, max_message_bytes, access, beside, pages.has_certified_user)
         self._guard = guard
         listeners = CLIENT_HTTP if has_own_port else CLIENT
         use_keys, use_auth, use_tokens = (
@@ -297,6 +305,7 @@ class HttpFront(Front):
         call_rpc = self.call_rpc if has_gateway else None
         table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listeners)
         self.routes = tuple(route for route in table if route.handler is not None)
+        self.routes += console.routes(listeners) if console else ()
 
     def resume(self, batch: Batch, now: float) -> None:
         if self._guard is not None:
@@ -307,29 +316,42 @@ class HttpFront(Front):
 class _Unary:
     """A unary call of the JSON gateway."""
 
-    def __init__(self, exchange: Exchange, rpc: Rpc, beside: Beside, calls: dict[int, int]) -> None:
+    def __init__(
+        self, exchange: Exchange, arrival: Arrival, rpc: Rpc, beside: Beside, calls: dict[int, _Unary]
+    ) -> None:
+        self.call_id = 0
         self._exchange = exchange
+        self._arrival = arrival
         self._rpc = rpc
         self._beside = beside
         self._calls = calls
 
-    def answer(self, answer: Response | EtcdError) -> None:
+    def ask(self, batch: Batch, request: Message, caller: Caller) -> None:
+        exchange, path = self._exchange, self._rpc.path
+        self.call_id = exchange.ask_for_parts(batch, path, request, self._answer, caller)
+        self._calls[exchange.exchange_id] = self
+        exchange.transport.counts.started[path] += 1
+
+    def _end(self, code: Code) -> None:
+        """It is counted like a call over gRPC, as in etcd, whose gateway makes one."""
         del self._calls[self._exchange.exchange_id]
+        self._exchange.transport.counts.ended(self._arrival, int(code), time.monotonic())
+
+    def _answer(self, answer: Response | EtcdError) -> None:
+        self._end(answer.code if isinstance(answer, EtcdError) else Code.OK)
         if isinstance(answer, EtcdError):
             self._exchange.respond(gateway.failure(answer))
         elif isinstance(answer, bytes) and len(answer) < LARGE_ANSWER_BYTES:
             self._exchange.respond(gateway.answer(self._rpc, answer))
         else:
-            self._beside(partial(self._convert, answer))
+            self._exchange.respond_beside(self._beside, partial(gateway.answer, self._rpc, answer))
 
-    def _convert(self, answer: Response) -> Callable[[], None]:
-        try:
-            return partial(self._exchange.respond, gateway.answer(self._rpc, answer))
-        except Exception as error:
-            return partial(self._exchange.fail, error)
+    def cancel(self, batch: Batch, code: Code) -> None:
+        self._exchange.transport.end_call(batch, self.call_id)
+        self._end(code)
 
     def time_out(self, batch: Batch) -> None:
-        self._exchange.transport.end_call(batch, self._calls.pop(self._exchange.exchange_id))
+        self.cancel(batch, Code.DEADLINE_EXCEEDED)
         self._exchange.respond(gateway.failure(DeadlineExceeded(TIME_IS_UP)))
 
 

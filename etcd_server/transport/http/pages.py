@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
@@ -15,7 +15,7 @@ from etcd_server.api.errors import EtcdError, NoLeader
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.alarms import name_of
 from etcd_server.services.member.engine import Engine
-from etcd_server.services.turn.caller import Caller, CallerKind
+from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.events import Batch
 from etcd_server.storage.revision_times import RevisionTimes
 from etcd_server.transport.answers import HttpAnswer, Request
@@ -87,18 +87,14 @@ class Pages:
         keys = self._engine.machine.operations.keys
         if keys.total is None and self._engine.core.leader_id:
             self._transport.call(batch, RANGE, ALL_KEYS, self._take_key_count)
-        self._beside(partial(self._render, self._collector.snapshot(), exchange))
+        exchange.respond_beside(self._beside, partial(self._render, self._collector.snapshot()))
 
-    def _render(self, snapshot: MetricsSnapshot, exchange: Exchange) -> Callable[[], None]:
+    def _render(self, snapshot: MetricsSnapshot) -> HttpAnswer:
         if self._metrics is None:
             from etcd_server.transport.metrics.pages import Metrics
 
             self._metrics = Metrics()
-        try:
-            page = self._metrics.render(snapshot)
-        except Exception as error:
-            return partial(exchange.fail, error)
-        return partial(exchange.respond, HttpAnswer(200, [("Content-Type", METRICS_CONTENT_TYPE)], page))
+        return HttpAnswer(200, [("Content-Type", METRICS_CONTENT_TYPE)], self._metrics.render(snapshot))
 
     def _take_key_count(self, answer: bytes | EtcdError) -> None:
         if not isinstance(answer, EtcdError):
@@ -141,20 +137,15 @@ class Pages:
     def revisions(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         """/revisions, for those who may ask for the status. Another thread reads the file."""
 
-        def answer() -> Callable[[], None]:
-            try:
-                return partial(exchange.respond, revisions.answer(request.body, self._times.read))
-            except Exception as error:
-                return partial(exchange.fail, error)
-
         def checked(result: bytes | EtcdError) -> None:
             if isinstance(result, EtcdError):
                 exchange.respond(gateway.failure(result))
             else:
-                self._beside(answer)
+                exchange.respond_beside(
+                    self._beside, partial(revisions.answer, request.body, self._times.read)
+                )
 
-        caller = request.connection.caller_with(CallerKind.GATEWAY, dict(request.headers))
-        exchange.ask(batch, STATUS, rpc_pb2.StatusRequest(), checked, caller)
+        exchange.ask(batch, STATUS, rpc_pb2.StatusRequest(), checked, request.caller())
 
     def members(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         """GET of /v2/members and the paths below it."""
@@ -180,9 +171,9 @@ class Pages:
         entrance = Entrance(request, exchange, is_root, proceed, refuse, is_of_cluster=True)
         self._guard.enter(entrance, batch)
 
-    def refuses_certificate(self, connection: Connection) -> bool:
-        """Whether the JSON gateway refuses a client whose certificate names a user: as in etcd, this user
-        would not count there."""
+    def has_certified_user(self, connection: Connection) -> bool:
+        """Whether the certificate of a client names a user. The JSON gateway then refuses all but the
+        console: as in etcd, this user would not count there."""
         engine = self._engine
         name = connection.caller.certificate_name
         return bool(name) and engine.settings.client_cert_auth and engine.machine.auth.enabled

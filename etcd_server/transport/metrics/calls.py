@@ -1,4 +1,4 @@
-"""Counts calls and streams of clients, and their durations. `transport/grpc.py` reports them.
+"""Counts calls and streams of clients, and their durations. `grpc.py` and `http/front.py` report them.
 
 The unary calls of one RPC that arrive in the same turn share an `Arrival`, so that each turn, and not each
 call, costs an entry in a histogram.

@@ -23,6 +23,7 @@ from etcd_server.api.proto import (
     rpc_pb2,
     v2_pb2,
 )
+from tools import generate_gateway
 
 ROOT = Path(__file__).resolve().parents[3]
 PROTO = ROOT / "etcd_server" / "api" / "proto"
@@ -380,6 +381,10 @@ def test_health_is_the_protocol_of_grpc() -> None:
     theirs = pytest.importorskip("grpc_health.v1.health_pb2")
 
     assert sorted(facts(health_pb2.DESCRIPTOR)) == sorted(facts(theirs.DESCRIPTOR))
+
+
+def test_the_client_of_the_console_is_up_to_date() -> None:
+    assert generate_gateway.TARGET.read_text() == generate_gateway.text(), "run `make proto`"
 
 
 def test_generating_again_gives_the_committed_bytes(tmp_path: Path) -> None:

@@ -232,3 +232,15 @@ def test_a_read_of_the_log_finds_keys_in_ranges() -> None:
         (["/a", "/b"], True), (["/x", "/y"], False), (["/", "/app/"], False),
     ]  # fmt: skip
     assert [concerns(span, "/app/") for span, _ in spans] == [expected for _, expected in spans]
+
+
+def test_the_tail_of_a_file_and_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_server.runtime.audit.writer.TAIL_BYTES", 8)
+    monkeypatch.chdir(tmp_path)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
+        journal.bind("journal")
+        for output in (FileOutput("audit"), JournalOutput("journal")):
+            assert output.tail() == b""
+            output.write(["first", "last"])
+            assert output.tail() == b"st\nlast\n"
+            output.close()

@@ -69,3 +69,46 @@ def test_other_hosts_are_refused_also_for_options(host: str) -> None:
 def test_the_white_list_is_not_used_with_tls() -> None:
     rules = AccessRules(host_whitelist=frozenset({"store.example"}))
     assert rules.answer("GET", [("host", "evil.example")], over_tls=True) is None
+
+
+MEMBERS = ("https://M2.example:443/", "http://m3.example:2379", "unix://m4:2379", "http://a; script-src *")
+
+
+def test_the_consoles_of_members_may_send_requests_to_each_other() -> None:
+    rules = AccessRules(client_urls=lambda: MEMBERS)
+    assert rules.member_origins() == {"https://m2.example", "http://m3.example:2379"}
+    headers = [("host", "m1:2379"), ("origin", "https://m2.example")]
+    assert rules.answer("POST", headers, over_tls=True) is None
+    assert rules.headers(headers) == [
+        *CORS,
+        ("Access-Control-Allow-Origin", "https://m2.example"),
+        ("Access-Control-Allow-Credentials", "true"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("host", "is_refused"),
+    [
+        ("evil.example:2379", True),
+        ("10.0.0.1.evil.example", True),
+        ("m3.example:2379", False),
+        ("10.0.0.1:2379", False),
+        ("[::1]:2379", False),
+        ("localhost:2379", False),
+    ],
+)
+def test_a_page_may_not_use_a_name_that_a_stranger_controls(host: str, is_refused: bool) -> None:
+    rules = AccessRules(client_urls=lambda: MEMBERS)
+    page = [("host", host), ("origin", f"http://{host}")]
+    socket = [*page, ("sec-websocket-key", "x")]
+    for method, headers in (("POST", page), ("WEBSOCKET", [*socket, ("user-agent", "Mozilla/5.0")])):
+        assert (rules.answer(method, headers, over_tls=False) is not None) == is_refused
+    assert rules.answer("POST", page[:1], over_tls=False) is None
+    assert rules.answer("WEBSOCKET", socket, over_tls=False) is None
+    assert rules.answer("POST", page, over_tls=True) is None
+
+
+def test_a_listed_name_may_be_used_by_a_page() -> None:
+    rules = AccessRules(host_whitelist=frozenset({"*", "store.example"}))
+    page = [("host", "store.example"), ("origin", "https://store.example")]
+    assert rules.answer("POST", page, over_tls=False) is None

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_server.api.errors import Code
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.member.engine import SERVED
 from etcd_server.services.turn.events import STREAM_HALF_CLOSE, STREAM_MESSAGE, STREAM_OPEN, Batch, Effects
@@ -38,7 +39,7 @@ class Front:
         self.transport.is_serving = True
         rules = AccessRules()
         pages = Mock(spec=Pages)
-        pages.refuses_certificate.return_value = False
+        pages.has_certified_user.return_value = False
         self.front = HttpFront(self.transport, SERVED, 1 << 20, pages, rules, beside=lambda work: work()())
         self.number = 0
         self.connection = Connection(CLIENT)
@@ -56,6 +57,22 @@ class Front:
         """The statuses of the answers since the last call."""
         replies, self.transport._replies = self.transport._replies, []
         return [reply[2] for reply in replies if reply[0] == _wire.RESPOND]
+
+
+def test_unary_calls_of_the_gateway_are_counted_however_they_end() -> None:
+    front, path = Front(), "/etcdserverpb.KV/Put"
+    ((answered, _, _),) = front.take(PUT, FAR, 0.0).calls[path]
+    front.transport.send(Effects(answers=[(answered, b"")]))
+    front.take(PUT, "1S", 0.0)
+    front.front.tick(Batch(), 2.0)
+    front.take(PUT, FAR, 0.0)
+    front.front.resume(Batch(cancelled=[front.number]), 0.0)
+    counts = front.transport.counts
+    assert counts.started[path] == 3
+    assert [counts.handled[path, code] for code in (Code.OK, Code.DEADLINE_EXCEEDED, Code.CANCELLED)] == [
+        1
+    ] * 3
+    assert set(counts.requests()) == {("Put", "true"), ("Put", "false")}
 
 
 # --- routes -----------------------------------------------------------------------------------------------

@@ -1,0 +1,173 @@
+/** The documents that agents write (docs/fleet.md). Any host may write anything, so each field is converted. */
+
+import { type Bytes, escaped, toText } from "./bytes";
+import type { Pair } from "./files";
+
+export type Document = Record<string, unknown>;
+
+export interface Resource {
+  name: string;
+  state: string;
+  revision: number;
+  hash: string;
+  sinceS: number;
+  error: string;
+  reloadPending: boolean;
+  drift: string[];
+  keys: string[];
+}
+
+/** `passing`: the last check; undefined before the first. */
+export interface Offer {
+  name: string;
+  key: string;
+  address: string;
+  checks: string[];
+  passing?: boolean;
+}
+
+export interface Host {
+  name: string;
+  isAlive: boolean;
+  group: string;
+  isCanary: boolean;
+  answersPlans: boolean;
+  offers: Offer[];
+  resources: Resource[];
+}
+
+/** A slot, a rollback or a halt. */
+export interface Incident {
+  host: string;
+  resource: string;
+  revision: number;
+  error: string;
+  atS: number;
+}
+
+/** `top`: the beginning of the group's keys. */
+export interface Group {
+  name: string;
+  top: string;
+  hosts: Host[];
+  slots: Incident[];
+  failures: Incident[];
+  halt?: Incident;
+}
+
+export const textOf = (value: unknown) =>
+  typeof value === "string" ? value : value == null ? "" : JSON.stringify(value);
+export const listOf = (value: unknown): unknown[] => (Array.isArray(value) ? value : []);
+export const objectOf = (value: unknown) => (value && typeof value === "object" ? (value as Document) : {});
+const numberOf = (value: unknown) => (typeof value === "number" && value >= 0 && value < 2 ** 53 ? value : 0);
+
+/** Empty if the value is no JSON object. */
+export function documentOf(value: Bytes): Document {
+  try {
+    return objectOf(JSON.parse(toText(value) ?? ""));
+  } catch {
+    return {};
+  }
+}
+
+/** The name of a host, group or resource from its part of a key (`key_part` of etcd_agent/model/keys.py). */
+export function nameOf(part: string): string {
+  return escaped(
+    part.replace(/%([0-9A-F]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))) as Bytes,
+  );
+}
+
+function partOf(name: string): string {
+  const encoded = encodeURIComponent(name.toWellFormed()).replace(/%(40|3A|2B|3D|2C)/g, decodeURIComponent);
+  return encoded.replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
+}
+
+/** A fleet has thousands of reports, and each change leaves all but one as they were. */
+const reports = new WeakMap<Pair, Document>();
+
+/** From the keys that begin with `prefix`, which ends with "/". */
+export function hostsOf(prefix: Bytes, pairs: Pair[]): Host[] {
+  const hosts = new Map<string, Host>();
+  for (const pair of pairs) {
+    const [part = "", resource, further] = pair.key.slice(prefix.length).split("/");
+    if (further !== undefined) continue;
+    const document = reports.get(pair) ?? documentOf(pair.value);
+    reports.set(pair, document);
+    const host = hosts.get(part) ?? { ...aboutOf({}), name: nameOf(part), isAlive: false, resources: [] };
+    if (resource === undefined) Object.assign(host, aboutOf(document), { isAlive: true });
+    else host.resources.push(resourceOf(nameOf(resource), document));
+    hosts.set(part, host);
+  }
+  return [...hosts.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
+}
+
+function aboutOf(document: Document) {
+  const offers = listOf(document.services).map(objectOf);
+  return {
+    group: textOf(document.group),
+    isCanary: document.canary === true,
+    answersPlans: document.plans === true,
+    offers: offers.map((offer) => ({
+      name: textOf(offer.name),
+      key: textOf(offer.key),
+      address: textOf(offer.address),
+      checks: listOf(offer.checks).map(textOf),
+      passing: typeof offer.passing === "boolean" ? offer.passing : undefined,
+    })),
+  };
+}
+
+function resourceOf(name: string, document: Document): Resource {
+  return {
+    name,
+    state: textOf(document.state) || "UNKNOWN",
+    revision: numberOf(document.revision),
+    hash: textOf(document.hash),
+    sinceS: numberOf(document.since),
+    error: textOf(document.error),
+    reloadPending: document.reload_pending === true,
+    drift: listOf(document.drift).map(textOf),
+    keys: listOf(document.keys).map(textOf),
+  };
+}
+
+const isApplied = (resource: Resource) =>
+  resource.state === "APPLIED" && !resource.reloadPending && !resource.drift.length;
+
+export const isWell = (host: Host) => host.isAlive && host.resources.every(isApplied);
+
+/** Whether a resource of the host follows this key. */
+export const follows = (host: Host, key: string) =>
+  host.resources.some(({ keys }) => keys.some((top) => !top || key === top || key.startsWith(`${top}/`)));
+
+/** The groups that have hosts, or keys that begin with `prefix`, which ends with "/". */
+export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
+  const groups = new Map<string, Group>();
+  const group = (part: string) => {
+    const found = groups.get(part) ?? {
+      name: nameOf(part),
+      top: `${prefix}${part}/`,
+      hosts: [],
+      slots: [],
+      failures: [],
+    };
+    groups.set(part, found);
+    return found;
+  };
+  for (const host of hosts) if (host.group) group(partOf(host.group)).hosts.push(host);
+  for (const { key, value } of pairs) {
+    const [part = "", kind] = key.slice(prefix.length).split("/");
+    const document = documentOf(value);
+    const incident = {
+      host: textOf(document.host),
+      resource: textOf(document.resource),
+      revision: numberOf(document.revision),
+      error: textOf(document.error),
+      atS: numberOf(document.at ?? document.since),
+    };
+    if (kind === "halt") group(part).halt = incident;
+    if (kind === "slot") group(part).slots.push(incident);
+    if (kind === "failed") group(part).failures.push(incident);
+  }
+  return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
+}

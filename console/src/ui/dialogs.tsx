@@ -1,0 +1,111 @@
+/** Dialogs and short messages. A dialog whose action fails stays open, with the error and all that was typed. */
+
+import type { ComponentChildren } from "preact";
+import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Cell } from "../model/cell";
+import { t } from "../strings";
+import { useCell } from "./hooks";
+import { Problem } from "./parts";
+
+export interface DialogProps {
+  title: string;
+  children: ComponentChildren;
+  /** The label of the button that calls `run`; without one, the dialog only informs. */
+  action?: string;
+  isDangerous?: boolean;
+  isWide?: boolean;
+  /** The action is a step before the last one. */
+  staysOpen?: boolean;
+  /** `field` returns the value of an input by its name. */
+  run?(field: (name: string) => string): Promise<unknown>;
+  /** Without it, the dialog cannot be cancelled. */
+  onClose?(): void;
+}
+
+export function Dialog({
+  title,
+  children,
+  action,
+  isDangerous,
+  isWide,
+  staysOpen,
+  run,
+  onClose,
+}: DialogProps) {
+  const element = useRef<HTMLDialogElement>(null);
+  const heading = useId();
+  const [isBusy, setBusy] = useState(false);
+  const [error, setError] = useState<Error>();
+  useLayoutEffect(() => {
+    const dialog = element.current;
+    dialog?.showModal();
+    return () => dialog?.close(); // It returns the focus to where it was.
+  }, []);
+
+  async function submit(event: SubmitEvent) {
+    event.preventDefault();
+    if (isBusy) return;
+    const form = new FormData(event.target as HTMLFormElement);
+    setBusy(true);
+    setError(undefined);
+    await run?.((name) => String(form.get(name) ?? "")).then(staysOpen ? undefined : onClose, setError);
+    setBusy(false);
+  }
+
+  const closed = () => (onClose ? onClose() : element.current?.showModal());
+  return (
+    <dialog ref={element} class={isWide ? "wide" : ""} aria-labelledby={heading} onClose={closed}>
+      <form onSubmit={submit}>
+        <h2 id={heading}>{title}</h2>
+        {children}
+        <Problem error={error} />
+        <div class="bar end">
+          {isBusy && <progress aria-label={t("Working…")} />}
+          {onClose && (
+            <button type="button" onClick={onClose}>
+              {action ? t("Cancel") : t("Close")}
+            </button>
+          )}
+          {action && <button class={isDangerous ? "danger" : "primary"}>{action}</button>}
+        </div>
+      </form>
+    </dialog>
+  );
+}
+
+const shown = new Cell<((onClose: () => void) => ComponentChildren) | undefined>(undefined);
+const message = new Cell<{ text: string; isError: boolean } | undefined>(undefined);
+const MESSAGE_MS = 5000;
+
+/** Show a dialog that has state of its own. */
+export const show = (draw: (onClose: () => void) => ComponentChildren) => void (shown.value = draw);
+export const ask = (props: DialogProps) => show((onClose) => <Dialog {...props} onClose={onClose} />);
+
+export function notify(text: string): void {
+  const own = (message.value = { text, isError: false });
+  setTimeout(() => message.value === own && (message.value = undefined), MESSAGE_MS);
+}
+
+/** Run the action of a button. Its error stays visible until it is dismissed. */
+export function act(action: () => Promise<unknown>): void {
+  if (message.value?.isError) message.value = undefined;
+  action().catch((error: Error) => (message.value = { text: error.message, isError: true }));
+}
+
+export function Overlays() {
+  const draw = useCell(shown);
+  const told = useCell(message);
+  return (
+    <>
+      {draw?.(() => shown.value === draw && (shown.value = undefined))}
+      <div role="status" class="message">
+        {told && (
+          <p class={told.isError ? "note bad" : "note"}>
+            {told.text}
+            {told.isError && <button onClick={() => (message.value = undefined)}>{t("Close")}</button>}
+          </p>
+        )}
+      </div>
+    </>
+  );
+}

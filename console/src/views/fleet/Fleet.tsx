@@ -1,0 +1,177 @@
+/** The view of the fleet: rollouts, what each host has applied, and the registered services. */
+
+import { useState } from "preact/hooks";
+import { escaped, unescaped } from "../../model/bytes";
+import {
+  documentOf,
+  groupsOf,
+  type Host,
+  isWell,
+  type Offer,
+  type Resource,
+  textOf,
+} from "../../model/fleet";
+import { below } from "../../model/spans";
+import { count, duration } from "../../model/units";
+import { t } from "../../strings";
+import { useCell, useFollow, useNowS } from "../../ui/hooks";
+import { Badge, Section, Setting, Table, type Tone, Wait } from "../../ui/parts";
+import { agentsPrefix, servicesPrefix } from "../../ui/place";
+import { prefixOf, useHosts } from "./hosts";
+import { Rollout } from "./Rollout";
+
+const TONES = new Map<string, Tone>([
+  ["APPLIED", "good"],
+  ["APPLYING", "plain"],
+  ["FAILED", "bad"],
+  ["ROLLED_BACK", "bad"],
+]);
+
+export function Fleet() {
+  useCell(agentsPrefix);
+  const hosts = useHosts();
+  const rollouts = useFollow(below(prefixOf("rollout")));
+  return (
+    <>
+      <div class="tiles">
+        <Wait of={rollouts}>
+          {(pairs) =>
+            groupsOf(prefixOf("rollout"), pairs, hosts.value ?? []).map((group) => (
+              <Rollout key={group.top} group={group} />
+            ))
+          }
+        </Wait>
+      </div>
+      <Wait of={hosts}>{(found) => <Hosts hosts={found} />}</Wait>
+      <Services hosts={hosts.value ?? []} />
+    </>
+  );
+}
+
+function notesOf({ error, reloadPending, drift }: Resource): string {
+  const changed = drift.length > 0 && t("changed on the host: {files}", { files: drift.join(", ") });
+  return [error, reloadPending && t("reload pending"), changed].filter(Boolean).join("; ");
+}
+
+function Hosts({ hosts }: { hosts: Host[] }) {
+  const [filter, setFilter] = useState("");
+  const nowS = useNowS();
+  const troubled = hosts.filter((host) => !isWell(host));
+  const rows = [...troubled, ...hosts.filter(isWell)]
+    .flatMap((host) =>
+      (host.resources.length ? host.resources : [undefined]).map((resource) => ({ host, resource })),
+    )
+    .filter(({ host, resource }) =>
+      [host.name, host.group, resource?.name, resource?.state].some((text) => text?.includes(filter)),
+    );
+  const numbers = {
+    total: count(hosts.length),
+    alive: count(hosts.filter((host) => host.isAlive).length),
+    troubled: count(troubled.length),
+  };
+  return (
+    <Section
+      title={t("Hosts")}
+      actions={
+        <span class="quiet">{t("{total} in all, {alive} alive, {troubled} not up to date", numbers)}</span>
+      }
+    >
+      <div class="bar">
+        <Setting isSearch label={t("Filter")} value={filter} onSet={setFilter} />
+        <Setting
+          label={t("Prefix of the agents")}
+          value={agentsPrefix.value}
+          onSet={(text) => (agentsPrefix.value = text)}
+        />
+      </div>
+      <Table
+        label={t("All hosts")}
+        heads={[
+          t("Host"),
+          t("Group"),
+          t("Resource"),
+          t("State"),
+          t("For"),
+          t("Revision"),
+          t("Files"),
+          t("Note"),
+        ]}
+        items={rows}
+        keyOf={({ host, resource }) => JSON.stringify([host.name, resource?.name])}
+        empty={hosts.length ? undefined : t("No host has reported. Set [report] enabled in agent.toml.")}
+      >
+        {({ host, resource }) => [
+          <div class="bar">
+            <bdi class="long">{host.name}</bdi>
+            {host.isCanary && <Badge>{t("canary")}</Badge>}
+            {!host.isAlive && <Badge tone="bad">{t("not alive")}</Badge>}
+          </div>,
+          host.group,
+          resource?.name,
+          resource && <Badge tone={TONES.get(resource.state) ?? "warn"}>{resource.state}</Badge>,
+          !!resource?.sinceS && duration(nowS - resource.sinceS),
+          resource?.revision,
+          <span class="literal">{resource?.hash.slice(0, 8)}</span>,
+          <span class="long">{resource && notesOf(resource)}</span>,
+        ]}
+      </Table>
+    </Section>
+  );
+}
+
+/** A service is registered by its key; an agent also reports those whose checks fail, which have no key. */
+function Services({ hosts }: { hosts: Host[] }) {
+  const registered = useFollow(below(unescaped(useCell(servicesPrefix))));
+  const rows = new Map<string, { address: string; metadata?: string; host?: string; offer?: Offer }>();
+  for (const { key, value } of registered.value ?? []) {
+    const { Addr, Metadata } = documentOf(value);
+    if (Addr) rows.set(escaped(key), { address: textOf(Addr), metadata: textOf(Metadata) });
+  }
+  for (const { name, offers } of hosts) {
+    for (const offer of offers)
+      rows.set(offer.key, { address: offer.address, ...rows.get(offer.key), host: name, offer });
+  }
+  const checksOf = ({ checks, passing }: Offer) =>
+    checks.length > 0 && (
+      <Badge tone={passing ? "good" : passing === false ? "bad" : "warn"}>
+        {checks.join(", ")}:{" "}
+        {passing ? t("passing") : passing === false ? t("failing") : t("not checked yet")}
+      </Badge>
+    );
+  return (
+    <Section
+      title={t("Services")}
+      actions={
+        <Setting
+          label={t("Prefix of the services")}
+          value={servicesPrefix.value}
+          onSet={(text) => (servicesPrefix.value = text || "/services/")}
+        />
+      }
+    >
+      <Wait of={registered}>
+        {() => (
+          <Table
+            label={t("All services")}
+            heads={[t("Key"), t("Address"), t("State"), t("Host"), t("Checks"), t("Metadata")]}
+            items={[...rows].sort(([one], [other]) => (one < other ? -1 : 1))}
+            keyOf={([key]) => key}
+          >
+            {([key, { address, metadata, host, offer }]) => [
+              <bdi class="literal">{key}</bdi>,
+              address,
+              metadata === undefined ? (
+                <Badge tone="bad">{t("not registered")}</Badge>
+              ) : (
+                <Badge tone="good">{t("registered")}</Badge>
+              ),
+              host,
+              offer && checksOf(offer),
+              <span class="literal">{metadata}</span>,
+            ]}
+          </Table>
+        )}
+      </Wait>
+    </Section>
+  );
+}

@@ -1,0 +1,133 @@
+/** One key: its facts, its value as the store has it now, and its history. */
+
+import { useMemo, useState } from "preact/hooks";
+import { deleteUnchanged } from "../../api/changes";
+import { call } from "../../api/gateway";
+import type { KeyValue } from "../../api/generated";
+import { user } from "../../api/identity";
+import { readable, readKey } from "../../api/keys";
+import { type Bytes, escaped, toArray } from "../../model/bytes";
+import { contains, single } from "../../model/spans";
+import { duration, hexId, size } from "../../model/units";
+import { formatted, type Mode, modeOf } from "../../model/values";
+import { t } from "../../strings";
+import { Code } from "../../ui/Code";
+import { ask, notify } from "../../ui/dialogs";
+import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
+import { download, Literal, Problem, Wait } from "../../ui/parts";
+import { beginDraft, drafts, editable, keysChanged } from "./drafts";
+import { Editor, ModeChoice } from "./Editor";
+import { History } from "./History";
+
+/** `revision` 0 is the present. */
+export function Detail({ name, revision }: { name: Bytes; revision: bigint }) {
+  const [showsHistory, setShowsHistory] = useState(false);
+  const present = useFollow(single(name));
+  const past = useLoad(async () => (revision ? [await readKey(name, revision)] : []), [revision]);
+  const draft = useCell(drafts).get(name);
+  const mayWrite = user().writable.some((span) => contains(span, name));
+
+  function content() {
+    if (!readable(single(name)).length) return <Problem error={t("You may not read this key.")} />;
+    if (showsHistory)
+      return <Wait of={present}>{([stored]) => <History {...{ name, stored, mayWrite }} />}</Wait>;
+    if (revision)
+      return <Wait of={past}>{([stored]) => <Value name={name} stored={stored} mayWrite={false} />}</Wait>;
+    // The editor does not wait for the store, so that it works without a connection.
+    if (draft) return <Editor name={name} draft={draft} latest={present.value} />;
+    return <Wait of={present}>{([stored]) => <Value {...{ name, stored, mayWrite }} />}</Wait>;
+  }
+
+  return (
+    <section class="card" aria-label={t("Key")}>
+      <div class="bar">
+        <h2 class="grow">
+          <Literal of={name} most={2000} />
+        </h2>
+        <div class="tabs">
+          <button aria-pressed={!showsHistory} onClick={() => setShowsHistory(false)}>
+            {t("Value")}
+          </button>
+          <button aria-pressed={showsHistory} onClick={() => setShowsHistory(true)}>
+            {t("History")}
+          </button>
+        </div>
+      </div>
+      {content()}
+    </section>
+  );
+}
+
+function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; mayWrite: boolean }) {
+  const [wanted, setWanted] = useState<Mode>();
+  const shown = useMemo(() => {
+    if (!stored) return undefined;
+    const { text, mode } = editable(stored.value, wanted ?? modeOf(name, stored.value));
+    return { text: formatted(text, mode), mode };
+  }, [stored, wanted]);
+
+  if (!stored || !shown) {
+    return (
+      <div class="bar">
+        <span class="quiet">{t("This key does not exist.")}</span>
+        {mayWrite && <button onClick={() => beginDraft(name, undefined, "text")}>{t("Create")}</button>}
+      </div>
+    );
+  }
+  const facts = [
+    [t("Size"), size(stored.value.length)],
+    [t("Version"), String(stored.version)],
+    [t("Created at revision"), String(stored.create_revision)],
+    [t("Changed at revision"), String(stored.mod_revision)],
+    [t("Lease"), stored.lease ? <LeaseFact id={stored.lease} /> : "–"],
+  ];
+  return (
+    <>
+      <dl class="facts">
+        {facts.map(([term, fact]) => (
+          <div>
+            <dt>{term}</dt>
+            <dd>{fact}</dd>
+          </div>
+        ))}
+      </dl>
+      <Code {...shown} label={t("Value")} />
+      <div class="bar">
+        {mayWrite && (
+          <button class="primary" onClick={() => beginDraft(name, stored, shown.mode)}>
+            {t("Edit")}
+          </button>
+        )}
+        <button onClick={() => download(escaped(name).split("/").at(-1) || "value", [toArray(stored.value)])}>
+          {t("Download")}
+        </button>
+        {mayWrite && <button onClick={() => askToDelete(stored)}>{t("Delete")}</button>}
+        <span class="grow" />
+        <ModeChoice mode={shown.mode} onChoose={setWanted} />
+      </div>
+    </>
+  );
+}
+
+const LEASE_CHECK_S = 5;
+
+function LeaseFact({ id }: { id: bigint }) {
+  const nowS = useNowS();
+  const read = async () => Number((await call("LeaseTimeToLive", { ID: id })).TTL) + Date.now() / 1000;
+  const endS = useLoad(read, [id], LEASE_CHECK_S).value;
+  return <>{endS ? t("{id}, ends in {time}", { id: hexId(id), time: duration(endS - nowS) }) : hexId(id)}</>;
+}
+
+function askToDelete({ key, mod_revision }: KeyValue) {
+  ask({
+    title: t("Delete this key?"),
+    action: t("Delete"),
+    isDangerous: true,
+    children: <Literal of={key} />,
+    async run() {
+      await deleteUnchanged([single(key)], mod_revision);
+      keysChanged.value++;
+      notify(t("Deleted. The history has the value until the next compaction."));
+    },
+  });
+}

@@ -1,0 +1,168 @@
+/** Editing a value. Saving is a compare-and-swap; a concurrent change is shown beside the draft. */
+
+import { useMemo, useState } from "preact/hooks";
+import { putUnchanged } from "../../api/changes";
+import { call } from "../../api/gateway";
+import type { KeyValue } from "../../api/generated";
+import { type Bytes, EMPTY } from "../../model/bytes";
+import { formatted, type Mode, modeOf, MODES, problemOf, textOf, valueOf } from "../../model/values";
+import { t } from "../../strings";
+import { Code, Diff } from "../../ui/Code";
+import { act, notify, show } from "../../ui/dialogs";
+import { Field, Problem, Upload } from "../../ui/parts";
+import { PlanDialog } from "../fleet/Plan";
+import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
+
+export function ModeChoice({ mode, onChoose }: { mode: Mode; onChoose(mode: Mode): void }) {
+  const names = { text: t("Text"), json: "JSON", yaml: "YAML", hex: t("Hex") };
+  return (
+    <div class="tabs" role="group" aria-label={t("Shown as")}>
+      {MODES.map((each) => (
+        <button aria-pressed={each === mode} onClick={() => onChoose(each)}>
+          {names[each]}
+        </button>
+      ))}
+    </div>
+  );
+}
+
+/** Undefined keeps the key's lease. */
+async function leaseOf({ lease, leaseText }: Draft): Promise<bigint | undefined> {
+  if (lease === "keep") return undefined;
+  if (lease === "none") return 0n;
+  if (lease === "existing") {
+    if (!/^[0-9a-f]{1,16}$/i.test(leaseText)) throw new Error(t("Expected the hexadecimal ID of a lease."));
+    return BigInt.asIntN(64, BigInt(`0x${leaseText}`));
+  }
+  if (!/^[1-9]\d{0,9}$/.test(leaseText)) throw new Error(t("Expected a whole number of seconds."));
+  return (await call("LeaseGrant", { TTL: BigInt(leaseText) })).ID;
+}
+
+/** `latest`: the key as the watch has delivered it; an empty list if it does not exist. */
+export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; latest?: KeyValue[] }) {
+  const [conflict, setConflict] = useState<{ theirs?: KeyValue }>();
+  const [error, setError] = useState<Error>();
+  const [isSaving, setSaving] = useState(false);
+  const problem = useMemo(
+    () => (draft.text ? problemOf(draft.text, draft.mode) : ""),
+    [draft.text, draft.mode],
+  );
+  const typed = () => drafts.value.get(name) ?? draft;
+  const change = (changes: Partial<Draft>) => setDraft(name, { ...typed(), ...changes });
+  const value = () => valueOf(typed().text, typed().mode);
+
+  async function save() {
+    const [saved, bytes] = [typed(), value()];
+    const lease = await leaseOf(saved);
+    const { succeeded, present, revision } = await putUnchanged({
+      key: name,
+      value: bytes,
+      seen: saved.seen,
+      lease,
+    });
+    if (!succeeded) {
+      setConflict({ theirs: present });
+      if (saved.lease === "new") await call("LeaseRevoke", { ID: lease });
+      return;
+    }
+    // What was typed during the request is a new draft.
+    if (typed().text === saved.text) setDraft(name, undefined);
+    else change({ seen: revision, lease: "keep" });
+    if (!saved.seen) keysChanged.value++;
+    notify(t("Saved at revision {revision}.", { revision }));
+  }
+
+  function submit() {
+    if (isSaving) return;
+    setSaving(true);
+    setError(undefined);
+    save()
+      .catch(setError)
+      .finally(() => setSaving(false));
+  }
+
+  if (conflict) {
+    const { theirs } = conflict;
+    const mode = textOf(theirs?.value ?? EMPTY, draft.mode) === undefined ? "hex" : draft.mode;
+    const revision = theirs?.mod_revision ?? 0n;
+    const left = {
+      label: theirs ? t("In the store, revision {revision}", { revision }) : t("Deleted"),
+      text: editable(theirs?.value ?? EMPTY, mode).text,
+    };
+    return (
+      <>
+        <Problem error={t("This key was changed while you edited it. Your value was not saved.")} />
+        <Diff
+          mode={mode}
+          left={left}
+          right={{ label: t("Your value"), text: editable(value(), mode).text }}
+        />
+        <div class="bar">
+          <button onClick={() => (change({ seen: revision }), setConflict(undefined))}>
+            {t("Edit my value to replace it")}
+          </button>
+          <button onClick={() => setDraft(name, undefined)}>{t("Discard my value")}</button>
+        </div>
+      </>
+    );
+  }
+
+  const plan = async (proposed: Bytes) =>
+    show((onClose) => <PlanDialog name={name} value={proposed} onClose={onClose} />);
+  return (
+    <div
+      class="stack"
+      onKeyDownCapture={(event) =>
+        event.key === "Enter" && (event.ctrlKey || event.metaKey) && (event.preventDefault(), submit())
+      }
+    >
+      {latest && !isSaving && (latest[0]?.mod_revision ?? 0n) !== draft.seen && (
+        <p class="note warn">{t("This key has changed in the store. Saving shows both values.")}</p>
+      )}
+      <Code
+        text={draft.text}
+        mode={draft.mode}
+        label={t("New value")}
+        onChange={(text) => change({ text })}
+      />
+      {problem && <p class="note warn">{problem}</p>}
+      <Problem error={error} />
+      <div class="bar">
+        <Field label={t("Lease")}>
+          <select
+            value={draft.lease}
+            onChange={(event) => change({ lease: event.currentTarget.value as Draft["lease"] })}
+          >
+            <option value="keep">{t("As it is")}</option>
+            <option value="none">{t("No lease")}</option>
+            <option value="new">{t("New lease")}</option>
+            <option value="existing">{t("Existing lease")}</option>
+          </select>
+        </Field>
+        {(draft.lease === "new" || draft.lease === "existing") && (
+          <Field label={draft.lease === "new" ? t("TTL in seconds") : "ID"}>
+            <input
+              size={16}
+              value={draft.leaseText}
+              onInput={(event) => change({ leaseText: event.currentTarget.value })}
+            />
+          </Field>
+        )}
+        <span class="grow" />
+        <ModeChoice mode={draft.mode} onChoose={(mode) => act(async () => change(editable(value(), mode)))} />
+      </div>
+      <div class="bar">
+        <button class="primary" onClick={submit}>
+          {t("Save")}
+        </button>
+        <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>
+        {(draft.mode === "json" || draft.mode === "yaml") && (
+          <button onClick={() => change({ text: formatted(draft.text, draft.mode) })}>{t("Format")}</button>
+        )}
+        <Upload label={t("Upload")} onFile={(content) => change(editable(content, modeOf(name, content)))} />
+        <button onClick={() => setDraft(name, undefined)}>{t("Discard")}</button>
+        {isSaving && <progress aria-label={t("Working…")} />}
+      </div>
+    </div>
+  );
+}

@@ -1,0 +1,59 @@
+import { expect, test } from "vitest";
+import { type Bytes, EMPTY, fromText, toText } from "../src/model/bytes";
+import { fileOf, pairsOf, portions } from "../src/model/files";
+import { formatted, modeOf, MODES, textOf, valueOf } from "../src/model/values";
+import { generator, HOSTILE } from "./random";
+
+test("any value is shown in some mode, and saved as it was", () => {
+  const random = generator(3);
+  for (let round = 0; round < 3000; round++) {
+    const value = random.bytes(HOSTILE, 20);
+    expect(textOf(value, modeOf(EMPTY, value))).toBeDefined();
+    for (const mode of MODES) {
+      const text = textOf(value, mode);
+      if (text === undefined) continue;
+      expect(valueOf(text, mode)).toBe(value);
+      expect(formatted(text, mode)).toBeTypeOf("string");
+    }
+  }
+  expect(() => valueOf("0g", "hex")).toThrow("hexadecimal");
+});
+
+test.each([
+  ['{"a":1}', "json"],
+  ["a: 1\nb: 2\n", "yaml"],
+  ["postgres://db", "text"],
+  ["{broken", "text"],
+  ["\0\x01", "hex"],
+])("%j is shown as %s", (value, mode) => expect(modeOf(EMPTY, value as Bytes)).toBe(mode));
+
+test("formatting keeps numbers, repeated names and comments", () => {
+  expect(formatted('{"a":1.10,"a":[ ],"b":"\\" ,{","c":[12345678901234567890]}', "json")).toBe(
+    '{\n  "a": 1.10,\n  "a": [],\n  "b": "\\" ,{",\n  "c": [\n    12345678901234567890\n  ]\n}',
+  );
+  expect(formatted("a:    0x10 # why\n---\nb:   1.10\n", "yaml")).toBe("a: 0x10 # why\n---\nb: 1.10\n");
+});
+
+test("an exported file is imported as it was", () => {
+  const random = generator(4);
+  for (let round = 0; round < 3000; round++) {
+    const key = random.bytes(HOSTILE, 4);
+    const pairs = [{ key: `k${key}` as Bytes, value: random.bytes(HOSTILE, 4) }];
+    if (toText(key) === undefined) expect(() => fileOf(pairs)).toThrow("is not UTF-8");
+    else expect(pairsOf(fileOf(pairs))).toEqual(pairs);
+  }
+});
+
+test.each([
+  ["[1]", "Expected a mapping"],
+  ["a: 1\na: 2", "a is there twice"],
+  ["a: [1]", "a: expected text"],
+  ['a: {base64: "!"}', "a: expected text"],
+  ["a: 'b", /line 1, column \d+$/],
+])("the file %j is refused in one line", (text, problem) => expect(() => pairsOf(text)).toThrow(problem));
+
+test("portions fit into transactions", () => {
+  const pair = (sizeBytes: number) => ({ key: fromText("k"), value: "x".repeat(sizeBytes) as Bytes });
+  const pairs = [...Array.from({ length: 101 }, () => pair(1)), pair(1_400_000), pair(1)];
+  expect(portions(pairs).map((each) => each.length)).toEqual([100, 1, 1, 1]);
+});
