@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from etcd_server.api import errors
@@ -35,7 +36,7 @@ from etcd_server.machine.hashing import KeySpaceHash, facts_hash
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
-from etcd_server.machine.mvcc import PUT_FIELDS, Operations, Outcome, Store
+from etcd_server.machine.mvcc import Operations, Outcome, Store
 from etcd_server.machine.observer import Observer
 from etcd_server.machine.range_stream import Part, Rest
 from etcd_server.machine.reading import LongOutcome, LongRead
@@ -56,6 +57,8 @@ LONGEST_READ_BESIDE_OTHERS = 1
 """While other threads answer long reads, the next one is probably long too, and the attempt is wasted."""
 VALUES_BYTES = 8 * 1024 * 1024
 """The limit for reads of single keys in a turn: a client can request thousands of large values at once."""
+
+_put_fields = attrgetter("key", "value", "lease")
 
 T = TypeVar("T")
 
@@ -340,7 +343,7 @@ class Machine:
         return outcome
 
     def _put_all(self, run: Sequence[rpc_pb2.PutRequest]) -> list[Outcome]:
-        keys, values, leases = zip(*map(PUT_FIELDS, run), strict=True)
+        keys, values, leases = zip(*map(_put_fields, run), strict=True)
         outcomes = self._store.put_all(keys, values, leases, self.leases.exists)
         self.observer.applied("put", run, outcomes)
         return outcomes

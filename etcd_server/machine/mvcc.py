@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import SHORT_VARINTS, integer_field, read_varint, repeated_field, varint
@@ -55,7 +55,6 @@ serialised; or the error."""
 
 Put = tuple[bytes, bytes, int]
 """(key, value, lease or 0)."""
-PUT_FIELDS: Callable[[rpc_pb2.PutRequest], Put] = attrgetter("key", "value", "lease")
 
 _ORDERS = {
     rpc_pb2.RangeRequest.KEY: Column.KEY,
