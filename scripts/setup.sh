@@ -9,7 +9,6 @@ say() { printf '%s\n' "$*" >&2; }
 
 # tool, Debian package, EL package, and the task that needs it: setup (the README's tour), demo, test, packages; * is all
 needs='cc gcc gcc *
-npm npm npm setup,test,packages
 curl curl curl setup,test
 etcdctl etcd-client etcd setup,test
 nginx nginx nginx demo,test

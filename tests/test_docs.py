@@ -53,6 +53,7 @@ DOCUMENTS = tuple(
         "plugins/*/*.md",
         "tests/**/*.md",
         "benchmarks/*.md",
+        "console/*.md",
     )
     for path in sorted(ROOT.glob(pattern))
 )

@@ -66,6 +66,7 @@ def test_defaults_are_those_of_etcd() -> None:
         unsafe_no_fsync=False,
         backend_batch_interval_s=0.0,
         enable_grpc_gateway=True,
+        enable_console=True,
         enable_v2=True,
         snapshot_count=10_000,
         snapshot_catchup_entries=5_000,

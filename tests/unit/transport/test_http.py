@@ -62,7 +62,7 @@ class Front:
 def test_unary_calls_of_the_gateway_are_counted_however_they_end() -> None:
     front, path = Front(), "/etcdserverpb.KV/Put"
     ((answered, _, _),) = front.take(PUT, FAR, 0.0).calls[path]
-    front.transport.send(Effects(answers=[(answered, b"")]))
+    front.transport.perform(Effects(answers=[(answered, b"")]))
     front.take(PUT, "1S", 0.0)
     front.front.tick(Batch(), 2.0)
     front.take(PUT, FAR, 0.0)
