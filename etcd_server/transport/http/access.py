@@ -74,13 +74,17 @@ class AccessRules:
         return frozenset(_USUAL_PORT.sub(r"\1\2", url) for url in urls if _ORIGIN.fullmatch(url))
 
     def is_own_page(self, headers: Sequence[tuple[str, str]], *, over_tls: bool) -> bool:
-        """Whether a request is from a page that a member of this cluster has served."""
+        """Whether a request is from a page that a member of this cluster has served.
+
+        Over TLS, the page must have come over TLS too: otherwise the network could have replaced it, and
+        would act with the browser's client certificate.
+        """
         origin = header_of(headers, "origin")
-        if origin and _is_same(origin, headers):
-            host = _hostname(_host(headers))
-            if over_tls or host in self.host_whitelist or _NOT_IN_PUBLIC_DNS.fullmatch(host):
-                return True
-        return bool(origin) and origin in self.member_origins()
+        if not origin.startswith("https://" if over_tls else "http"):
+            return False
+        host = _hostname(_host(headers))
+        is_safe_name = over_tls or host in self.host_whitelist or _NOT_IN_PUBLIC_DNS.fullmatch(host)
+        return bool(is_safe_name and _is_same(origin, headers)) or origin in self.member_origins()
 
 
 def _permitting(origin: str) -> Headers:

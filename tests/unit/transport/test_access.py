@@ -105,7 +105,13 @@ def test_a_page_may_not_use_a_name_that_a_stranger_controls(host: str, is_refuse
         assert (rules.answer(method, headers, over_tls=False) is not None) == is_refused
     assert rules.answer("POST", page[:1], over_tls=False) is None
     assert rules.answer("WEBSOCKET", socket, over_tls=False) is None
-    assert rules.answer("POST", page, over_tls=True) is None
+    assert rules.answer("POST", [("host", host), ("origin", f"https://{host}")], over_tls=True) is None
+
+
+@pytest.mark.parametrize("origin", ["http://m1", "http://m3.example:2379"])
+def test_a_page_without_tls_may_not_use_a_port_with_tls(origin: str) -> None:
+    rules = AccessRules(client_urls=lambda: MEMBERS)
+    assert rules.answer("POST", [("host", "m1"), ("origin", origin)], over_tls=True) is not None
 
 
 def test_a_listed_name_may_be_used_by_a_page() -> None:
