@@ -85,9 +85,10 @@ def _is_in_rails(text: str) -> bool:
 
 
 def _has_other_fields(text: str) -> bool:
-    """For pgpass, whose lines start with a value: whether the text is more than one line of five fields."""
+    """For pgpass, whose lines start with a value: whether the text is more than a line of five fields for
+    each host. The key of the host may list several."""
     value = r"(?:[^:\\\n]|\\.)*"
-    return re.fullmatch(rf"{value}(?::{value}){{4}}\n", text) is None
+    return re.fullmatch(rf"{value}((?::{value}){{4}}\n)(?:{value}\1)*", text) is None
 
 
 def _is_no_map(text: str) -> bool:
