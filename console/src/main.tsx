@@ -9,4 +9,5 @@ const FIRST_VIEW_MS = 1500;
 keepLink();
 render(<App />, document.body);
 // Before they are needed: only the member that served the page has them, and it may fail.
-setTimeout(loadEditors, FIRST_VIEW_MS);
+// If it has failed already, the view that needs an editor shows the error.
+setTimeout(() => loadEditors().catch(console.info), FIRST_VIEW_MS);
