@@ -9,7 +9,7 @@ import json
 import os
 import shutil
 import subprocess
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -141,10 +141,6 @@ class Site:
 
     def values(self, prefix: str | bytes) -> dict[bytes, bytes]:
         return {key: b64decode(kv.get("value", "")) for key, kv in self.stored(prefix).items()}
-
-
-def base64(text: str) -> str:
-    return b64encode(text.encode()).decode()
 
 
 def button(within: Page | Locator, name: str) -> Locator:

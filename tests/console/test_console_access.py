@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
+from etcd_client.types import base64_text
 from tests.console.site import (
     Site,
-    base64,
     button,
     chromium,
     confirm,
@@ -194,7 +194,7 @@ def test_hostile_text_is_shown_and_never_runs(browser: Browser, tmp_path: Path) 
         button(page, "Plan").click()
         expect(page.get_by_text("Waiting for")).to_contain_text(SCRIPT)
         ((request, asked),) = site.values("/_agents/plan/request/").items()
-        assert json.loads(asked) == {"key": base64(f"key{SCRIPT}"), "value": base64(SCRIPT)}
+        assert json.loads(asked) == {"key": base64_text(f"key{SCRIPT}"), "value": base64_text(SCRIPT)}
         answer = {"resources": [dict.fromkeys(("name", "diff", "error"), SCRIPT), 7]}
         site.put(f"/_agents/plan/answer/{host}/".encode() + request.rpartition(b"/")[2], json.dumps(answer))
         expect(page.get_by_text("refusing the value: 1")).to_be_visible()
@@ -226,10 +226,10 @@ def test_pages_of_other_origins_cannot_write(site: Site, server: LiveServer) -> 
     page = site.new_page()
     page.goto(f"{rebound}/version")
     for target in (server.url, rebound):
-        page.evaluate(write, [target, json.dumps({"key": base64("/forged")})])
+        page.evaluate(write, [target, json.dumps({"key": base64_text("/forged")})])
     page.goto(f"{rebound}/console/")
     expect(page.get_by_role("alert").first).to_contain_text("--host-whitelist")
     page.goto(f"{server.url}/version")
-    page.evaluate(write, [server.url, json.dumps({"key": base64("/own")})])
+    page.evaluate(write, [server.url, json.dumps({"key": base64_text("/own")})])
     assert site.stored("/").keys() == {b"/own"}
     assert site.stored("/")[b"/own"]["version"] == 2

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -23,6 +22,7 @@ from etcd_agent.fleet.sharing import Services
 from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
 from etcd_agent.store.follower import Store
 from etcd_client import Client
+from etcd_client.types import base64_text
 from tests.live import LiveServer, wait_until
 from tests.unit.agent.support import load_config
 
@@ -60,7 +60,7 @@ def config(server: LiveServer, tmp_path: Path) -> AgentConfig:
 
 
 def request(client: Client, name: str, key: bytes, value: bytes) -> None:
-    document = {"key": b64encode(key).decode(), "value": b64encode(value).decode()}
+    document = {"key": base64_text(key), "value": base64_text(value)}
     client.put(f"/_agents/plan/request/{name}", json.dumps(document))
 
 

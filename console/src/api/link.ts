@@ -48,11 +48,8 @@ async function stateOf(origin: string): Promise<LinkState> {
 async function choose(): Promise<void> {
   const used = endpoint.value;
   const own = await stateOf(used);
-  if (own === "connected") {
-    linkState.value = own;
-    return;
-  }
   linkState.value = own;
+  if (own === "connected") return;
   const others = [location.origin, ...session.origins].filter((origin) => origin !== used);
   const states = await Promise.all(others.map(stateOf));
   const wanted: LinkState[] = own === "lost" ? ["connected", "no leader"] : ["connected"];
