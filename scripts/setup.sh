@@ -65,8 +65,10 @@ cargo_path() {
     fi
 }
 
+# The system's own interpreter comes first: the packages run on it, and distributions build it with profile-guided
+# optimisation.
 python_path() {
-    for candidate in python3 python3.11 python3.12 python3.13 python3.14; do
+    for candidate in /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14; do
         if command -v "$candidate" >/dev/null 2>&1 &&
             "$candidate" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             command -v "$candidate"
