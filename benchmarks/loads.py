@@ -335,6 +335,12 @@ def v2_get(server: Server, scale: Scale) -> Sample:
     return measured(server, "v2-get", scale, 100_000, keys=keys, order="random", clients=100)
 
 
+def v2_large_tree(server: Server, scale: Scale) -> Sample:
+    """Gets of files that were not read before, and the memory of their tree."""
+    load(server, "v2-set", total=scale.keys, seconds=600, clients=100)
+    return measured(server, "v2-get", scale, 100_000, keys=scale.keys, order="random", clients=100)
+
+
 def startup(server: Server, scale: Scale) -> Sample:
     """Fill, stop and start a server: the time until it serves, and its memory before and after."""
     fill(server, scale.keys)

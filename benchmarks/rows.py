@@ -54,7 +54,7 @@ def faster(ratio: float) -> tuple[Target, ...]:
 
 
 HALF_P99 = (Target("p99_us", 0.5, at_most=True),)
-V2 = (Target("rate", 2.0), Target("rss_mib", 0.5, at_most=True))
+TWICE, HALF_MEMORY = Target("rate", 2.0), Target("rss_mib", 0.5, at_most=True)
 KEPT = Target("kept", 0.9, absolute=True)
 QUICK_START = Target("start_s", 1.0, at_most=True, absolute=True)
 GET = loads.get("linearizable")
@@ -102,8 +102,11 @@ ROWS = (
     Row("range-100k", "range of 100,000 keys", loads.range_100k, faster(2.0)),
     Row("stream-100k", "RangeStream of 100,000 keys", loads.stream_100k, faster(2.0)),
     Row("lease-keepalive", "lease keep-alive, 1,000 streams", loads.lease_keepalive, faster(1.2)),
-    Row("v2-set", "v2 API: set, 100 clients", loads.v2_set, V2),
-    Row("v2-get", "v2 API: get, 100 clients", loads.v2_get, V2),
+    Row("v2-set", "v2 API: set, 100 clients", loads.v2_set, (TWICE, HALF_MEMORY)),
+    Row("v2-get", "v2 API: get, 100 clients", loads.v2_get, (TWICE,)),
+    Row(
+        "v2-large-tree", "v2 API: first gets in a tree of {keys:,} files", loads.v2_large_tree, (HALF_MEMORY,)
+    ),
     Row("tls-put-1000", "TLS: put, 1,000 clients", loads.put_1000, (Target("rate", 1.5),), tls=True),
     Row("tls-get", "TLS: linearizable get, 1,000 clients", GET, (Target("rate", 1.5),), tls=True),
     Row("users-put-1000", "with a token: put, 1,000 clients", loads.with_users(loads.put_1000), (KEPT,)),
@@ -112,7 +115,7 @@ ROWS = (
         "startup",
         "start and memory, {keys:,} keys",
         loads.startup,
-        (QUICK_START, Target("rss_mib", 0.5, at_most=True), Target("started_rss_mib", 0.5, at_most=True)),
+        (QUICK_START, HALF_MEMORY, Target("started_rss_mib", 0.5, at_most=True)),
     ),
     *(
         Row(

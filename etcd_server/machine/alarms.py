@@ -14,12 +14,12 @@ from etcd_server.api import errors
 from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2, v2_pb2
 from etcd_server.machine.txn import contains_put
+from etcd_server.machine.v2.store import GROWING
 from etcd_server.storage.tables.facts import FactTables
 
 _KINDS = frozenset(rpc_pb2.AlarmType.values())
 _GROWS = frozenset(("put", "lease_grant"))
 _CHANGES = frozenset(("put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "v2"))
-_V2_GROWS = frozenset((v2_pb2.V2Request.PUT, v2_pb2.V2Request.POST))
 
 
 def name_of(kind: int) -> str:
@@ -89,7 +89,7 @@ class Alarms:
         if self.no_space and (
             kind in _GROWS
             or (isinstance(request, rpc_pb2.TxnRequest) and contains_put(request))
-            or (isinstance(request, v2_pb2.V2Request) and request.method in _V2_GROWS)
+            or (isinstance(request, v2_pb2.V2Request) and request.method in GROWING)
         ):
             return errors.NoSpace()
         return None

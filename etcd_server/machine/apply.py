@@ -183,6 +183,7 @@ class Machine:
         """Commit the open transaction. Raises StorageError; after StateRolledBack, `reload` has been done."""
         try:
             if self.database.in_transaction:
+                self.v2.write_events()
                 self._facts.set_applied(self.applied_index, self.applied_term, self._store.revision)
             self.database.commit()
         except StatementError as error:

@@ -60,7 +60,7 @@ MAX_JOURNAL_BYTES = 256 * 1024 * 1024
 MAX_TICKS_PER_TURN = 100
 # The interval for recording round trips to other members, and for asking systemd for more time.
 OBSERVE_INTERVAL_S = 1.0
-# A member without clients of its own takes entries of at most this size for those of a single client.
+# Entries of at most this size are taken for those of a single client.
 SINGLE_CLIENT_BYTES = 2048
 # The time that systemd allows for the start, counted from the latest request for it.
 START_LIMIT_S = 30.0
@@ -158,18 +158,16 @@ class Loop:
     def _is_alone(self, effects: Effects) -> bool:
         """Whether a single client is waiting in the cluster.
 
-        On its own member, its call is the only one. Another member can only judge by the size of the entries.
-        A client that receives a snapshot or a long read does not count: it can wait for a write.
+        On its own member, its call is the only one. The plain sets of the v2 API count as one, because they
+        are one call, and faster without the log writer. Another member can only judge by the size of the
+        entries. A client that receives a snapshot or a long read does not count: it can wait for a write.
         """
         open_calls = (
             self._transport.open_calls - self._exchange.running_backups - len(self._engine.core.reading)
         )
         if open_calls > 0 or not effects.persist:
             return open_calls == 1
-        return (
-            sum(len(entry.data) for ready in effects.persist for entry in ready.entries)
-            <= SINGLE_CLIENT_BYTES
-        )
+        return _is_short(effects)
 
     def _gather(self, wait_s: float) -> tuple[Batch, float]:
         """Wait for events; returns the batch of the turn, and its time."""
@@ -179,8 +177,8 @@ class Loop:
         for news in posted:
             self._take(news, batch)
         self._front.resume(batch, now)
-        for event in http:
-            self._front.take(event, batch, now)
+        if http:
+            self._front.take_all(http, batch, now)
         passed = int((now - self._last_tick_s) / self._tick_s)
         if passed:
             batch.ticks = min(passed, MAX_TICKS_PER_TURN)
@@ -248,6 +246,7 @@ class Loop:
             log.warning("there is room again; writes are taken")
 
     def _perform(self, effects: Effects, *, alone: bool = False) -> None:
+        self._front.follow()
         self._audit.responses(effects)
         self._transport.send_to_members(effects)
         for message, reason in effects.protocol_violations:
@@ -260,7 +259,7 @@ class Loop:
         elif effects.persist:
             self._transport.expect_answer(False)
             number = self._writer.append(effects.persist, alone=alone)
-            if number and not self._links.size:
+            if number and not self._links.size and _is_short(effects):
                 self._transport.expect_answer(True)  # The only member commits what it has synced.
         self._transport.perform(effects)
         self._exchange.perform(effects)
@@ -364,6 +363,15 @@ class Loop:
         """A turn that continues the running calls and refuses new ones."""
         batch, now = self._gather(wait_s)
         self._perform(self._engine.handle_while_stopping(batch, now))
+
+
+def _is_short(effects: Effects) -> bool:
+    """Whether the new entries of a turn are as short as those of a single client."""
+    size_bytes = 0
+    for ready in effects.persist:
+        for entry in ready.entries:
+            size_bytes += len(entry.data)
+    return size_bytes <= SINGLE_CLIENT_BYTES
 
 
 def allow_deep_messages() -> None:

@@ -36,7 +36,8 @@ HALF_CLOSE: Final[int]
 #                 passed (the wire has then answered DEADLINE_EXCEEDED "context deadline exceeded")
 CANCEL: Final[int]
 # (HTTP, id, method, target, headers, body, connection)    a complete plain HTTP request, HTTP/1.1 or HTTP/2
-#                 target: path with query as sent; headers: list[tuple[str, str]], names in lower case
+#                 target: path with query as sent; headers: list[tuple[str, str]], names in lower case,
+#                 without content-length. Requests of a connection may share the list: do not change it
 HTTP: Final[int]
 #                 method "WEBSOCKET": a request to open a WebSocket, on HTTP/1.1. Accept it with BEGIN and the
 #                 status 101, or answer it as any other request. Each message of the client is then a MESSAGE,
@@ -203,6 +204,17 @@ class Wire:
     def send(self, replies: list[tuple[Any, ...]]) -> None:
         """Send a batch of replies. Never blocks. A malformed tuple raises TypeError or ValueError, and
         nothing of the batch is sent."""
+    def keep_answers(self, answers: list[tuple[str, bool, str, list[tuple[str, str]], bytes]]) -> None:
+        """Let the wire answer GET requests over HTTP/1.1 itself, with the status 200.
+
+        Each item is (listener, is_tls, target, headers) of a request, and the body of its answer. From now
+        on, a request gets the body that is kept for its path, if all else in it, the query included, is as
+        in any of these requests. The wire may forget both at any time, and does after `stop_accepting`."""
+    def revise_answers(self, changed: list[str] | None, headers: list[tuple[str, str]]) -> None:
+        """Forget the kept bodies of the paths `changed`, or with None all; then set the headers of all kept
+        answers. None is given before the first call."""
+    def take_repeated(self) -> int:
+        """The number of kept answers that were given since the last call."""
     def expect_answer(self, is_soon: bool) -> None:
         """A hint for a single client's latency. True: an answer follows within microseconds, so the thread of
         the sockets wakes up now. False: none does, so that thread need not stay awake."""

@@ -47,6 +47,15 @@ def request(draw: random.Random) -> bytes:
     return http1.damaged(draw, text) if draw.random() < 0.1 else text
 
 
+def plain_request(draw: random.Random) -> bytes:
+    """A read or a set without options, of one of few paths, so that the wire has often kept its answer."""
+    target = "/v2/keys/" + "/".join(draw.choices(("a", "b", "_c", "é"), k=draw.randint(1, 2)))
+    method, body = draw.choice((("GET", ""), ("GET", ""), ("PUT", f"value={draw.choice(TEXTS)}")))
+    headers = ("Host: a", f"Content-Type: {FORM}", f"Content-Length: {len(body.encode())}")
+    text = "\r\n".join([f"{method} {target} HTTP/1.1", *headers, "", body]).encode()
+    return http1.damaged(draw, text) if draw.random() < 0.1 else text
+
+
 def empty_tree(url: str) -> None:
     """Delete the nodes, so that the answers to recursive reads do not grow, and growing memory is a fault."""
     with requests.Session() as session:
@@ -62,6 +71,8 @@ class V2Port(ClientPort):
         self._given += 1
         if self._given % TIDY_INTERVAL == 0:
             empty_tree(self.server.url)
-        text = b"".join(request(draw) for _ in range(draw.choice((1, 1, 3))))
+        text = b"".join(
+            draw.choice((request, request, plain_request))(draw) for _ in range(draw.choice((1, 1, 3)))
+        )
         self._connections.give(text)
         return "requests", text

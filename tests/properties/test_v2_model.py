@@ -81,3 +81,32 @@ def test_the_store_is_like_the_model(steps: list[tuple[str, str, str, int, int, 
             assert indexes == list(range(4, model.index + 1))
         finally:
             lab.machine.database.close()
+
+
+SETS = st.lists(st.tuples(PATHS | st.sampled_from(["", "a", "/"]), st.sampled_from(["", "1", 'x\n<"', "é"])))
+"""Another member can send any path."""
+
+
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(st.lists(SETS | SETS.map(lambda sets: list(dict(sets).items())[:3]), max_size=12))
+def test_sets_in_one_command_are_like_one_after_the_other(commands: list[list[tuple[str, str]]]) -> None:
+    now_ns = START_S * SECOND_NS
+    with TemporaryDirectory() as first, TemporaryDirectory() as second:
+        together, apart = labs = Lab(Path(first)), Lab(Path(second))
+        try:
+            for lab in labs:
+                lab.do(v2=request(Model(), "set", "/a/a", "1", 0, 5, START_S))
+            for sets in commands:
+                paths, values = [path for path, _ in sets], [value for _, value in sets]
+                one = V2Request(method=V2Request.PUT_ALL, paths=paths, values=values, time_ns=now_ns)
+                response = V2Response.FromString(together.do(v2=one)[1])
+                each = (V2Request(method=V2Request.PUT, path=p, value=v, time_ns=now_ns) for p, v in sets)
+                expected = [V2Response.FromString(apart.do(v2=each_one)[1]) for each_one in each]
+                assert response.statuses == [each_one.status for each_one in expected]
+                assert response.body.splitlines(keepends=True) == [each_one.body for each_one in expected]
+                assert together.machine.v2.take_events() == apart.machine.v2.take_events()
+                assert together.content(("v2_nodes", "v2_events")) == apart.content(("v2_nodes", "v2_events"))
+            assert together.machine.v2.counts == apart.machine.v2.counts
+        finally:
+            for lab in labs:
+                lab.machine.database.close()

@@ -97,7 +97,12 @@ fn run(
             loop {
                 match client.socket.read(&mut buffer) {
                     Ok(0) => return Err("the server closed a connection".into()),
-                    Ok(size) => client.received.extend_from_slice(&buffer[..size]),
+                    Ok(size) => {
+                        client.received.extend_from_slice(&buffer[..size]);
+                        if size < buffer.len() && client.socket.is_empty_after_short_read() {
+                            break;
+                        }
+                    }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     Err(error) => return Err(format!("cannot read from the server: {error}")),
                 }
@@ -118,13 +123,16 @@ fn run(
 
 /// The status of an answer that has arrived completely.
 fn complete(received: &[u8]) -> Result<Option<u16>, String> {
-    let Some(end) = received.windows(4).position(|part| part == b"\r\n\r\n") else { return Ok(None) };
-    let head = String::from_utf8_lossy(&received[..end]).to_ascii_lowercase();
-    let size = head.split("\r\n").find_map(|line| line.strip_prefix("content-length: "));
-    let size: usize = size.and_then(|text| text.parse().ok()).ok_or("an answer without Content-Length")?;
-    let status =
-        head.split(' ').nth(1).and_then(|text| text.parse().ok()).ok_or("an answer without a status")?;
-    Ok((received.len() >= end + 4 + size).then_some(status))
+    let mut headers = [httparse::EMPTY_HEADER; 16];
+    let mut answer = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(head_bytes) = answer.parse(received).map_err(|error| error.to_string())?
+    else {
+        return Ok(None);
+    };
+    let length = answer.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
+    let size = length.and_then(|header| std::str::from_utf8(header.value).ok()?.parse::<usize>().ok());
+    let size = size.ok_or("an answer without Content-Length")?;
+    Ok(answer.code.filter(|_| received.len() >= head_bytes + size))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ _sym_db = _symbol_database.Default()
 from etcd_server.api.proto import rpc_pb2 as etcd__server_dot_api_dot_proto_dot_rpc__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x65tcd_server/api/proto/v2.proto\x12\x06\x65tcdpy\x1a\x1f\x65tcd_server/api/proto/rpc.proto\"\x8b\x03\n\tV2Request\x12(\n\x06method\x18\x01 \x01(\x0e\x32\x18.etcdpy.V2Request.Method\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\t\x12\x0b\n\x03\x64ir\x18\x04 \x01(\x08\x12\x12\n\nprev_value\x18\x05 \x01(\t\x12\x12\n\nprev_index\x18\x06 \x01(\x04\x12\x17\n\nprev_exist\x18\x07 \x01(\x08H\x00\x88\x01\x01\x12\x0f\n\x07refresh\x18\x08 \x01(\x08\x12\x11\n\trecursive\x18\t \x01(\x08\x12\x0f\n\x07time_ns\x18\n \x01(\x03\x12\x12\n\nexpires_ns\x18\x0b \x01(\x03\x12\x10\n\x08no_value\x18\x0c \x01(\x08\x12\r\n\x05limit\x18\r \x01(\r\x12\x0e\n\x06quorum\x18\x0e \x01(\x08\x12\x12\n\nwait_index\x18\x0f \x01(\x04\x12\x0e\n\x06stream\x18\x10 \x01(\x08\"<\n\x06Method\x12\x07\n\x03GET\x10\x00\x12\x07\n\x03PUT\x10\x01\x12\x08\n\x04POST\x10\x02\x12\n\n\x06\x44\x45LETE\x10\x03\x12\n\n\x06\x45XPIRE\x10\x04\x42\r\n\x0b_prev_exist\"X\n\nV2Response\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"/\n\rV2AuthRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08\x64ocument\x18\x02 \x01(\t\"V\n\x0eV2LoginRequest\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\x0c\x12\x15\n\rpassword_hash\x18\x03 \x01(\t\x12\r\n\x05is_v2\x18\x04 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x65tcd_server/api/proto/v2.proto\x12\x06\x65tcdpy\x1a\x1f\x65tcd_server/api/proto/rpc.proto\"\xb7\x03\n\tV2Request\x12(\n\x06method\x18\x01 \x01(\x0e\x32\x18.etcdpy.V2Request.Method\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\t\x12\x0b\n\x03\x64ir\x18\x04 \x01(\x08\x12\x12\n\nprev_value\x18\x05 \x01(\t\x12\x12\n\nprev_index\x18\x06 \x01(\x04\x12\x17\n\nprev_exist\x18\x07 \x01(\x08H\x00\x88\x01\x01\x12\x0f\n\x07refresh\x18\x08 \x01(\x08\x12\x11\n\trecursive\x18\t \x01(\x08\x12\x0f\n\x07time_ns\x18\n \x01(\x03\x12\x12\n\nexpires_ns\x18\x0b \x01(\x03\x12\x10\n\x08no_value\x18\x0c \x01(\x08\x12\r\n\x05limit\x18\r \x01(\r\x12\x0e\n\x06quorum\x18\x0e \x01(\x08\x12\x12\n\nwait_index\x18\x0f \x01(\x04\x12\x0e\n\x06stream\x18\x10 \x01(\x08\x12\r\n\x05paths\x18\x11 \x03(\t\x12\x0e\n\x06values\x18\x12 \x03(\t\"I\n\x06Method\x12\x07\n\x03GET\x10\x00\x12\x07\n\x03PUT\x10\x01\x12\x08\n\x04POST\x10\x02\x12\n\n\x06\x44\x45LETE\x10\x03\x12\n\n\x06\x45XPIRE\x10\x04\x12\x0b\n\x07PUT_ALL\x10\x05\x42\r\n\x0b_prev_exist\"j\n\nV2Response\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.etcdserverpb.ResponseHeader\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x10\n\x08statuses\x18\x04 \x03(\r\"/\n\rV2AuthRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08\x64ocument\x18\x02 \x01(\t\"V\n\x0eV2LoginRequest\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\x0c\x12\x15\n\rpassword_hash\x18\x03 \x01(\t\x12\r\n\x05is_v2\x18\x04 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,13 +34,13 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'etcd_server.api.proto.v2_pb
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_V2REQUEST']._serialized_start=76
-  _globals['_V2REQUEST']._serialized_end=471
-  _globals['_V2REQUEST_METHOD']._serialized_start=396
-  _globals['_V2REQUEST_METHOD']._serialized_end=456
-  _globals['_V2RESPONSE']._serialized_start=473
-  _globals['_V2RESPONSE']._serialized_end=561
-  _globals['_V2AUTHREQUEST']._serialized_start=563
-  _globals['_V2AUTHREQUEST']._serialized_end=610
-  _globals['_V2LOGINREQUEST']._serialized_start=612
-  _globals['_V2LOGINREQUEST']._serialized_end=698
+  _globals['_V2REQUEST']._serialized_end=515
+  _globals['_V2REQUEST_METHOD']._serialized_start=427
+  _globals['_V2REQUEST_METHOD']._serialized_end=500
+  _globals['_V2RESPONSE']._serialized_start=517
+  _globals['_V2RESPONSE']._serialized_end=623
+  _globals['_V2AUTHREQUEST']._serialized_start=625
+  _globals['_V2AUTHREQUEST']._serialized_end=672
+  _globals['_V2LOGINREQUEST']._serialized_start=674
+  _globals['_V2LOGINREQUEST']._serialized_end=760
 # @@protoc_insertion_point(module_scope)

@@ -6,9 +6,11 @@ Requests and responses of etcd's v2 API (/v2/keys). V2Request is also a command 
 numbers are never reused and its fields never change their meaning.
 """
 
+from collections import abc as _abc
 from etcd_server.api.proto import rpc_pb2 as _rpc_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
@@ -37,6 +39,8 @@ class V2Request(_message.Message):
         DELETE: V2Request._Method.ValueType  # 3
         EXPIRE: V2Request._Method.ValueType  # 4
         """Proposed by the leader: removes the nodes that have expired at time_ns."""
+        PUT_ALL: V2Request._Method.ValueType  # 5
+        """A PUT without options for each of `paths` and `values`, in their order."""
 
     class Method(_Method, metaclass=_MethodEnumTypeWrapper): ...
     GET: V2Request.Method.ValueType  # 0
@@ -45,6 +49,8 @@ class V2Request(_message.Message):
     DELETE: V2Request.Method.ValueType  # 3
     EXPIRE: V2Request.Method.ValueType  # 4
     """Proposed by the leader: removes the nodes that have expired at time_ns."""
+    PUT_ALL: V2Request.Method.ValueType  # 5
+    """A PUT without options for each of `paths` and `values`, in their order."""
 
     METHOD_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
@@ -62,6 +68,8 @@ class V2Request(_message.Message):
     QUORUM_FIELD_NUMBER: _builtins.int
     WAIT_INDEX_FIELD_NUMBER: _builtins.int
     STREAM_FIELD_NUMBER: _builtins.int
+    PATHS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
     method: Global___V2Request.Method.ValueType
     path: _builtins.str
     """"/a/b" without a slash at the end; empty for the root."""
@@ -89,6 +97,12 @@ class V2Request(_message.Message):
     event.
     """
     stream: _builtins.bool
+    @_builtins.property
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Of PUT_ALL; both have the same length."""
+
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -108,10 +122,12 @@ class V2Request(_message.Message):
         quorum: _builtins.bool = ...,
         wait_index: _builtins.int = ...,
         stream: _builtins.bool = ...,
+        paths: _abc.Iterable[_builtins.str] | None = ...,
+        values: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prev_exist", b"_prev_exist", "prev_exist", b"prev_exist"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prev_exist", b"_prev_exist", "dir", b"dir", "expires_ns", b"expires_ns", "limit", b"limit", "method", b"method", "no_value", b"no_value", "path", b"path", "prev_exist", b"prev_exist", "prev_index", b"prev_index", "prev_value", b"prev_value", "quorum", b"quorum", "recursive", b"recursive", "refresh", b"refresh", "stream", b"stream", "time_ns", b"time_ns", "value", b"value", "wait_index", b"wait_index"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prev_exist", b"_prev_exist", "dir", b"dir", "expires_ns", b"expires_ns", "limit", b"limit", "method", b"method", "no_value", b"no_value", "path", b"path", "paths", b"paths", "prev_exist", b"prev_exist", "prev_index", b"prev_index", "prev_value", b"prev_value", "quorum", b"quorum", "recursive", b"recursive", "refresh", b"refresh", "stream", b"stream", "time_ns", b"time_ns", "value", b"value", "values", b"values", "wait_index", b"wait_index"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prev_exist: _TypeAlias = _typing.Literal["prev_exist"]  # noqa: Y015
     _WhichOneofArgType__prev_exist: _TypeAlias = _typing.Literal["_prev_exist", b"_prev_exist"]  # noqa: Y015
@@ -126,13 +142,18 @@ class V2Response(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
     BODY_FIELD_NUMBER: _builtins.int
+    STATUSES_FIELD_NUMBER: _builtins.int
     status: _builtins.int
     """Of HTTP."""
     body: _builtins.bytes
-    """JSON."""
+    """JSON, in one line; after PUT_ALL a line for each path."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader:
         """`revision` is the index of the v2 store."""
+
+    @_builtins.property
+    def statuses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Of HTTP, for each path of a PUT_ALL that was not refused as a whole."""
 
     def __init__(
         self,
@@ -140,10 +161,11 @@ class V2Response(_message.Message):
         header: _rpc_pb2.ResponseHeader | None = ...,
         status: _builtins.int = ...,
         body: _builtins.bytes = ...,
+        statuses: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "header", b"header", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "header", b"header", "status", b"status", "statuses", b"statuses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,15 +13,16 @@ Sources: etcd 3.4 etcdserver/api/v2store/store.go, etcdserver/api/v2error/error.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property, partial
+from itertools import accumulate, islice, repeat
+from operator import attrgetter
 from typing import Final
 
-from etcd_server.api.encoding import bytes_field, integer_field
+from etcd_server.api.encoding import SHORT_VARINTS, bytes_field, integer_field
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2 import errors, events
 from etcd_server.machine.v2.errors import V2Refusal
-from etcd_server.machine.v2.read_cache import ReadCache
 from etcd_server.machine.v2.users import USERS_ROOT, V2Users
 from etcd_server.storage.tables.v2 import KEPT_BYTES, KEPT_EVENTS, EventRow, NodeRow, V2Tables
 
@@ -30,11 +31,19 @@ FIRST_INDEX: Final = 3
 # etcd ignores the expiry of a new node before 2000 (minExpireTime in store.go).
 _EARLIEST_EXPIRY_NS = 946_684_800 * events.SECOND_NS
 
-_STATUS_FIELDS = {status: integer_field(2, status) for status in (200, 201)}
+_body = attrgetter("body")
+_OK = integer_field(2, 200)
+_event_row = partial(tuple.__new__, EventRow)
+"""Takes a tuple of the fields, and a third of the time of `EventRow`."""
+
+GROWING: Final = frozenset((V2Request.PUT, V2Request.POST, V2Request.PUT_ALL))
+"""The methods that can make the store larger."""
 
 Outcome = tuple[int, bytes]
 Answer = tuple[int, bytes]
 """HTTP status and body."""
+FileAnswer = tuple[bytes, bool]
+"""The body, and whether it stays the same until the file changes: otherwise it has the remaining time."""
 
 
 class V2Store:
@@ -49,56 +58,71 @@ class V2Store:
         self.counts = Counter[str]() if counts is None else counts
         self.index, self.nodes = tables.newest_event() or (FIRST_INDEX, 0)
         self.latest: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
-        self._unwritten: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
+        self._new: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
         """The events of the running `apply_all`."""
+        self._unwritten: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
+        """The kept events that are not in the table yet. Under load, most are replaced before a commit."""
         self._known_directory = ""
         """One that exists: usually the next node is created in the directory of the last one."""
-        self._read_cache = ReadCache()
+        self._changed: deque[str | None] = deque(maxlen=KEPT_EVENTS)
+        """The paths of the latest events; None for a directory that was removed."""
 
     def apply(self, request: V2Request) -> Outcome:
         """Change the tree; the method must not be GET."""
         return self.apply_all((request,))[0]
 
     def apply_all(self, requests: Iterable[V2Request]) -> list[Outcome]:
-        """As `apply` for each request, but their events are written together."""
-        outcomes = [self._outcome(CHANGES[request.method], request) for request in requests]
-        if self._unwritten:
-            self._keep(list(self._unwritten))
-            self._unwritten.clear()
+        """As `apply` for each request."""
+        outcomes = [CHANGES[request.method](self, request) for request in requests]
+        if self._new:
+            self._keep(self._new)
+            self._new.clear()
         return outcomes
+
+    def write_events(self) -> None:
+        """Complete the table of events; this must precede each commit."""
+        if self._unwritten:
+            self._tables.add_events(self._unwritten)
+            self._unwritten.clear()
 
     def read(self, request: V2Request) -> Outcome:
         """Answer a GET: one node, or a directory with its content."""
-        return self._outcome(V2Store._get, request)
+        return self._outcome(request, V2Store._get)
 
     def read_file(self, request: V2Request) -> Outcome | None:
         """The same for a file; None for all others. It takes little time."""
-        path = request.path
-        fields = self._read_cache.get(path)
-        if fields is None:
-            row = self._tables.node(path) if path else None
-            if row is None or row[0] is None:
-                return None
-            body = events.event("get", events.node(path, row, request.time_ns))
-            fields = _STATUS_FIELDS[200] + bytes_field(3, body)
-            if not row[3]:  # Otherwise the answer has the remaining time.
-                self._read_cache.add(path, fields)
+        row = self._tables.node(request.path) if request.path else None
+        if row is None or row[0] is None:
+            return None
         self.counts["get"] += 1
-        return self.index, fields
+        return self.index, _OK + bytes_field(3, _got(request.path, row, request.time_ns))
 
-    def _outcome(self, method: Callable[[V2Store, V2Request], Answer], request: V2Request) -> Outcome:
+    def read_files(self, paths: Sequence[str], now_ns: int) -> list[FileAnswer | None]:
+        """The answer for each path that is one of a small file; None for the others."""
+        found = {
+            path: (_got(path, row, now_ns), not row[3])
+            for path, row in self._tables.small_files(list(set(paths))).items()
+        }
+        answers = list(map(found.get, paths))
+        self.counts["get"] += len(answers) - answers.count(None)
+        return answers
+
+    def _outcome(self, request: V2Request, method: Callable[[V2Store, V2Request], Answer]) -> Outcome:
+        status, body = self._answer(request, method)
+        return self.index, integer_field(2, status) + bytes_field(3, body)
+
+    def _answer(self, request: V2Request, method: Callable[[V2Store, V2Request], Answer]) -> Answer:
         try:
-            status, body = method(self, request)
+            return method(self, request)
         except V2Refusal as refusal:
             self.counts[f"{_action(request)} failed"] += 1
-            return refusal.outcome(self.index)
-        return self.index, _STATUS_FIELDS[status] + bytes_field(3, body)
+            return refusal.error.status, refusal.body(self.index)
 
     def would_grow(self, request: V2Request) -> bool:
         """Whether a change would add a node if it succeeds."""
         if request.method == V2Request.PUT:
             return self._tables.node(request.path) is None
-        return request.method == V2Request.POST
+        return request.method in GROWING
 
     @cached_property
     def users(self) -> V2Users:
@@ -129,7 +153,7 @@ class V2Store:
     @cached_property
     def _sizes(self) -> deque[int]:
         """The bytes of each kept event, in order."""
-        return deque(self._tables.event_sizes())
+        return deque(self._tables.event_sizes(), maxlen=KEPT_EVENTS)
 
     @cached_property
     def _kept_bytes(self) -> int:
@@ -140,26 +164,37 @@ class V2Store:
         """The index of the oldest event that is kept."""
         return self.index - len(self._sizes) + 1
 
-    def _keep(self, new: list[EventRow]) -> None:
+    def _keep(self, new: Iterable[EventRow]) -> None:
         """Add the newest events, and remove the oldest ones beyond the limits."""
-        sizes = [len(event.body) for event in new]
-        self._kept_bytes += sum(sizes)
+        sizes = list(map(len, map(_body, new)))
+        # Beyond KEPT_EVENTS, a new event replaces the oldest one.
+        replaced = islice(self._sizes, max(0, len(self._sizes) + len(sizes) - KEPT_EVENTS))
+        self._kept_bytes += sum(sizes) - sum(replaced)
         self._sizes += sizes
-        while len(self._sizes) > KEPT_EVENTS:
-            self._kept_bytes -= self._sizes.popleft()  # A new event replaces it.
+        self._unwritten += new
         while self._kept_bytes > KEPT_BYTES and len(self._sizes) > 1:
             self._tables.delete_event(self._oldest)
             self._kept_bytes -= self._sizes.popleft()
-        self._tables.add_events(new[-len(self._sizes) :])
+        while len(self._unwritten) > len(self._sizes):
+            self._unwritten.popleft()
         self.latest += new
+        self._changed += [None if event.kind == events.REMOVED_DIRECTORY else event.path for event in new]
 
     def events_since(self, index: int, limit: int = KEPT_EVENTS) -> list[EventRow]:
         """The events from this index on, at most `limit`. Raises V2Refusal as `check_kept`."""
         self.check_kept(index)
         index = max(index, self._oldest)
-        return self._tables.events(range(index, min(self.index + 1, index + limit)))
+        end, unwritten = min(self.index + 1, index + limit), self.index + 1 - len(self._unwritten)
+        newest = [self._unwritten[each - unwritten] for each in range(max(index, unwritten), end)]
+        return self._tables.events(range(index, min(end, unwritten))) + newest
 
     # --- reading ------------------------------------------------------------------------------------------
+
+    def changed_since(self, index: int) -> list[str] | None:
+        """The paths of the files that may have changed after the event `index`; None: any file."""
+        latest = list(islice(reversed(self._changed), self.index - index))
+        paths = [path for path in latest if path is not None]
+        return paths if len(paths) == self.index - index else None
 
     def names(self, directory: str) -> list[str]:
         """The names of the nodes in a directory, with the hidden ones."""
@@ -178,7 +213,7 @@ class V2Store:
             rows = self._tables.tree(path) if request.recursive else self._tables.children(path)
             nodes = events.tree(rows, path, now_ns)
         self.counts["get"] += 1
-        return 200, events.event("get", events.node(path, row, now_ns, nodes))
+        return 200, _got(path, row, now_ns, nodes)
 
     def _existing(self, path: str) -> NodeRow:
         """The node at a path. Raises V2Refusal, with the first part of the path that is missing."""
@@ -238,6 +273,51 @@ class V2Store:
         if request.refresh:
             value = former[0]
         return 200, self._replace(request, "set", path, value, former)
+
+    def _put_all(self, request: V2Request) -> Outcome:
+        """Set a file for each path and value."""
+        paths, values, now_ns = request.paths[:], request.values[:], request.time_ns
+        answers = self._set_together(paths, values, now_ns)
+        if answers is None:
+            each = (
+                V2Request(method=V2Request.PUT, path=path, value=value, time_ns=now_ns)
+                for path, value in zip(paths, values, strict=True)
+            )
+            pairs = [self._answer(one, V2Store._set) for one in each]
+            answers = [status for status, _ in pairs], [body for _, body in pairs]
+        statuses = b"".join(map(SHORT_VARINTS.__getitem__, answers[0]))
+        return self.index, _OK + bytes_field(3, b"".join(answers[1])) + bytes_field(4, statuses)
+
+    def _set_together(
+        self, paths: list[str], values: list[str], now_ns: int
+    ) -> tuple[list[int], list[bytes]] | None:
+        """As `_set` for each path, with few statements and calls; returns the statuses and the bodies.
+
+        None, without a change, unless the sets are independent of each other, and none can be refused.
+        """
+        if len(set(paths)) < max(len(paths), 1) or USERS_ROOT in "".join(paths):
+            return None
+        parents, slashes, names = zip(*map(str.rpartition, paths, repeat("/")), strict=True)
+        if "" in slashes or not self._are_directories(parents):
+            return None
+        indexes = range(self.index + 1, self.index + 1 + len(paths))
+        formers = self._tables.set_files(
+            paths, list(zip(parents, names, values, indexes, indexes, repeat(0)))
+        )
+        if formers is None:
+            return None
+        bodies = events.sets(paths, values, indexes, formers, now_ns)
+        statuses = [200 if path in formers else 201 for path in paths]
+        [_, *nodes] = accumulate(map((201).__eq__, statuses), initial=self.nodes)
+        self._new += map(_event_row, zip(indexes, repeat(events.CHANGED), paths, nodes, bodies, strict=False))
+        self.index, self.nodes = indexes[-1], nodes[-1]
+        self.counts["set"] += len(paths)
+        return statuses, bodies
+
+    def _are_directories(self, paths: Iterable[str]) -> bool:
+        unknown = set(paths) - {"", self._known_directory}
+        rows = self._tables.nodes(list(unknown)) if unknown else {}
+        return [row[0] for row in rows.values()] == [None] * len(unknown)
 
     def _replace(
         self, request: V2Request, action: str, path: str, value: str, former: NodeRow | None = None
@@ -339,7 +419,6 @@ class V2Store:
         if value is None:
             self.nodes -= self._tables.delete_tree(path)
             self._known_directory = ""
-            self._read_cache.clear()
         removed = events.node(path, (value, created, self.index + 1, 0), 0, has_value=False)
         previous = events.node(path, former, request.time_ns)
         kind = events.REMOVED_DIRECTORY if value is None else events.CHANGED
@@ -351,12 +430,16 @@ class V2Store:
         """Add the event of a change. Returns the body of the response."""
         self.index += 1
         self.counts[action] += 1
-        self._read_cache.forget(path)
         if path.startswith(USERS_ROOT):
             self.__dict__.pop("users", None)
         body = events.event(action, changed, previous)
-        self._unwritten.append(EventRow(self.index, kind, path, self.nodes, body))
+        self._new.append(EventRow(self.index, kind, path, self.nodes, body))
         return events.event(action, "") if request.no_value and request.method != V2Request.DELETE else body
+
+
+def _got(path: str, row: NodeRow, now_ns: int, nodes: Iterable[str] = ()) -> bytes:
+    """The body of the answer to a GET."""
+    return events.event("get", events.node(path, row, now_ns, nodes))
 
 
 def _action(request: V2Request) -> str:
@@ -378,10 +461,11 @@ def _kind(request: V2Request) -> int:
     return events.REFRESHED if request.refresh else events.CHANGED
 
 
-CHANGES: Mapping[int, Callable[[V2Store, V2Request], Answer]] = {
-    V2Request.PUT: V2Store._put,
-    V2Request.POST: V2Store._post,
-    V2Request.DELETE: V2Store._delete,
-    V2Request.EXPIRE: V2Store._expire,
+CHANGES: Mapping[int, Callable[[V2Store, V2Request], Outcome]] = {
+    V2Request.PUT: partial(V2Store._outcome, method=V2Store._put),
+    V2Request.POST: partial(V2Store._outcome, method=V2Store._post),
+    V2Request.DELETE: partial(V2Store._outcome, method=V2Store._delete),
+    V2Request.EXPIRE: partial(V2Store._outcome, method=V2Store._expire),
+    V2Request.PUT_ALL: V2Store._put_all,
 }
 """By method. A request with another one must not enter the log."""

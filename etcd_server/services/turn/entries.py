@@ -60,6 +60,8 @@ def _check_auth(request: command_pb2.AuthCommand) -> None:
 def _check_v2(request: V2Request) -> None:
     if request.method not in CHANGES:
         raise ValueError(f"a request of the v2 API with the method {request.method}, which changes nothing")
+    if len(request.paths) != len(request.values):
+        raise ValueError("a request of the v2 API that has not one value for each path")
 
 
 Checks = Mapping[str | None, Callable[[Any], None]]

@@ -110,6 +110,7 @@ class Lab:
     def rows(self, table: str) -> list[tuple[Any, ...]]:
         """The rows of a table, as the next commit leaves them."""
         machine = self.machine
+        machine.v2.write_events()
         rows = sorted(machine.database.connection.execute(f"SELECT * FROM {table}"))
         if table == "meta":
             return [(0, machine.applied_index, machine.applied_term, machine.revision, *rows[0][4:])]

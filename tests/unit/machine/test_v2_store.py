@@ -10,9 +10,8 @@ from etcd_server.api.proto.command_pb2 import Command
 from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.machine.v2.events import SECOND_NS, concerns, timestamp
-from etcd_server.machine.v2.read_cache import CACHE_BYTES, LARGEST_BYTES, ReadCache
 from etcd_server.storage.tables.limit import ReadTooLong
-from etcd_server.storage.tables.v2 import KEPT_BYTES, EventRow
+from etcd_server.storage.tables.v2 import KEPT_BYTES, KEPT_EVENTS, SMALL_FILE_BYTES, EventRow
 from tests.unit.machine.machines import Lab
 
 NOW_S = 1_800_000_000
@@ -122,25 +121,48 @@ def test_the_state_does_not_depend_on_how_changes_share_entries(
         ("DELETE", "/d", {"recursive": True}),
     ],
 )
-def test_a_repeated_read_sees_each_change(lab: Lab, method: str, path: str, fields: dict[str, Any]) -> None:
+def test_each_change_of_a_file_is_known(lab: Lab, method: str, path: str, fields: dict[str, Any]) -> None:
     do(lab, "PUT", "/d/f", "1")
-    request = V2Request(path="/d/f", time_ns=NOW_S * SECOND_NS)
-    before = lab.machine.read_v2(request)[1]
+    store = lab.machine.v2
+    index = store.index
+    assert store.changed_since(index) == []
     do(lab, method, path, **fields)
-    for _ in range(2):
-        request.time_ns += SECOND_NS
-        assert lab.machine.read_v2(request) == lab.machine.v2.read(request)
-        assert lab.machine.read_v2(request)[1] != before
+    assert store.changed_since(index) == ([path] if path == "/d/f" else None)
 
 
-def test_the_cache_of_reads_is_bounded() -> None:
-    cache, answer = ReadCache(), bytes(LARGEST_BYTES // 2)
-    paths = [f"/{number}" for number in range(2 * CACHE_BYTES // len(answer))]
-    for path in paths:
-        cache.add(path, answer)
-    cache.add("/large", bytes(LARGEST_BYTES))
-    assert sum(len(cache.get(path, b"")) for path in paths) <= CACHE_BYTES
-    assert (cache.get(paths[-1]), cache.get("/large")) == (answer, None)
+def test_too_many_changes_may_be_of_any_file(lab: Lab) -> None:
+    store = lab.machine.v2
+    lab.apply(*[Command(v2=V2Request(method=V2Request.PUT, path="/a"))] * (KEPT_EVENTS + 1))
+    assert store.changed_since(store.index - KEPT_EVENTS) == ["/a"] * KEPT_EVENTS
+    assert store.changed_since(store.index - KEPT_EVENTS - 1) is None
+
+
+def test_only_small_files_are_read_together(lab: Lab) -> None:
+    do(lab, "PUT", "/d/small", "é" * (SMALL_FILE_BYTES // 2))
+    do(lab, "PUT", "/d/large", "é" * (SMALL_FILE_BYTES // 2) + "x")
+    do(lab, "PUT", "/d/brief", "1", ttl_s=5)
+    store, now_ns = lab.machine.v2, NOW_S * SECOND_NS
+    small, brief = (
+        V2Response.FromString(store.read(V2Request(path=path, time_ns=now_ns))[1]).body
+        for path in ("/d/small", "/d/brief")
+    )
+    asked = ["/d/small", "/d", "/d/large", "/d/none", "/d/brief", "/d/small"]
+    assert store.read_files(asked, now_ns) == [(small, True), None, None, None, (brief, False), (small, True)]
+    assert store.counts["get"] == 2 + 3
+
+
+def test_events_are_the_same_before_and_after_a_commit(lab: Lab) -> None:
+    put = Command(v2=V2Request(method=V2Request.PUT, path="/a", value="x"))
+    lab.apply(*[put] * 700)
+    lab.machine.commit()
+    lab.apply(*[put] * 700)
+    first = lab.machine.v2.index - KEPT_EVENTS + 1
+    partly_written = lab.machine.v2.events_since(first)
+    assert lab.machine.v2.events_since(first + 299, 2) == partly_written[299:301]
+    lab.machine.commit()
+    lab.crash()
+    assert lab.machine.v2.events_since(first) == partly_written
+    assert [event.event_index for event in partly_written] == list(range(first, first + KEPT_EVENTS))
 
 
 def test_large_directories_are_left_to_another_thread(lab: Lab) -> None:

@@ -73,6 +73,11 @@ def test_invalid_entries(kind: EntryKind, data: bytes, fault: str) -> None:
     [
         (NORMAL, b"\xff", "data that cannot be parsed as Batch"),
         (NORMAL, batch(Command()), "a command of an unknown kind"),
+        (
+            NORMAL,
+            batch(Command(v2={"method": "PUT_ALL", "paths": ["/a"]})),
+            "a request of the v2 API that has not one value for each path",
+        ),
         (NORMAL, batch(Command(txn={"success": [{}]}), Command(alarm={"alarm": 99})), None),
         (CONF_CHANGE, change(99), "a membership change of the unknown kind 99"),
         (CONF_CHANGE, change(Change.ADD_VOTER, 9, "x"), None),

@@ -552,11 +552,11 @@ impl Streams {
                 false
             }
             Command::Respond { status, headers, body } if !is_grpc => {
-                stream.answer_http(status, *headers, body, &self.unsent);
+                stream.answer_http(status, headers.to_map(), body, &self.unsent);
                 true
             }
             Command::Begin { status, headers } if !is_grpc => {
-                stream.begin(http_response(status, *headers));
+                stream.begin(http_response(status, headers.to_map()));
                 false
             }
             Command::Chunk { body } if !is_grpc => {

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -30,6 +30,7 @@ use crate::http::websocket::{self, WebSocket};
 use crate::hub::command::{Command, id_of};
 use crate::hub::counters::Counters;
 use crate::hub::event::{Event, Origin};
+use crate::hub::kept::Kind;
 use crate::hub::registry::{Mailbox, Phase};
 use crate::hub::shared::SharedRef;
 use crate::net::limits::Payload;
@@ -74,6 +75,8 @@ struct State {
     /// When the current request body began to arrive, and how much of it was received.
     body_since: Instant,
     body_bytes: usize,
+    /// A kept answer was given in this turn of the task, so what it has received is no unfinished request.
+    has_repeated: bool,
     last_number: u32,
     exchange: Option<Exchange>,
     /// Of an exchange that has become a WebSocket, until the connection's task takes it.
@@ -129,6 +132,16 @@ impl ExchangeState {
         self.shared.shed();
     }
 
+    /// The kept answer to a request without a body, if there is one.
+    fn repeat(&self, head: &Head) -> Option<Response<Outgoing>> {
+        let ("GET", target, header_lines) = head.fields() else { return None };
+        let (path, kind) = Kind::of(&self.origin.listener, self.origin.is_tls, target, header_lines);
+        let (headers, body) = self.shared.kept.find(path, &kind)?;
+        self.set_stage(Stage::Idle);
+        self.lock().has_repeated = true;
+        Some(respond(StatusCode::OK, headers.to_map(), Outgoing::Whole(Some(self.payload(body)))))
+    }
+
     /// Emits the event for a complete request; None if all exchange numbers of the connection are used.
     fn announce(self: &Arc<Self>, head: Head, body: Bytes) -> Option<ExchangeGuard> {
         let mut state = self.lock();
@@ -157,11 +170,11 @@ impl ExchangeState {
         match command {
             _ if exchange.finished => {}
             Command::Respond { status, headers, body } if matches!(exchange.answer, Answer::None) => {
-                exchange.answer = Answer::Whole(status, *headers, self.payload(body));
+                exchange.answer = Answer::Whole(status, headers.to_map(), self.payload(body));
                 exchange.finished = true;
             }
             Command::Begin { status, headers } if matches!(exchange.answer, Answer::None) => {
-                exchange.answer = Answer::Streamed(status, *headers);
+                exchange.answer = Answer::Streamed(status, headers.to_map());
             }
             Command::Chunk { body } if !matches!(exchange.answer, Answer::None) => {
                 exchange.unsent_bytes += body.len();
@@ -294,7 +307,6 @@ impl Service<Request<Incoming>> for ExchangeService {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let exchanges = Arc::clone(&self.0);
-        exchanges.set_stage(Stage::Body);
         let accepted = websocket::accept(&request);
         let (mut parts, incoming) = request.into_parts();
         // Not in the future: `hyper` reads again before it polls that, and can then use the same buffer.
@@ -304,6 +316,13 @@ impl Service<Request<Incoming>> for ExchangeService {
             }
             Head::new(&parts)
         });
+        if let Ok(head) = &head
+            && incoming.is_end_stream()
+            && let Some(response) = exchanges.repeat(head)
+        {
+            return Box::pin(std::future::ready(Ok(response)));
+        }
+        exchanges.set_stage(Stage::Body);
         Box::pin(async move { Ok(exchange(exchanges, head, incoming, accepted).await) })
     }
 }
@@ -400,11 +419,22 @@ async fn read_body(exchanges: &ExchangeState, mut incoming: Incoming) -> Result<
 
 type Hyper = Connection<TokioIo<PipeEnd>, ExchangeService>;
 
+/// Set when `hyper` wakes itself, which it does only while it is polled.
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// The future of a connection; ready when the connection has ended.
 pub struct Http1 {
     pipe: Arc<Pipe>,
     exchanges: Arc<ExchangeState>,
     hyper: Option<Pin<Box<Hyper>>>,
+    hyper_waker: (Arc<Woken>, Waker),
     websocket: Option<(WebSocket, ExchangeGuard)>,
     commands: Vec<(u32, Command)>,
     touched: Vec<u32>,
@@ -430,6 +460,7 @@ impl Http1 {
             since: now,
             body_since: now,
             body_bytes: 0,
+            has_repeated: false,
             last_number: 0,
             exchange: None,
             upgraded: None,
@@ -440,10 +471,12 @@ impl Http1 {
         let hyper = Builder::new()
             .max_header_size(max_header_bytes)
             .serve_connection(TokioIo::new(pipe.end()), ExchangeService(Arc::clone(&exchanges)));
+        let woken = Arc::new(Woken::default());
         Http1 {
             pipe,
             exchanges,
             hyper: Some(Box::pin(hyper)),
+            hyper_waker: (Arc::clone(&woken), woken.into()),
             websocket: None,
             commands: Vec::new(),
             touched: Vec::new(),
@@ -453,7 +486,7 @@ impl Http1 {
         }
     }
 
-    fn work(&mut self, cx: &mut Context<'_>, waker: &Waker) -> Poll<()> {
+    fn work(&mut self, waker: &Waker) -> Poll<()> {
         let phase = self.exchanges.mailbox.collect(waker, &mut self.commands);
         if phase >= Phase::Overloaded {
             return Poll::Ready(());
@@ -470,22 +503,36 @@ impl Http1 {
                 hyper.as_mut().graceful_shutdown();
             }
         }
-        let mut over = match &mut self.hyper {
-            Some(hyper) => hyper.as_mut().poll(cx).is_ready(),
-            None => true,
-        };
+        let mut over = self.drive_hyper(waker).is_ready();
         if over {
             self.upgrade();
             over = self.drive_websocket().is_ready();
         }
         let received = self.pipe.take_activity(&mut self.touched).received;
         let mut state = self.exchanges.lock();
-        if received && state.stage == Stage::Idle {
+        if !std::mem::take(&mut state.has_repeated) && received && state.stage == Stage::Idle {
             state.since = Instant::now();
             state.stage = Stage::Head;
         }
         self.exchanges.shared.inbox.push_all(&mut state.events);
         if over { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Ready when `hyper` has ended. It wakes itself for each body that it receives; polling it again at once costs
+    /// less than another turn of the task.
+    fn drive_hyper(&mut self, task: &Waker) -> Poll<()> {
+        let Some(hyper) = &mut self.hyper else { return Poll::Ready(()) };
+        let (woken, waker) = &self.hyper_waker;
+        for _ in 0..2 {
+            if hyper.as_mut().poll(&mut Context::from_waker(waker)).is_ready() {
+                return Poll::Ready(());
+            }
+            if !woken.0.swap(false, Ordering::Relaxed) {
+                return Poll::Pending;
+            }
+        }
+        task.wake_by_ref();
+        Poll::Pending
     }
 
     /// Whether to end the connection after the current request.
@@ -564,7 +611,7 @@ impl Future for Http1 {
         let this = self.get_mut();
         let waker = cx.waker().clone();
         this.pipe.set_waker(&waker);
-        if this.work(cx, &waker).is_ready() {
+        if this.work(&waker).is_ready() {
             return Poll::Ready(());
         }
         while let Some(deadline) = this.deadline() {

@@ -1,9 +1,10 @@
 //! Commands, from Python to one stream of a connection, and the IDs that address a stream.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use crate::http::grpc::Framed;
 
@@ -25,6 +26,18 @@ pub fn id_of(connection: u64, stream: u32) -> u64 {
     (connection << STREAM_BITS) | u64::from(stream)
 }
 
+/// The headers of an answer; several answers can share them.
+#[derive(Debug, Clone)]
+pub struct AnswerHeaders(pub Arc<[(HeaderName, HeaderValue)]>);
+
+impl AnswerHeaders {
+    /// The connection's task calls this, so that Python's thread has less to do, and need not allocate what
+    /// another thread frees.
+    pub fn to_map(&self) -> HeaderMap {
+        self.0.iter().cloned().collect()
+    }
+}
+
 /// A command from Python; `_wire.pyi` documents each.
 #[derive(Debug, Clone)]
 pub enum Command {
@@ -40,13 +53,12 @@ pub enum Command {
     },
     Respond {
         status: StatusCode,
-        /// Boxed, because each command is moved several times, and would be twice as large.
-        headers: Box<HeaderMap>,
+        headers: AnswerHeaders,
         body: Bytes,
     },
     Begin {
         status: StatusCode,
-        headers: Box<HeaderMap>,
+        headers: AnswerHeaders,
     },
     Chunk {
         body: Bytes,

@@ -16,7 +16,8 @@ pub type Object = pyo3::Py<pyo3::PyAny>;
 pub type Object = u32;
 
 /// Where a request came from. `object` caches the Python object created from it, `latest_metadata` that of the
-/// metadata of its latest call: most clients send the same with each.
+/// metadata of its latest call, and `latest_headers` that of the headers of its latest plain HTTP request: most
+/// clients send the same with each.
 pub struct Origin {
     pub listener: Arc<str>,
     pub peer: String,
@@ -24,6 +25,7 @@ pub struct Origin {
     pub is_tls: bool,
     pub object: OnceLock<Object>,
     pub latest_metadata: Mutex<Option<(MetadataFields, Object)>>,
+    pub latest_headers: Mutex<Option<(Box<str>, Object)>>,
 }
 
 /// Headers of a request between members: names, in lower case, and values.

@@ -107,6 +107,10 @@ impl Inbox {
             Waiter::AnyEvent => true,
             Waiter::UrgentEvent => urgent > 0,
         };
+        if is_awaited {
+            // Each notification is a system call, and the waiter may not get a processor before the next event.
+            queue.waiter = Waiter::None;
+        }
         drop(queue);
         if is_awaited {
             self.arrived.notify_one();

@@ -5,6 +5,7 @@ pub mod command;
 pub mod counters;
 pub mod event;
 pub mod inbox;
+pub mod kept;
 pub mod methods;
 pub mod registry;
 pub mod settings;

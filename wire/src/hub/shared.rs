@@ -8,6 +8,7 @@ use crate::hub::busy_poll::BusyPoll;
 use crate::hub::command::Command;
 use crate::hub::counters::Counters;
 use crate::hub::inbox::Inbox;
+use crate::hub::kept::KeptAnswers;
 use crate::hub::methods::Methods;
 use crate::hub::registry::Registry;
 use crate::hub::settings::Settings;
@@ -21,6 +22,7 @@ pub struct Shared {
     pub methods: Methods,
     pub metadata_keys: Vec<HeaderName>,
     pub inbox: Inbox,
+    pub kept: KeptAnswers,
     pub registry: Registry,
     pub counters: Counters,
     pub busy_poll: BusyPoll,

@@ -161,6 +161,7 @@ async fn serve(
             is_tls: tls.is_some(),
             object: OnceLock::new(),
             latest_metadata: Mutex::default(),
+            latest_headers: Mutex::default(),
         });
         let (number, mailbox) = shared.registry.add();
         let registration = Registration { shared: Arc::clone(&shared), number };

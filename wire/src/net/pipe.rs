@@ -61,6 +61,8 @@ impl Pipe {
     const MAX_OUT_BYTES: usize = 262_144;
     /// Limit of bytes read in one turn of the task.
     const MAX_TURN_BYTES: usize = 262_144;
+    /// A shorter answer of HTTP/1.1 is joined, because `send` costs less than `writev`.
+    const MAX_JOINED_BYTES: usize = 1024;
     /// A buffer with a larger capacity is freed once it is empty.
     const KEPT_OUT_BYTES: usize = 16_384;
 
@@ -284,8 +286,15 @@ impl AsyncWrite for PipeEnd {
             return self.poll_write(cx, first.map_or(&[], |slice| slice));
         }
         let mut state = self.0.lock();
-        let State { socket, waker, .. } = &mut *state;
-        Pin::new(socket).poll_write_vectored(&mut Context::from_waker(waker), slices)
+        let State { socket, waker, out, .. } = &mut *state;
+        let cx = &mut Context::from_waker(waker);
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() > Pipe::MAX_JOINED_BYTES {
+            return Pin::new(socket).poll_write_vectored(cx, slices);
+        }
+        slices.iter().for_each(|slice| out.extend_from_slice(slice));
+        let written = Pin::new(socket).poll_write(cx, out);
+        out.clear();
+        written
     }
 
     /// True for HTTP/1.1, so that `hyper` does not copy the body: it stays counted in its gauge until it is

@@ -8,6 +8,7 @@ use std::sync::PoisonError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 
+use crate::http::head::header_pairs;
 use crate::hub::event::{DEFERRABLE_FRAME, Event, Metadata, Origin};
 
 /// The event types, with their names in `_wire.pyi`.
@@ -90,12 +91,8 @@ impl SharedObjects {
             Event::HalfClose { id } => (kinds::HALF_CLOSE, id).into_pyobject(py),
             Event::Cancel { id } => (kinds::CANCEL, id).into_pyobject(py),
             Event::Http { id, head, body, origin } => {
-                let (method, target, pairs) = head.fields();
-                let headers = PyList::empty(py);
-                for pair in pairs {
-                    headers.append(pair)?;
-                }
-                let body = PyBytes::new(py, &body);
+                let (method, target, lines) = head.fields();
+                let (headers, body) = (headers(py, lines, &origin)?, PyBytes::new(py, &body));
                 (kinds::HTTP, id, method, target, headers, body, self.connection(py, &origin)?)
                     .into_pyobject(py)
             }
@@ -159,4 +156,22 @@ impl SharedObjects {
         };
         Ok(origin.object.get_or_init(|| object.unbind()).bind(py).clone())
     }
+}
+
+/// The list of a request's headers. Requests in sequence with the same headers share it, unless they are long.
+fn headers<'py>(py: Python<'py>, lines: &str, origin: &Origin) -> PyResult<Bound<'py, PyAny>> {
+    const MOST_KEPT_BYTES: usize = 1024;
+    let mut latest = origin.latest_headers.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((known, object)) = &*latest
+        && **known == *lines
+    {
+        return Ok(object.bind(py).clone());
+    }
+    let list = PyList::empty(py);
+    for pair in header_pairs(lines) {
+        list.append(pair)?;
+    }
+    let object = list.into_any();
+    *latest = (lines.len() <= MOST_KEPT_BYTES).then(|| (lines.into(), object.clone().unbind()));
+    Ok(object)
 }

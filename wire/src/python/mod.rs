@@ -4,6 +4,7 @@
 
 mod arguments;
 mod events;
+mod kept;
 mod replies;
 
 use std::collections::HashMap;
@@ -19,11 +20,13 @@ use tokio::task::JoinHandle;
 
 use self::arguments::{WireError, read_headers, read_keys, read_methods, read_urls, seconds};
 use self::events::{KINDS, SharedObjects};
-use self::replies::{Latest, OPERATIONS, Reply, parse_reply};
+use self::kept::keep_answer;
+use self::replies::{Latest, LatestHeaders, OPERATIONS, Reply, parse_reply};
 use crate::hub::busy_poll::{BusyPoll, SpareCpu};
 use crate::hub::counters::Counters;
 use crate::hub::event::{Event, Object};
 use crate::hub::inbox::Inbox;
+use crate::hub::kept::KeptAnswers;
 use crate::hub::registry::{Phase, Registry};
 use crate::hub::settings::Settings;
 use crate::hub::shared::{Shared, SharedRef};
@@ -133,6 +136,7 @@ impl Wire {
                 settings,
                 methods,
                 metadata_keys: read_keys(&metadata_keys)?,
+                kept: KeptAnswers::default(),
                 registry: Registry::default(),
                 counters: Counters::default(),
                 busy_poll: BusyPoll::new(spare_cpu),
@@ -270,6 +274,19 @@ impl Wire {
         Ok(())
     }
 
+    fn keep_answers(&self, answers: &Bound<'_, PyList>) -> PyResult<()> {
+        answers.iter().try_for_each(|answer| keep_answer(&self.shared.kept, &answer))
+    }
+
+    fn revise_answers(&self, changed: Option<Vec<String>>, headers: &Bound<'_, PyList>) -> PyResult<()> {
+        self.shared.kept.revise(changed.as_deref(), LatestHeaders::default().parse(headers)?);
+        Ok(())
+    }
+
+    fn take_repeated(&self) -> u64 {
+        self.shared.kept.take_repeated()
+    }
+
     fn expect_answer(&self, is_soon: bool) {
         self.shared.busy_poll.record(usize::from(is_soon));
     }
@@ -394,6 +411,7 @@ impl Wire {
                 let _ = runtime.block_on(listener);
             }
         }
+        self.shared.kept.close();
         self.shared.registry.advance(Phase::Draining);
     }
 }

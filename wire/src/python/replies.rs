@@ -1,15 +1,17 @@
 //! Parses the tuples that are passed to `Wire.send`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::StatusCode;
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{HeaderName, HeaderValue};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
 use crate::http::grpc::Framed;
-use crate::hub::command::Command;
+use crate::hub::command::{AnswerHeaders, Command};
 use crate::peers::queue::Frame;
 
 /// The operations, with their names in `_wire.pyi`.
@@ -165,11 +167,11 @@ fn framed(tuple: &Bound<'_, PyTuple>) -> PyResult<Framed> {
 }
 
 /// `may_upgrade`: the status may be 101, which accepts a WebSocket.
-fn status_and_headers(
-    tuple: &Bound<'_, PyTuple>,
+fn status_and_headers<'py>(
+    tuple: &Bound<'py, PyTuple>,
     may_upgrade: bool,
-    latest: &mut LatestHeaders,
-) -> PyResult<(StatusCode, Box<HeaderMap>)> {
+    latest: &mut LatestHeaders<'py>,
+) -> PyResult<(StatusCode, AnswerHeaders)> {
     let number: u16 = tuple.get_borrowed_item(2)?.extract()?;
     let status = StatusCode::from_u16(number)
         .ok()
@@ -178,13 +180,13 @@ fn status_and_headers(
         })
         .ok_or_else(|| PyValueError::new_err(format!("{number} is not a final HTTP status")))?;
     let pairs = tuple.get_borrowed_item(3)?;
-    Ok((status, Box::new(latest.parse(&*pairs.cast::<PyList>()?)?)))
+    Ok((status, latest.parse(&*pairs.cast::<PyList>()?)?))
 }
 
 /// What a reply can share with the one before it in a batch.
 #[derive(Default)]
 pub struct Latest<'py> {
-    headers: LatestHeaders,
+    headers: LatestHeaders<'py>,
     message: Option<(Bound<'py, PyAny>, Option<Framed>)>,
 }
 
@@ -205,35 +207,52 @@ impl<'py> Latest<'py> {
 }
 
 /// The headers of the latest answer in a batch. The next answer usually has the same names, and most of the values,
-/// in the same order; these are shared, and not checked and copied again.
+/// in the same order, and often as the same objects; these are shared, and not checked and copied again.
 #[derive(Default)]
-struct LatestHeaders(Vec<(HeaderName, HeaderValue)>);
+pub struct LatestHeaders<'py> {
+    list: Option<(Bound<'py, PyList>, AnswerHeaders)>,
+    pairs: Vec<(Bound<'py, PyAny>, HeaderName, HeaderValue)>,
+}
 
-impl LatestHeaders {
-    fn parse(&mut self, pairs: &Bound<'_, PyList>) -> PyResult<HeaderMap> {
-        let mut headers = HeaderMap::new();
-        for (position, pair) in pairs.iter().enumerate() {
-            let (name, value): (Bound<'_, PyString>, Bound<'_, PyString>) =
-                pair.extract().map_err(|_| PyTypeError::new_err("headers are a list of (str, str)"))?;
-            let (name, value) = (name.to_str()?, value.to_str()?);
-            let wrong = || PyValueError::new_err(format!("header {name:?}: {value:?} cannot be sent"));
-            let new_value = || HeaderValue::from_str(value).map_err(|_| wrong());
-            match self.0.get_mut(position) {
-                // Names are compared without regard to case.
-                Some((known_name, known_value)) if known_name == name => {
-                    if known_value != value {
-                        *known_value = new_value()?;
-                    }
-                }
-                _ => {
-                    self.0.truncate(position);
-                    self.0
-                        .push((HeaderName::from_bytes(name.as_bytes()).map_err(|_| wrong())?, new_value()?));
-                }
-            }
-            let (name, value) = self.0[position].clone();
-            headers.append(name, value);
+impl<'py> LatestHeaders<'py> {
+    /// Parses a list of (name, value); the errors are Python exceptions.
+    pub fn parse(&mut self, list: &Bound<'py, PyList>) -> PyResult<AnswerHeaders> {
+        if let Some((known, headers)) = &self.list
+            && known.is(list)
+        {
+            return Ok(headers.clone());
         }
-        Ok(headers)
+        self.pairs.truncate(list.len());
+        for (position, pair) in list.iter().enumerate() {
+            if !self.pairs.get(position).is_some_and(|(known, ..)| known.is(&pair)) {
+                self.replace(position, pair)?;
+            }
+        }
+        let pairs: Arc<[_]> =
+            self.pairs.iter().map(|(_, name, value)| (name.clone(), value.clone())).collect();
+        Ok(self.list.insert((list.clone(), AnswerHeaders(pairs))).1.clone())
+    }
+
+    fn replace(&mut self, position: usize, pair: Bound<'py, PyAny>) -> PyResult<()> {
+        let (name, value): (Bound<'_, PyString>, Bound<'_, PyString>) =
+            pair.extract().map_err(|_| PyTypeError::new_err("headers are a list of (str, str)"))?;
+        let (name, value) = (name.to_str()?, value.to_str()?);
+        let wrong = || PyValueError::new_err(format!("header {name:?}: {value:?} cannot be sent"));
+        let new_value = || HeaderValue::from_str(value).map_err(|_| wrong());
+        match self.pairs.get_mut(position) {
+            // Names are compared without regard to case.
+            Some((known, known_name, known_value)) if known_name == name => {
+                if known_value != value {
+                    *known_value = new_value()?;
+                }
+                *known = pair;
+            }
+            _ => {
+                self.pairs.truncate(position);
+                let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| wrong())?;
+                self.pairs.push((pair, name, new_value()?));
+            }
+        }
+        Ok(())
     }
 }

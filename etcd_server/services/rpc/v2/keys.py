@@ -25,7 +25,7 @@ from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.v2.errors import RAFT_INTERNAL_ERROR, V2Refusal
 from etcd_server.machine.v2.events import REMOVED_DIRECTORY, SECOND_NS, concerns
-from etcd_server.machine.v2.store import FIRST_INDEX
+from etcd_server.machine.v2.store import FIRST_INDEX, GROWING
 from etcd_server.machine.v2.users import V2Users
 from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.service import Calls, Handler, Parts, Service, StreamHandler
@@ -49,7 +49,6 @@ MAX_EXPIRED = 500
 
 _READ_BYTES = 4096
 """Reading an event takes about as long as sending this number of bytes."""
-_GROWS = (V2Request.PUT, V2Request.POST)
 
 
 @dataclass(slots=True, eq=False)
@@ -99,7 +98,7 @@ class V2Keys(Service):
                     self._reads.gathered.append((self._read, call_id, request))
                 else:
                     self._read(call_id, request)
-            elif refused is not None and method in _GROWS:
+            elif refused is not None and method in GROWING:
                 core.refuse_growth(call_id, refused)
             elif reason := self._excess(request):
                 index, fields = V2Refusal(RAFT_INTERNAL_ERROR, reason).outcome(core.machine.v2.index)
@@ -111,10 +110,14 @@ class V2Keys(Service):
         """Which limit a change exceeds, or ""."""
         if request.path.count("/") > MAX_DEPTH:
             return f"a path has at most {MAX_DEPTH} parts"
-        store = self._core.machine.v2
-        if store.nodes >= MAX_NODES and store.would_grow(request):
+        if not self.has_room and self._core.machine.v2.would_grow(request):
             return f"the v2 API has at most {MAX_NODES} nodes"
         return ""
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the tree may get more nodes."""
+        return self._core.machine.v2.nodes < MAX_NODES
 
     def _read(self, call_id: int, request: V2Request) -> None:
         core = self._core

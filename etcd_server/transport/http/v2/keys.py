@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import codecs
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from html import escape
 from posixpath import normpath
 from typing import TYPE_CHECKING
@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 PATH = "/v2/keys"
 METHODS = "HEAD,GET,PUT,POST,DELETE"
 """In the order of etcd's header Allow."""
+
+INDEX_HEADER = "X-Etcd-Index"
 
 _FORM = "application/x-www-form-urlencoded"
 _WITH_BODY = frozenset(("PUT", "POST"))
@@ -101,12 +103,16 @@ def parse(request: Request, now_ns: int) -> tuple[V2Request, bool]:
     return parsed, is_watch and not parsed.quorum
 
 
+def has_form(headers: Sequence[tuple[str, str]]) -> bool:
+    """Whether the body of a request with these headers is a form."""
+    kind = header_of(headers, "content-type")
+    return kind == _FORM or kind.partition(";")[0].strip().lower() == _FORM
+
+
 def _form(request: Request) -> dict[str, str]:
     form: dict[str, str] = {}
-    if request.method in _WITH_BODY and request.body:
-        kind = header_of(request.headers, "content-type")
-        if kind == _FORM or kind.partition(";")[0].strip().lower() == _FORM:
-            _read_pairs(request.body.decode("latin-1"), form)
+    if request.method in _WITH_BODY and request.body and has_form(request.headers):
+        _read_pairs(request.body.decode("latin-1"), form)
     if request.query:
         _read_pairs(request.query.encode().decode("latin-1"), form)
     return form
@@ -119,11 +125,11 @@ def _read_pairs(text: str, form: dict[str, str]) -> None:
             raise V2Refusal(errors.INVALID_FORM, "invalid semicolon separator in query")
         if pair:
             name, _, value = pair.partition("=")
-            form.setdefault(_unescaped(name), _unescaped(value))
+            form.setdefault(unescaped(name), unescaped(value))
 
 
-def _unescaped(text: str) -> str:
-    """Decode a part of a query. Raises V2Refusal."""
+def unescaped(text: str) -> str:
+    """Decode a part of a query. text: a character for each byte. Raises V2Refusal."""
     if "+" in text:
         text = text.replace("+", " ")
     if "%" not in text:
@@ -258,20 +264,24 @@ class KeysV2:
         if isinstance(answer, EtcdError):
             return self.refused(refusal_of(answer))
         response = V2Response.FromString(answer)
-        return HttpAnswer(response.status, self.headers(response), response.body)
+        return HttpAnswer(response.status, self.headers_of(response), response.body)
 
     def refused(self, refusal: V2Refusal) -> HttpAnswer:
         """The answer to a request that has not reached the store."""
-        headers = [JSON, self._cluster, ("X-Etcd-Index", "0")]
-        return HttpAnswer(refusal.error.status, headers, refusal.body(0))
+        status = refusal.error.status
+        return HttpAnswer(status, self.headers(status, 0, 0), refusal.body(0))
 
-    def headers(self, response: V2Response) -> Headers:
-        """The headers of an answer. Errors have none about raft."""
+    def headers_of(self, response: V2Response) -> Headers:
+        """The headers of the answer for a response of the service."""
         header = response.header
-        headers = [JSON, self._cluster, ("X-Etcd-Index", str(header.revision))]
-        if response.status < 300:
+        return self.headers(response.status, header.revision, header.raft_term)
+
+    def headers(self, status: int, index: int, term: int) -> Headers:
+        """The headers of an answer. index: of the store. Errors have none about raft."""
+        headers = [JSON, self._cluster, (INDEX_HEADER, str(index))]
+        if status < 300:
             headers.append(("X-Raft-Index", str(self._engine.machine.applied_index)))
-            headers.append(("X-Raft-Term", str(header.raft_term)))
+            headers.append(("X-Raft-Term", str(term)))
         return headers
 
 
@@ -289,7 +299,7 @@ class _Watch:
             self._exchange.chunk(response.body)
         elif response.status == 200:
             self._is_begun = True
-            self._exchange.begin(200, self._keys.headers(response))
+            self._exchange.begin(200, self._keys.headers_of(response))
         else:
             self._is_complete = True
             self._exchange.respond(self._keys.answer(message))
