@@ -30,6 +30,7 @@ from etcd_server.machine.txn import (
 )
 from etcd_server.services.service import Calls, Handler, Parts, Service
 from etcd_server.services.turn.proposals import COMPACTION, DELETE_RANGE, PUT, TXN, Waiter
+from etcd_server.services.turn.recent_reads import RecentReads
 from etcd_server.storage.tables.limit import ReadTooLong
 
 
@@ -39,6 +40,7 @@ class KV(Service):
     def __init__(self, parts: Parts) -> None:
         super().__init__(parts)
         self._compaction_waiters: list[tuple[int, Outcome]] = []
+        self._recent = RecentReads()
         self._postponed: list[tuple[int, LongRead]] = []
         """Long reads that the next turn answers."""
 
@@ -58,15 +60,21 @@ class KV(Service):
                     linearizable.append((answer, call_id, request))
 
     def _answer_range(self, call_id: int, request: rpc_pb2.RangeRequest) -> None:
-        core = self._core
-        try:
-            body = core.machine.range(request)
-        except errors.EtcdError as error:
-            core.turn.effects.answers.append((call_id, error))
-        except ReadTooLong:
-            core.offload_read(call_id, request)
+        core, machine = self._core, self._core.machine
+        response = self._recent.find(request, machine.applied_index, core.header.term)
+        if response is not None:
+            machine.operations.ranges += 1
         else:
-            core.turn.effects.answers.append((call_id, core.header(core.machine.revision) + body))
+            try:
+                response = core.header(machine.revision) + machine.range(request)
+            except errors.EtcdError as error:
+                core.turn.effects.answers.append((call_id, error))
+                return
+            except ReadTooLong:
+                core.offload_read(call_id, request)
+                return
+            self._recent.keep(response)
+        core.turn.effects.answers.append((call_id, response))
 
     def put(self, calls: Calls) -> None:
         core = self._core

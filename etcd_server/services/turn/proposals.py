@@ -138,12 +138,12 @@ class Proposals:
     ) -> None:
         proposal_id = self._next_id
         self._next_id += 1
-        data = b"\x08" + varint(proposal_id) + b"".join(parts)
+        data = b"".join((b"\x08", varint(proposal_id), *parts))
         if not self.entries.is_readable(data):
             fit = [is_readable(part) for part in parts]
             self._unreadable += [waiter for waiter, fits in zip(waiters, fit, strict=True) if not fits]
             parts, waiters = list(compress(parts, fit)), list(compress(waiters, fit))
-            data = b"\x08" + varint(proposal_id) + b"".join(parts)
+            data = b"".join((b"\x08", varint(proposal_id), *parts))
         self._pending[proposal_id] = Pending(waiters, now + self.timeout_s, b"" if is_own else data)
         self._sealed.append(Sealed(proposal_id, data, is_own))
         self._sealed_bytes += len(data)
