@@ -178,6 +178,7 @@ def check_states(model: Model, hosts: Sequence[Host]) -> None:
         machine = process.machine
         if machine.applied_index == len(host.invariants.ledger):
             _check_against_model(host, model)
+        machine.v2.write_events()  # The tables are compared as the next commit leaves them.
         dump = {table: _rows(host, table) for table in TABLES}
         if not machine.compaction_pending:
             dump |= {table: _rows(host, table) for table in ("revisions", "history")}

@@ -354,7 +354,8 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         "etcdpy.V2Request: 1 etcdpy.V2Request.Method method, 2 string path, 3 string value, 4 bool dir,"
         " 5 string prev_value, 6 uint64 prev_index, 7 bool prev_exist (_prev_exist), 8 bool refresh,"
         " 9 bool recursive, 10 int64 time_ns, 11 int64 expires_ns, 12 bool no_value, 13 uint32 limit,"
-        " 14 bool quorum, 15 uint64 wait_index, 16 bool stream"
+        " 14 bool quorum, 15 uint64 wait_index, 16 bool stream,"
+        " 17 repeated string paths, 18 repeated string values"
     )
 
 

@@ -3,8 +3,9 @@
 A request is plain if it names a file by a path without escapes, has no option that changes its meaning, and
 does not come from a web page. Reads are answered from the store at once, and the wire repeats these answers
 until the file changes. Sets become one command, PUT_ALL. The answers are those of `keys.py`, which takes all
-other requests, and all while users or the audit log have to see each
-(docs/adr/0021-plain-requests-of-v2.md).
+other requests. While users are enabled or an audit log records requests, none is plain.
+
+See docs/adr/0021-plain-requests-of-v2.md.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _after_name = itemgetter(slice(len(_VALUE), None))
 _UNESCAPED = bytes(range(128)).translate(None, b"&;%+")
 # etcd's client adds these options to each read. Only "wait" and "quorum" change the read of a file.
 _OPTION = "(?:(?:recursive|sorted)=(?:true|false)|quorum=false)"
-# A path of this length cannot exceed MAX_DEPTH.
+# A path of this length cannot exceed MAX_DEPTH. Those with "//" or "/." are excluded before, which is faster.
 _PATH = rf"(?!{re.escape(USERS_ROOT)})/[^%?]{{1,{2 * MAX_DEPTH - 1}}}(?<!/)"
 _TARGET = re.compile(rf"{PATH}({_PATH})(?:\?{_OPTION}(?:&{_OPTION})*|)")
 
@@ -89,8 +90,8 @@ class PlainRequests:
         self._kept: _Kept | None = None
 
     def take(self, events: Sequence[Event], batch: Batch) -> Sequence[Event]:
-        """Handle the plain requests among the events of a turn; returns the others. An exception ends only
-        these requests."""
+        """Handle the plain requests among the events of a turn; returns the others. An exception ends the
+        requests of all these events."""
         try:
             return self._take(events, batch)
         except Exception as error:
