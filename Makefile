@@ -51,7 +51,7 @@ machines: setup-packages ## build the root file system of the machines that test
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
 
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
-	@TEST_PACKAGES=1 $(PYTHON) -m pytest -n 2 --dist loadfile --durations 10 tests/packages
+	@TEST_PACKAGES=1 $(PYTHON) -m pytest -n 3 --dist loadfile --durations 10 tests/packages
 
 proto: setup-test ## generate the message classes and the console's client from etcd_server/api/proto/*.proto
 	@$(PYTHON) -m tools.generate_messages && $(PYTHON) -m tools.generate_gateway
