@@ -437,7 +437,7 @@ def build_front(
         pages,
         access,
         beside=readers.run,
-        has_own_port=bool(config.listen_client_http_urls),
+        listener=listener,
         has_gateway=config.enable_grpc_gateway,
         keys=keys.take if config.enable_v2 else None,
         auth=AuthV2(engine, guard).take if config.enable_v2 else None,

@@ -21,7 +21,7 @@ from etcd_server.services.turn.events import Batch, Response
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
-from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, PEER, Transport
+from etcd_server.transport.grpc import CLIENT, PEER, Transport
 from etcd_server.transport.http import gateway, websocket
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.console.pages import Console
@@ -282,7 +282,7 @@ class HttpFront(Front):
         access: AccessRules,
         beside: Beside,
         *,
-        has_own_port: bool = False,
+        listener: str = CLIENT,
         has_gateway: bool = True,
         keys: Handler | None = None,
         auth: Handler | None = None,
@@ -293,7 +293,7 @@ class HttpFront(Front):
     ) -> None:
         """The arguments of `Front`, and:
 
-        has_own_port: clients have listeners for HTTP; those for gRPC serve only the pages for monitoring.
+        listener: the name of those that serve clients over HTTP; others serve only the pages for monitoring.
         has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
         discovery; None: it is not served. guard: continues requests whose password was checked.
         plain: takes plain requests of /v2/keys before `keys` does. console: None: it is not served.
@@ -301,14 +301,13 @@ class HttpFront(Front):
         super().__init__(transport, served, max_message_bytes, access, beside, pages.has_certified_user)
         self._guard = guard
         self._plain = plain
-        listeners = CLIENT_HTTP if has_own_port else CLIENT
         use_keys, use_auth, use_tokens = (
             None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
         )
         call_rpc = self.call_rpc if has_gateway else None
-        table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listeners)
+        table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listener)
         self.routes = tuple(route for route in table if route.handler is not None)
-        self.routes += console.routes(listeners) if console else ()
+        self.routes += console.routes(listener) if console else ()
 
     def take_all(self, events: Sequence[tuple[Any, ...]], batch: Batch, now: float) -> None:
         """Handle the HTTP events of a turn."""
