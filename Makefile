@@ -1,6 +1,6 @@
 # Every task of the project, one line each: `make help`.
 PYTHON := .venv/bin/python
-LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/tables/_rows.abi3.so
+LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/extensions/_rows.abi3.so
 CONSOLE := console/node_modules etcd_server/transport/http/console/static
 .DEFAULT_GOAL := help
 

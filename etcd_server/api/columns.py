@@ -38,12 +38,12 @@ class Puts(NamedTuple):
         return command_pb2.Batch.FromString(self.data).commands
 
 
-def read_entry(data: bytes) -> command_pb2.Batch | Puts:
-    """Parse the data of a NORMAL entry. Raises DecodeError."""
-    return (len(data) >= FEWEST_BYTES and _puts(data)) or command_pb2.Batch.FromString(data)
+def read_entry(data: bytes, count: int | None = None) -> command_pb2.Batch | Puts:
+    """Parse the data of a NORMAL entry. count: its number of commands, if known. Raises DecodeError."""
+    return (len(data) >= FEWEST_BYTES and _puts(data, count)) or command_pb2.Batch.FromString(data)
 
 
-def _puts(data: bytes) -> Puts | None:
+def _puts(data: bytes, known_count: int | None) -> Puts | None:
     """None unless the lists line up. Protobuf omits an empty value and the lease 0, so all puts or none must
     have them."""
     entry = command_pb2.PutColumns.FromString(data)
@@ -60,7 +60,7 @@ def _puts(data: bytes) -> Puts | None:
         return None
     if not {len(put.value), len(put.lease)} <= {0, count}:
         return None
-    if len(command_pb2.CommandCount.FromString(data).commands) != count:
+    if (known_count or len(command_pb2.CommandCount.FromString(data).commands)) != count:
         return None
     users, revisions = commands.user[:], commands.auth_revision[:]
     is_of_one = len(users) == len(revisions) == count and len(set(users)) == len(set(revisions)) == 1

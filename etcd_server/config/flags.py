@@ -132,7 +132,8 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _count(
             "snapshot-catchup-entries",
             "5000",
-            "Entries kept in the log behind a cut, for members that are a little behind.",
+            "Entries kept in the log behind a cut, for members that are a little behind. Fewer are kept if "
+            "they average more than 16 KiB, unless --archive-dir is set.",
         ),
         Flag(
             "quota-backend-bytes",

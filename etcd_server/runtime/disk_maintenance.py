@@ -17,6 +17,8 @@ from etcd_server.storage.raftlog import RaftLog
 INTERVAL_S = 1.0
 CHECKPOINT_INTERVAL_S = 30.0
 RELEASE_PAGES = 256
+REUSED_BYTES = 256 << 20
+"""So many free pages of the log are left to later appends, unless the device is nearly full."""
 # Writes that make the store grow are refused below this much free space: a share of the device within these
 # bounds. The rest is for deletions and compactions, and for what is written between two checks.
 LOWEST_ROOM_SHARE = 1 / 32
@@ -57,7 +59,7 @@ class DiskMaintenance:
         self._checkpoint_requested = False
         self._stopping = False
         self._full = False
-        self._check_interval_s = NEARLY_FULL_INTERVAL_S
+        self._is_nearly_full = True
         self._lowest_room_bytes = lowest_room_bytes(directory)
         self._using_state = threading.Lock()
         self._state: StateMaintenance | None = None
@@ -93,7 +95,7 @@ class DiskMaintenance:
     def _run(self) -> None:
         checkpoint_s = time.monotonic()
         while not self._stopping:
-            self._wake.wait(self._check_interval_s)
+            self._wake.wait(NEARLY_FULL_INTERVAL_S if self._is_nearly_full else INTERVAL_S)
             self._wake.clear()
             self._check_space()
             self._note_revision()
@@ -131,13 +133,14 @@ class DiskMaintenance:
             self._log.cut(self._cut_to)
         if self._log.checkpoint_is_due or self._stopping or (self._full and self._log.journal_size_bytes):
             self._log.checkpoint()
-            self._log.release_space(RELEASE_PAGES)
+            if self._is_nearly_full or self._log.free_size_bytes > REUSED_BYTES:
+                self._log.release_space(RELEASE_PAGES)
 
     def _check_space(self) -> None:
         # The journals still have to be copied into the files, which may grow by as much.
         free_bytes = self._directory.free_size_bytes() - self._log.journal_size_bytes - self._journal_size()
         lowest_bytes = self._lowest_room_bytes
-        self._check_interval_s = NEARLY_FULL_INTERVAL_S if free_bytes < 8 * lowest_bytes else INTERVAL_S
+        self._is_nearly_full = free_bytes < 8 * lowest_bytes
         if free_bytes < lowest_bytes:
             self._report(full=True)
         elif free_bytes >= 2 * lowest_bytes:

@@ -75,6 +75,9 @@ from etcd_server.version import CLUSTER_VERSION, ETCD_VERSION, VERSION
 
 log = logging.getLogger("etcd_server")
 
+KEPT_ENTRY_BYTES = 16 << 10
+"""The mean size up to which all of --snapshot-catchup-entries are kept."""
+
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 DEFAULT_COMMIT_INTERVAL_S = 0.1
 # What is under way to a member that catches up fits into the queue of its link.
@@ -103,6 +106,8 @@ def settings_of(config: Config, member_id: int, cluster_id: int) -> Settings:
         quota_bytes=config.quota_backend_bytes or DEFAULT_QUOTA_BYTES,
         snapshot_count=config.snapshot_count,
         catch_up_entries=config.snapshot_catchup_entries,
+        # An archive that is slow or unavailable needs the entries for as long as possible.
+        catch_up_bytes=None if config.archive_dir else config.snapshot_catchup_entries * KEPT_ENTRY_BYTES,
         auto_compaction_mode=config.auto_compaction_mode,
         auto_compaction_retention=config.auto_compaction_retention,
         progress_notify_interval_s=config.watch_progress_notify_interval_s,

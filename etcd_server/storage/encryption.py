@@ -21,14 +21,14 @@ from urllib.parse import quote
 
 import apsw
 
-from etcd_server.storage.checksums import vfs_or_checksums
 from etcd_server.storage.errors import WrongKey, translate
+from etcd_server.storage.extensions.checksums import vfs_or_checksums
+from etcd_server.storage.extensions.rows import coalescing_vfs
 
 KEY_BYTES = 32
 _CIPHER = "aegis"
 _VFS_PREFIX = "multipleciphers-"
 """The extension makes a VFS of this prefix and the name of any other VFS."""
-_VFS = f"{_VFS_PREFIX}unix"
 _PLAIN_HEADER = b"SQLite format 3\0"
 _RESERVED_BYTES = b"\x40"
 """For the nonce and the authentication tag of a page, 32 bytes each."""
@@ -172,7 +172,7 @@ def open_file(
     if key is None:
         return apsw.Connection(path, flags=flags, vfs=vfs_or_checksums(vfs), **options)
     check_available()
-    connection = apsw.Connection(path, flags=flags, vfs=_VFS if vfs is None else _VFS_PREFIX + vfs, **options)
+    connection = apsw.Connection(path, flags=flags, vfs=_VFS_PREFIX + (vfs or coalescing_vfs()), **options)
     try:
         connection.pragma("cipher", _CIPHER)
         # The statement with the key is executed before anything could trace or log it.
@@ -188,7 +188,7 @@ def attach(connection: apsw.Connection, path: str, name: str, key: DataKey | Non
 
     The connection must have been opened with SQLITE_OPEN_URI.
     """
-    vfs = f"{_VFS}&cipher={_CIPHER}" if key is not None else vfs_or_checksums(None)
+    vfs = f"{_VFS_PREFIX}{coalescing_vfs()}&cipher={_CIPHER}" if key is not None else vfs_or_checksums(None)
     passphrase = "" if key is None else key.passphrase
     uri = f"file:{quote(os.path.abspath(path))}?vfs={vfs}"
     connection.execute(f"ATTACH ? AS {name} KEY ?", (uri, passphrase))

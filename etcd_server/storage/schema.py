@@ -10,7 +10,7 @@ revisions   one row for each change, append only; removed by compaction.
     value_size  bytes of the value; NULL: this row is a deletion (a tombstone)
     kv          the serialised mvccpb.KeyValue, value last; of a tombstone key and mod_revision only
     guard       the last byte of the row, never 0: a page of zeros, whose checksum is that of zeros
-                (`checksums.py`), cannot be the end of a long row
+                (`extensions/checksums.py`), cannot be the end of a long row
 current     the live keys; `revision` names the row of `revisions` that holds each.
 history     former rows of `current`, each with the revision that superseded it in `superseded`.
             At main revision R a key is the row with revision <= R < superseded.

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.tables import extension, keys
+from etcd_server.storage.extensions import rows
+from etcd_server.storage.tables import keys
 from tests.unit.machine.machines import ALL, Lab
 from tests.unit.machine.operations import put, read
 
@@ -21,7 +22,7 @@ SIZES = st.one_of(st.integers(0, 300), st.sampled_from([16_383, 16_384, (1 << 21
 @pytest.fixture(scope="module")
 def connection() -> apsw.Connection:
     connection = apsw.Connection(":memory:")
-    extension.load_extension(connection)
+    rows.load_extension(connection)
     connection.execute("CREATE TABLE messages (message)")
     return connection
 
@@ -57,7 +58,7 @@ def test_a_wrong_argument_fails_only_its_statement(connection: apsw.Connection, 
 
 def test_statements_cannot_load_libraries(connection: apsw.Connection) -> None:
     with pytest.raises(apsw.Error, match="not authorized"):
-        connection.execute("SELECT load_extension(?)", (extension.LIBRARY,))
+        connection.execute("SELECT load_extension(?)", (rows.LIBRARY,))
 
 
 def test_a_range_is_in_the_order_of_keys_whatever_its_size(
@@ -81,6 +82,6 @@ def test_a_store_without_the_extension_is_refused_in_one_line(
     library = tmp_path / "_rows.abi3.so"
     if content is not None:
         library.write_bytes(content)
-    monkeypatch.setattr(extension, "LIBRARY", str(library))
+    monkeypatch.setattr(rows, "LIBRARY", str(library))
     with pytest.raises(StorageError, match=rf"^{library}: cannot be loaded \(.+\); install etcd-py again$"):
         Lab(tmp_path)

@@ -50,7 +50,7 @@ class Applier:
         self._node = node
         self._log_storage = log_storage
         self._applied = overriding(services, "applied")
-        self.applied_total = 0
+        self.applied_total = self.applied_bytes = 0
 
     def apply(self, entry: Entry) -> None:
         """Apply one committed entry, and answer the calls that wait for it."""
@@ -71,6 +71,7 @@ class Applier:
             for applied in self._applied:
                 applied()
         self.applied_total += 1
+        self.applied_bytes += len(entry.data)
 
     def _content(self, entry: Entry) -> Content:
         if entry.kind == EntryKind.NORMAL:

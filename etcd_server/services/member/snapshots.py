@@ -101,9 +101,17 @@ class Snapshots:
         return min((index, *self._sending.values(), *self._sent.values()))
 
     def lowest_match_index(self, index: int) -> int:
-        """The lowest index that all active members have in their logs, at most `index`."""
-        peers = self._node.status.peers
-        return min((index, *(peer.match_index for peer in peers if peer.recently_active)))
+        """The lowest index that all active members have in their logs, at most `index`.
+
+        Each check of the quorum resets `recently_active`, so a link counts, too, unless the disk is full.
+        """
+        core = self._core
+        matches = [
+            peer.match_index
+            for peer in self._node.status.peers
+            if peer.recently_active or (core.peers.is_connected(peer.member_id) and not core.disk_full)
+        ]
+        return min((index, *matches))
 
     # --- receiving ----------------------------------------------------------------------------------------
 

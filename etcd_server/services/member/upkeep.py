@@ -11,6 +11,7 @@ from math import inf
 
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.services.member.applier import Applier
+from etcd_server.services.member.log_size import LogSize
 from etcd_server.services.member.snapshots import Snapshots
 from etcd_server.services.rpc.kv import KV
 from etcd_server.services.turn.state import MemberState
@@ -48,6 +49,7 @@ class Upkeep:
         self._committed_s = 0.0
         self._cut_to = 0
         self._checkpoint_index = 0
+        self._log_size = LogSize(core.settings.catch_up_bytes)
 
     def restored(self) -> None:
         """The state was replaced, and the log begins after it."""
@@ -80,15 +82,23 @@ class Upkeep:
             effects.committed = self._applier.commit()
             if effects.committed:
                 self._request_checkpoint()
-        cut_to = min(durable_index, machine.applied_index - settings.catch_up_entries)
-        least = settings.snapshot_count
-        if core.disk_full:
-            # Free space: keep only the entries that active members need now.
-            cut_to, least = self._snapshots.lowest_match_index(durable_index), 1
-        if cut_to - self._cut_to >= least:
+        if durable_index:
+            self._cut_log(durable_index)
+
+    def _cut_log(self, durable_index: int) -> None:
+        """Cut the log if it has too many entries or bytes, or if the disk is full."""
+        core, applied_index = self._core, self._core.machine.applied_index
+        # Entries that go early because of their size or the disk stay while active members need them.
+        excess_index = self._log_size.excess_index(applied_index, self._applier.applied_bytes)
+        early_index = durable_index if core.disk_full else min(durable_index, excess_index)
+        cut_to = self._snapshots.lowest_match_index(early_index)
+        counted_index = min(durable_index, applied_index - core.settings.catch_up_entries)
+        if counted_index - self._cut_to >= core.settings.snapshot_count and not core.disk_full:
+            cut_to = max(cut_to, counted_index)
+        if cut_to > self._cut_to:
             cut_to = self._snapshots.limit_truncation(cut_to)
             if cut_to > self._cut_to:
-                self._cut_to = effects.cut_log_to = cut_to
+                self._cut_to = core.turn.effects.cut_log_to = cut_to
 
     def _request_checkpoint(self) -> None:
         """The state was committed. Request a checkpoint, once, if the log can be truncated after it."""

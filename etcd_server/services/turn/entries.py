@@ -95,10 +95,10 @@ class Entries:
         self._read: dict[int, tuple[bytes, command_pb2.Batch | Puts]] = {}
         self._read_bytes = 0
 
-    def read(self, data: bytes) -> command_pb2.Batch | Puts:
-        """Parse the data of a NORMAL entry before it enters the log, and keep the result. Raises
-        DecodeError."""
-        read = read_entry(data)
+    def read(self, data: bytes, count: int | None = None) -> command_pb2.Batch | Puts:
+        """Parse the data of a NORMAL entry before it enters the log, and keep the result. count: as for
+        `read_entry`. Raises DecodeError."""
+        read = read_entry(data, count)
         self._read_bytes += len(data)
         if self._read_bytes > MAX_KEPT_BYTES:
             self._read.clear()
@@ -115,10 +115,10 @@ class Entries:
         self._read_bytes -= len(data)
         return found[1]
 
-    def is_readable(self, data: bytes) -> bool:
-        """Whether data of this member can be parsed, and so may enter the log."""
+    def is_readable(self, data: bytes, count: int) -> bool:
+        """Whether `count` commands of this member can be parsed, and so may enter the log."""
         try:
-            self.read(data)
+            self.read(data, count)
         except DecodeError:
             return False
         return True

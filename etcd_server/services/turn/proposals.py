@@ -30,9 +30,12 @@ from etcd_server.machine.mvcc import Outcome
 from etcd_server.services.turn.caller import BY_MEMBER
 from etcd_server.services.turn.entries import Entries, is_readable
 
-MAX_ENTRY_BYTES = 4 * 1024 * 1024
+MAX_ENTRY_BYTES = 1024 * 1024
+"""An entry ends with the command that reaches this. Copies of larger ones miss the processor's cache."""
 MAX_KEPT_BYTES = 64 * 1024 * 1024
 """Of entries that wait for a leader; further ones are refused."""
+_PARTS = 5
+"""The number of byte strings that `add` collects for a command."""
 
 # Field tags of etcdpy.Command (command.proto): field number << 3 | 2.
 PUT = b"\x0a"
@@ -95,9 +98,16 @@ class Proposals:
         signature: of the caller (`caller.py`).
         """
         size = len(request)
-        command = tag + (SHORT_VARINTS[size] if size < 16384 else varint(size)) + request + signature
-        size = len(command)
-        self._parts.append(b"\x12" + (SHORT_VARINTS[size] if size < 16384 else varint(size)) + command)
+        start = tag + (SHORT_VARINTS[size] if size < 16384 else varint(size))
+        size += len(start) + len(signature)
+        # The request is copied only once, when the entry is joined.
+        self._parts += (
+            b"\x12",
+            SHORT_VARINTS[size] if size < 16384 else varint(size),
+            start,
+            request,
+            signature,
+        )
         self._waiters.append(waiter)
         self._gathered_bytes += size
         if self._gathered_bytes >= MAX_ENTRY_BYTES:
@@ -106,8 +116,9 @@ class Proposals:
 
     def add_own(self, tag: bytes, request: bytes, waiter: Waiter) -> None:
         """As `add`, for what the leader proposes because it leads."""
-        command = tag + varint(len(request)) + request + BY_MEMBER
-        self._own_parts.append(b"\x12" + varint(len(command)) + command)
+        start = tag + varint(len(request))
+        size = len(start) + len(request) + len(BY_MEMBER)
+        self._own_parts += b"\x12", varint(size), start, request, BY_MEMBER
         self._own_waiters.append(waiter)
 
     def add_change(self, change: bytes, waiter: Waiter, term: int, now: float) -> tuple[int, bytes]:
@@ -139,7 +150,8 @@ class Proposals:
         proposal_id = self._next_id
         self._next_id += 1
         data = b"".join((b"\x08", varint(proposal_id), *parts))
-        if not self.entries.is_readable(data):
+        if not self.entries.is_readable(data, len(waiters)):
+            parts = [b"".join(parts[at : at + _PARTS]) for at in range(0, len(parts), _PARTS)]
             fit = [is_readable(part) for part in parts]
             self._unreadable += [waiter for waiter, fits in zip(waiters, fit, strict=True) if not fits]
             parts, waiters = list(compress(parts, fit)), list(compress(waiters, fit))

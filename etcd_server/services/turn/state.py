@@ -63,6 +63,8 @@ class Settings:
     """0 or less: no quota."""
     snapshot_count: int = 10_000
     catch_up_entries: int = 5_000
+    catch_up_bytes: int | None = None
+    """Fewer entries are kept if they are larger than this together; None: no limit."""
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: float = 0.0
     """Seconds in mode "periodic", revisions in mode "revision"; 0: off."""

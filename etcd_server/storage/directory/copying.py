@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import apsw
 
-from etcd_server.storage.checksums import reserve_bytes
 from etcd_server.storage.directory.files import PAGE_SIZE_BYTES, abandon, make_private
 from etcd_server.storage.encryption import DataKey, attach, open_file
+from etcd_server.storage.extensions.checksums import reserve_bytes
 
 _READ_WRITE_URI = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_CREATE | apsw.SQLITE_OPEN_URI
 _INSTRUCTIONS = 1_000_000

@@ -3,7 +3,7 @@
 Both files use WAL with explicit checkpoints only, and `auto_vacuum=INCREMENTAL`, so that free pages can be
 released. Only one thread at a time uses a connection, so SQLite's mutex is off: it takes 15 % of a small
 statement. Memory-mapped reading is off, because a disk error would be a SIGBUS. Pages have checksums
-(`checksums.py`) unless they are encrypted (`encryption.py`) or a test uses its own VFS.
+(`extensions/checksums.py`) unless they are encrypted (`encryption.py`) or a test uses its own VFS.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import os
 
 import apsw
 
-from etcd_server.storage.checksums import lacks_checksums, reserve_bytes
 from etcd_server.storage.directory.filesystem import failures_of
 from etcd_server.storage.encryption import key_of, open_file
 from etcd_server.storage.errors import UnknownFormat, damaged
+from etcd_server.storage.extensions.checksums import lacks_checksums, reserve_bytes
+from etcd_server.storage.extensions.rows import coalesce_next_checkpoint
 
 PAGE_SIZE_BYTES = 4096
 FRAME_SIZE_BYTES = 24 + PAGE_SIZE_BYTES  # one page in the journal
@@ -25,6 +26,7 @@ JOURNAL_SHARE = 16
 FIRST_VERSION_WITH_CHECKSUMS = 2
 """Of the schema, for both files."""
 _BUSY_TIMEOUT_MS = 10_000
+_AMPLE_ROOM_BYTES = 1 << 30
 _PRIMARY_KEY = "SELECT name FROM pragma_table_info(?) WHERE pk > 0 ORDER BY pk"
 _READ_WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
 
@@ -113,10 +115,21 @@ def copy_journal(connection: apsw.Connection) -> tuple[int, int]:
     Writers can continue meanwhile. Returns (pages in the journal, pages copied into the file), or (1, 0) when
     another connection is copying at the moment. Raises apsw.Error.
     """
+    if _has_ample_room(connection.filename_wal):
+        coalesce_next_checkpoint(connection)
     try:
         return connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
     except apsw.BusyError:
         return 1, 0
+
+
+def _has_ample_room(journal_path: str) -> bool:
+    """Whether a copy of the journal would still leave much of the device free. False if that is unknown."""
+    try:
+        device, size_bytes = os.statvfs(journal_path), os.path.getsize(journal_path)
+    except OSError:
+        return False
+    return device.f_bavail * device.f_frsize >= size_bytes + _AMPLE_ROOM_BYTES
 
 
 def create_or_check(

@@ -15,7 +15,6 @@ from types import MappingProxyType
 
 import apsw
 
-from etcd_server.storage.checksums import lacks_checksums
 from etcd_server.storage.directory.copying import copy_tables, create
 from etcd_server.storage.directory.files import (
     abandon,
@@ -26,6 +25,7 @@ from etcd_server.storage.directory.files import (
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, sync_file
 from etcd_server.storage.encryption import attach
 from etcd_server.storage.errors import DiskFull, damaged, opening, translated
+from etcd_server.storage.extensions.checksums import lacks_checksums
 
 FORMER_VERSION = 1
 """The oldest format."""

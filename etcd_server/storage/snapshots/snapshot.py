@@ -26,7 +26,6 @@ import apsw
 
 from etcd_server.raft.confchange import Configuration
 from etcd_server.storage import database
-from etcd_server.storage.checksums import reserve_bytes
 from etcd_server.storage.directory.copying import copy_rows, create
 from etcd_server.storage.directory.files import (
     PAGE_SIZE_BYTES,
@@ -39,6 +38,7 @@ from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, FileSyste
 from etcd_server.storage.directory.upgrade import FORMER_VERSION
 from etcd_server.storage.encryption import DataKey, key_of, open_file
 from etcd_server.storage.errors import DiskFull, damaged, opening, translated
+from etcd_server.storage.extensions.checksums import reserve_bytes
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from typing import Any
 import apsw
 
 from etcd_server.api.encoding import repeated_field
+from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
-from etcd_server.storage.tables.extension import load_extension
 from etcd_server.storage.tables.insert import Insert
 from etcd_server.storage.tables.limit import ReadLimit, ReadTooLong
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import AppendResponse, InstallSnapshot, Snapshot
 from etcd_server.raft.progress import ProgressState
+from etcd_server.services.member import log_size
 from etcd_server.services.member.snapshots import RETRY_S
 from etcd_server.services.turn.events import Batch, ReceivedSnapshot
 from etcd_server.storage.checks.verify import verify_files
@@ -51,6 +53,31 @@ def leave_behind(cluster: Cluster) -> ClusterMember:
         put(cluster, 5)
         cluster.pass_time(0.2)
     return behind
+
+
+def test_large_entries_are_cut_early_unless_an_active_follower_needs_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(log_size, "STEP_BYTES", 1)
+    with closing(Cluster(tmp_path, catch_up_bytes=25_000)) as cluster:
+        leader, behind = cluster.leader, cluster.followers[0]
+
+        def put_large() -> None:
+            for _ in range(5):
+                leader.call(PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(10_000)))
+                leader.durable_index = leader.engine.machine.applied_index
+                cluster.tick()
+
+        put_large()
+        assert leader.log.last_index() - leader.log.first_index() + 1 == 3
+        cluster.is_cut = lambda sender, to: to == behind.number  # It stays connected.
+        put_large()
+        assert leader.log.first_index() == behind.log.last_index() + 1
+        cluster.cut(behind.number)
+        cluster.pass_time(3.0)
+        put_large()
+        assert leader.log.last_index() - leader.log.first_index() + 1 == 3
+        heal_and_wait(cluster, behind)
 
 
 def heal_and_wait(cluster: Cluster, *members: ClusterMember) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import apsw
 
 from etcd_server.raft.messages import Entry, EntryKind
-from etcd_server.storage.checksums import vfs_or_checksums
+from etcd_server.storage.extensions.checksums import vfs_or_checksums
 
 
 def entries(first: int, last: int, term: int = 1, size: int = 10) -> list[Entry]:

@@ -19,10 +19,11 @@ import threading
 import apsw
 
 from etcd_server.storage.errors import StorageError
+from etcd_server.storage.extensions.rows import coalescing_vfs
 
 RESERVED_BYTES = 8
 _NAME = "cksmvfs"
-_BASE = "unix"
+_DEFAULT = "unix"
 _loading = threading.Lock()
 
 
@@ -55,8 +56,8 @@ def _load() -> None:
     library = os.path.join(os.path.dirname(apsw.__file__), "sqlite_extra_binaries", "cksumvfs.so")
     if not os.path.exists(library):
         raise StorageError(f"{library}: not there; install apsw from its own wheel, which has it")
-    # The extension uses the VFS that is the default now. That of `apsw-sqlite3mc` would look for a key.
-    apsw.set_default_vfs(_BASE)
+    # The extension uses the VFS that is the default now.
+    apsw.set_default_vfs(coalescing_vfs())
     connection = apsw.Connection(":memory:")
     try:
         connection.enable_load_extension(True)
@@ -64,4 +65,4 @@ def _load() -> None:
     finally:
         connection.close()
     # The extension makes itself the default VFS, on which a VFS written in Python cannot be based.
-    apsw.set_default_vfs(_BASE)
+    apsw.set_default_vfs(_DEFAULT)

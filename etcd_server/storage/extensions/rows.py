@@ -1,0 +1,48 @@
+"""Loads the SQLite extension of the crate `rows/`, which has an aggregate and a VFS.
+
+The aggregate `repeated_field` joins the rows of a range in one call, without the interpreter lock and without
+an object for each row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
+(docs/adr/0022-coalesced-writes.md).
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+
+import apsw
+
+from etcd_server.storage.errors import StorageError
+
+LIBRARY = os.path.join(os.path.dirname(__file__), "_rows.abi3.so")
+_VFS = "coalescing"
+_ALLOW_CHECKPOINT = 0x6574_0001  # A file control of rows/src/vfs.rs.
+
+
+def coalescing_vfs() -> str:
+    """The name of the VFS, which the first call loads. Raises StorageError."""
+    if _VFS not in apsw.vfs_names():
+        with closing(apsw.Connection(":memory:")) as connection:
+            load_extension(connection)
+    return _VFS
+
+
+def coalesce_next_checkpoint(connection: apsw.Connection) -> None:
+    """Let the next checkpoint write adjacent pages together; no effect with another VFS.
+
+    The device must have room for them: if the last write fails, the process exits.
+    """
+    connection.file_control("main", _ALLOW_CHECKPOINT, 0)
+
+
+def load_extension(connection: apsw.Connection) -> None:
+    """Add the aggregate to a connection that has no running statement. Raises StorageError."""
+    # This option, unlike `enable_load_extension`, does not let statements load libraries.
+    connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 1)
+    try:
+        connection.load_extension(LIBRARY, "sqlite3_rows_init")
+    except apsw.ExtensionLoadingError as error:
+        reason = "it is not there" if not os.path.exists(LIBRARY) else str(error).rpartition(": ")[2]
+        raise StorageError(f"{LIBRARY}: cannot be loaded ({reason}); install etcd-py again") from error
+    finally:
+        connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 0)
