@@ -215,15 +215,15 @@ class Machine:
         """Apply the lists at once, unless an alarm or a permission may refuse some of the puts."""
         if self.alarms or (self.auth.enabled and not self._permits(puts)):
             return self._apply_all(puts.commands())
-        outcomes = self._store.put_all(puts.keys, puts.values, puts.leases, self.leases.exists)
+        outcomes = self._store.put_all(puts.keys, puts.values, [0] * len(puts.keys), self.leases.exists)
         # The observer needs only the first request, and their number.
         first = rpc_pb2.PutRequest(key=puts.keys[0], value=puts.values[0])
         self.observer.applied("put", [first] * len(outcomes), outcomes)
         return outcomes
 
     def _permits(self, puts: Puts) -> bool:
-        """Whether all puts are certainly permitted. Who may use a lease depends on its keys."""
-        if puts.signer is None or any(puts.leases):
+        """Whether all puts are certainly permitted."""
+        if puts.signer is None:
             return False
         return all(map(self.auth.writable_by(*puts.signer).__contains__, puts.keys))
 

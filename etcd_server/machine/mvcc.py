@@ -66,7 +66,7 @@ _ORDERS = {
 
 _MAX_LIMIT = (1 << 63) - 2
 _kv = itemgetter(3)  # of a RevisionRow
-_KEY_VALUE = b"\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b"  # What `serialize` returns for a value without a lease.
+_REVISIONS = b"\x10%b\x18%b\x20%b\x2a"  # What `serialize` puts between key and value if there is no lease.
 _ONE_KEY_VALUE = b"\x12%b%b\x20\x01"  # RangeResponse.kvs, and count = 1
 MORE = b"\x18\x01"  # RangeResponse.more = true
 
@@ -309,26 +309,28 @@ class PutRun:
         current, revisions, short = self.current, self._revisions, SHORT_VARINTS
         events: list[Event] = []
         packed = (self._store.revision + 1 << SUB_REVISION_BITS) - step
+        main, mod, of_new_key, join = 0, b"", b"", b"".join
         for key, value, lease in puts:
             packed += step
-            main = packed >> SUB_REVISION_BITS
-            mod = varint(main)
+            if step > 1 or not main:
+                main = packed >> SUB_REVISION_BITS
+                mod = varint(main)
+                of_new_key = _REVISIONS % (mod, mod, b"\x01")
             row = current[key]
             if row is None:
-                previous, create, version = 0, main, 1
-                created, versioned = mod, b"\x01"
+                previous, create, version, middle = 0, main, 1, of_new_key
                 self._inserted.append((key, packed, main, 1, lease))
             else:
                 previous, create, version, _ = row
                 self._superseded.append((key, previous, packed, create, version))
                 version += 1
-                created, versioned = varint(create), varint(version)
+                middle = _REVISIONS % (varint(create), mod, varint(version))
                 self._updated.append((packed, version, lease, key))
             length, size = len(key), len(value)
             if lease or not (0 < size < 16384 and length < 16384):
                 kv = serialize(key, create, main, version, lease, value)
             else:
-                kv = _KEY_VALUE % (short[length], key, created, mod, versioned, short[size], value)
+                kv = join((b"\x0a", short[length], key, middle, short[size], value))
             current[key] = (packed, create, version, lease)
             revisions.append((packed, previous, size, kv))
             events.append((PUT, key, packed, kv, previous))

@@ -7,8 +7,10 @@ statements. All other txns are applied by `txn.apply_txn`, which also defines th
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import repeat
 
 from etcd_server.api import errors
+from etcd_server.api.columns import FEWEST_PUTS, lists, puts_of_success
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine import txn
 from etcd_server.machine.mvcc import Outcome, Put, PutRun, Store
@@ -18,7 +20,7 @@ def apply_txns(
     store: Store, requests: Sequence[rpc_pb2.TxnRequest], lease_exists: txn.LeaseExists
 ) -> list[Outcome]:
     """The outcome of each txn, as if `txn.apply_txn` had applied them in this order."""
-    parts = [(request.compare[:], _plain_puts(request.success[:], lease_exists)) for request in requests]
+    parts = [(request.compare[:], _of_success(request, lease_exists)) for request in requests]
     keys = [compare.key for compares, _ in parts for compare in compares]
     keys += [put[0] for _, puts in parts if puts for put in puts]
     run = PutRun(store, list(dict.fromkeys(keys)))
@@ -39,6 +41,14 @@ def apply_txns(
             outcomes.append(error)
     run.flush()
     return outcomes
+
+
+def _of_success(request: rpc_pb2.TxnRequest, lease_exists: txn.LeaseExists) -> list[Put] | None:
+    """`_plain_puts` of `success`."""
+    success = request.success
+    if len(success) < FEWEST_PUTS or (columns := puts_of_success(request)) is None:
+        return _plain_puts(success[:], lease_exists)
+    return list(zip(*lists(columns), repeat(0)))
 
 
 def _plain_puts(operations: Sequence[rpc_pb2.RequestOp], lease_exists: txn.LeaseExists) -> list[Put] | None:

@@ -19,6 +19,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from etcd_server.api import errors
+from etcd_server.api.columns import FEWEST_PUTS, puts_of_success
 from etcd_server.api.encoding import integer_field, message_field, repeated_field, tag, varint
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
@@ -96,8 +97,10 @@ def _check_operations(
     for compare in compares[:]:
         if not compare.key:
             raise errors.KeyNotProvided
+    puts = puts_of_success(request) if len(success) >= FEWEST_PUTS else None
+    is_success_valid = puts is not None and len(set(puts.key[:])) == len(success)
     branches = []
-    for branch in (success[:], failure[:]):
+    for branch in (failure[:],) if is_success_valid else (success[:], failure[:]):
         put_keys, is_nested = set(), False
         for operation in branch:
             match operation.WhichOneof("request"):

@@ -238,6 +238,8 @@ class PutColumns(_message.Message):
         PREV_KV_FIELD_NUMBER: _builtins.int
         IGNORE_VALUE_FIELD_NUMBER: _builtins.int
         IGNORE_LEASE_FIELD_NUMBER: _builtins.int
+        lease: _builtins.int
+        """No list: it would take an unknown field of this number in a client's put for packed leases."""
         prev_kv: _builtins.bool
         ignore_value: _builtins.bool
         ignore_lease: _builtins.bool
@@ -245,14 +247,12 @@ class PutColumns(_message.Message):
         def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
         @_builtins.property
         def value(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
-        @_builtins.property
-        def lease(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
         def __init__(
             self,
             *,
             key: _abc.Iterable[_builtins.bytes] | None = ...,
             value: _abc.Iterable[_builtins.bytes] | None = ...,
-            lease: _abc.Iterable[_builtins.int] | None = ...,
+            lease: _builtins.int = ...,
             prev_kv: _builtins.bool = ...,
             ignore_value: _builtins.bool = ...,
             ignore_lease: _builtins.bool = ...,
@@ -339,6 +339,57 @@ class PutColumns(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PutColumns: _TypeAlias = PutColumns  # noqa: Y015
+
+@_typing.final
+class TxnColumns(_message.Message):
+    """A TxnRequest, read so that the fields of all puts of `success` are merged into lists. It is never written."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Operations(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        REQUEST_PUT_FIELD_NUMBER: _builtins.int
+        REQUEST_RANGE_FIELD_NUMBER: _builtins.int
+        REQUEST_DELETE_RANGE_FIELD_NUMBER: _builtins.int
+        REQUEST_TXN_FIELD_NUMBER: _builtins.int
+        request_range: _builtins.bytes
+        request_delete_range: _builtins.bytes
+        request_txn: _builtins.bytes
+        @_builtins.property
+        def request_put(self) -> Global___PutColumns.Put: ...
+        def __init__(
+            self,
+            *,
+            request_put: Global___PutColumns.Put | None = ...,
+            request_range: _builtins.bytes = ...,
+            request_delete_range: _builtins.bytes = ...,
+            request_txn: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["other", b"other", "request_delete_range", b"request_delete_range", "request_put", b"request_put", "request_range", b"request_range", "request_txn", b"request_txn"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["other", b"other", "request_delete_range", b"request_delete_range", "request_put", b"request_put", "request_range", b"request_range", "request_txn", b"request_txn"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["request_range", "request_delete_range", "request_txn"]  # noqa: Y015
+        _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
+
+    SUCCESS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def success(self) -> Global___TxnColumns.Operations: ...
+    def __init__(
+        self,
+        *,
+        success: Global___TxnColumns.Operations | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["success", b"success"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["success", b"success"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TxnColumns: _TypeAlias = TxnColumns  # noqa: Y015
 
 @_typing.final
 class CommandCount(_message.Message):

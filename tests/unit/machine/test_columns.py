@@ -7,6 +7,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from etcd_server.api.columns import Puts, read_entry
+from etcd_server.api.encoding import message_field
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from tests.unit.machine.auth_commands import WRITE, add_role, add_user, enable
 from tests.unit.machine.machines import Lab
@@ -25,7 +26,7 @@ def plain(count: int = 8) -> list[Command]:
 
 def draw(random: Random, auth_revision: int) -> list[Command]:
     """Mostly puts of one form, and now and then one that differs."""
-    leases = random.choice(((0,), (0,), (LEASE,), (LEASE, MISSING_LEASE)))
+    leases = random.choice(((0,),) * 8 + ((LEASE,), (LEASE, MISSING_LEASE)))
     sizes = random.choice(((200,), (1, 127, 128, 16_383, 16_384), (0,)))
     commands = [
         Command(
@@ -78,7 +79,7 @@ def test_columns_have_the_effect_of_their_commands(tmp_path: Path, has_users: bo
         found = together.apply(together.applied_index + 1, 1, read if isinstance(read, Puts) else commands)
         expected = [outcome for command in commands for outcome in labs[1].apply(command)]
         assert list(map(repr, found)) == list(map(repr, expected))
-    assert 50 < as_columns < 100 and together.revision > 1000
+    assert 40 < as_columns < 100 and together.revision > 1000
     tables = ("revisions", "current", "history")
     assert labs[0].content(tables) == labs[1].content(tables)
     changes = [[(main, list(events)) for main, events in one.take_changes()] for one in (together, alone)]
@@ -101,7 +102,18 @@ def test_columns_know_each_kind_of_command_and_each_field_of_a_put() -> None:
     columns = command_pb2.PutColumns
     others = numbers(columns.Commands.DESCRIPTOR.oneofs_by_name["other"].fields)
     assert {"put": 1, **others} == numbers(Command.DESCRIPTOR.oneofs_by_name["kind"].fields)
+    operations = numbers(command_pb2.TxnColumns.Operations.DESCRIPTOR.fields)
+    assert operations == numbers(rpc_pb2.RequestOp.DESCRIPTOR.fields)
     assert numbers(columns.Put.DESCRIPTOR.fields) == numbers(rpc_pb2.PutRequest.DESCRIPTOR.fields)
+
+
+@pytest.mark.parametrize("packed", [bytes([LEASE] * 8), b"\x80"])
+def test_a_lease_of_the_wrong_wire_type_stays_an_unknown_field(packed: bytes) -> None:
+    """Protobuf keeps such a field of a client's put. A list of numbers would take it for packed elements."""
+    commands = plain()
+    commands[3].put.MergeFromString(message_field(3, packed))
+    read = read_entry(entry(commands))
+    assert isinstance(read, Puts) and read.keys == [command.put.key for command in commands]
 
 
 def test_a_command_of_an_unknown_kind_is_not_skipped() -> None:
@@ -120,4 +132,4 @@ def test_damaged_data_are_read_as_columns_only_if_they_are_a_batch_of_as_many_pu
         except DecodeError:
             continue
         if isinstance(read, Puts):
-            assert len(read.keys) == len(read.values) == len(read.leases) == len(read.commands())
+            assert len(read.keys) == len(read.values) == len(read.commands())

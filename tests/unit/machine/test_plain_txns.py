@@ -26,9 +26,10 @@ def draw_compare(random: Random) -> rpc_pb2.Compare:
 
 def draw_branch(random: Random) -> list[rpc_pb2.RequestOp]:
     branch = []
+    sizes, leases = random.choice(((0, 1, 200), (1, 200), (0,))), random.choice(((0, LEASE), (0,), (0,)))
     for key in random.sample(KEYS, random.choice((0, 1, 1, 1, 3, 17))):
         rare = (delete(key), read(key), put(key, prev_kv=True), put(key, lease=MISSING_LEASE))
-        usual = put(key, b"1" * random.choice((0, 1, 200)), lease=random.choice((0, LEASE)))
+        usual = put(key, b"1" * random.choice(sizes), lease=random.choice(leases))
         branch.append(random.choice(rare) if random.random() < 0.03 else usual)
     return branch
 

@@ -9,6 +9,8 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.txn import MAX_NESTED, check_txn, contains_put
 from tests.unit.machine.operations import delete, nested, put, read, txn, when
 
+THREE_PUTS = [put(key, b"1") for key in (b"a", b"b", b"c")]
+"""With one more operation they are read as columns."""
 NO_KEY = rpc_pb2.Compare(target=rpc_pb2.Compare.VERSION)
 
 
@@ -36,6 +38,9 @@ def test_allowed(request_: rpc_pb2.TxnRequest) -> None:
     [
         txn(then=[put(b"a"), put(b"a")]),
         txn(otherwise=[put(b"a"), put(b"a")]),
+        txn(then=[*THREE_PUTS, put(b"a")]),
+        txn(then=[*THREE_PUTS, put(b"d"), delete(b"a")]),
+        txn(then=[*THREE_PUTS, put(b"d")], otherwise=[put(b"a"), put(b"a")]),
         txn(then=[put(b"a"), delete(b"a")]),
         txn(then=[delete(b"a", b"d"), put(b"c")]),
         txn(then=[put(b"c"), delete(b"a", b"d")]),
@@ -64,6 +69,9 @@ def test_the_same_key_twice_on_one_path(request_: rpc_pb2.TxnRequest) -> None:
         (txn(then=[rpc_pb2.RequestOp()]), errors.KeyNotFound),
         (txn(then=[put(b"a", b"1", ignore_value=True)]), errors.ValueProvided),
         (txn(then=[put(b"a", lease=1, ignore_lease=True)]), errors.LeaseProvided),
+        (txn(then=[*THREE_PUTS, put(b"")]), errors.KeyNotProvided),
+        (txn(then=[*THREE_PUTS, rpc_pb2.RequestOp()]), errors.KeyNotFound),
+        (txn(then=[*THREE_PUTS, put(b"d", b"1", ignore_value=True)]), errors.ValueProvided),
         (txn(then=[read(b"a", sort_order=9)]), errors.InvalidSortOption),
         (txn(then=[read(b"a", sort_target=9)]), errors.InvalidSortOption),
         # The first error is returned: the number of operations, then the operations, then duplicates.
