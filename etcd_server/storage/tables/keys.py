@@ -38,10 +38,11 @@ _LARGEST_MAIN_REVISION = (1 << 39) - 2
 # Statements that run for each request.
 _CURRENT = "SELECT revision, create_revision, version, lease FROM current WHERE key = ?"
 _GROUP_KEYS = 32
-_CURRENT_OF_GROUP = (
-    "SELECT key, revision, create_revision, version, lease"
-    f" FROM (VALUES {', '.join(['(?)'] * _GROUP_KEYS)}) CROSS JOIN current ON key = column1"
-)
+_CURRENT_OF_GROUP = {
+    keys: "SELECT key, revision, create_revision, version, lease"
+    f" FROM (VALUES {', '.join(['(?)'] * keys)}) CROSS JOIN current ON key = column1"
+    for keys in range(1, _GROUP_KEYS + 1)
+}
 _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
 _INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", columns=4)
@@ -262,13 +263,10 @@ class KeyTables:
         """The rows of those keys that are live. One statement finds a group of keys, because starting a
         statement takes longer than finding a key."""
         find, found = self._find_current, {}
-        grouped = len(keys) - len(keys) % _GROUP_KEYS
-        for start in range(0, grouped, _GROUP_KEYS):
-            for row in find(_CURRENT_OF_GROUP, keys[start : start + _GROUP_KEYS]):
+        for start in range(0, len(keys), _GROUP_KEYS):
+            group = keys[start : start + _GROUP_KEYS]
+            for row in find(_CURRENT_OF_GROUP[len(group)], group):
                 found[row[0]] = row[1:]
-        for key in keys[grouped:]:
-            if (row := find(_CURRENT, (key,)).get) is not None:
-                found[key] = row
         return found
 
     def latest(self, key: bytes) -> bytes | None:
@@ -316,8 +314,8 @@ class KeyTables:
         return count, fields
 
     def select(self, low: bytes, high: bytes | None, selection: Selection) -> list[bytes]:
-        """The selected key-values, serialised, in the selection's order."""
-        return [row[2] for row in self._execute(*self._selecting(low, high, selection))]
+        """The selected key-values, serialised, in the selection's order. Raises ReadTooLong."""
+        return [row[2] for row in self.limit.rows(self._execute, *self._selecting(low, high, selection), 2)]
 
     @staticmethod
     def _selecting(low: bytes, high: bytes | None, selection: Selection) -> tuple[str, dict[str, Any]]:

@@ -121,8 +121,9 @@ def test_a_read_by_another_thread_returns_committed_data_with_its_revision(
             rpc_pb2.RangeRequest(key=b"k", range_end=b"l", limit=1, sort_target="MOD", sort_order="DESCEND"),
         ),
         ([b"v"] * 5_000, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", min_mod_revision=9_999)),
+        ([bytes(500_000)] * 10, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", limit=9)),
     ],
-    ids=["rows", "bytes", "count", "sorted", "filtered"],
+    ids=["rows", "bytes", "count", "sorted", "filtered", "bytes of a page"],
 )
 def test_a_limit_ends_only_the_long_read(
     database: StateDatabase, values: list[bytes], request_: rpc_pb2.RangeRequest
