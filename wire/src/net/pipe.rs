@@ -34,6 +34,8 @@ struct State {
     received: bool,
     /// Bytes passed to the library since the task was last woken.
     turn_bytes: usize,
+    /// The same for the bytes that `h2` has written.
+    turn_out_bytes: usize,
     failed: bool,
 }
 
@@ -59,7 +61,7 @@ pub struct Activity {
 impl Pipe {
     /// Buffered bytes above which writes of the library are refused.
     const MAX_OUT_BYTES: usize = 262_144;
-    /// Limit of bytes read in one turn of the task.
+    /// Limit of bytes read in one turn of the task, and of those written.
     const MAX_TURN_BYTES: usize = 262_144;
     /// A shorter answer of HTTP/1.1 is joined, because `send` costs less than `writev`.
     const MAX_JOINED_BYTES: usize = 1024;
@@ -79,6 +81,7 @@ impl Pipe {
             write_blocked: false,
             received: false,
             turn_bytes: 0,
+            turn_out_bytes: 0,
             failed: false,
         };
         Arc::new(Pipe { shared, http2, state: Mutex::new(state) })
@@ -96,7 +99,7 @@ impl Pipe {
     /// Begins a turn of the task, and sets the waker that the socket wakes.
     pub fn set_waker(&self, waker: &Waker) {
         let mut state = self.lock();
-        state.turn_bytes = 0;
+        (state.turn_bytes, state.turn_out_bytes) = (0, 0);
         if !state.waker.will_wake(waker) {
             state.waker = waker.clone();
         }
@@ -131,7 +134,8 @@ impl Pipe {
     pub fn flush(&self) -> bool {
         let mut state = self.lock();
         let unfinished = state.poll_out().is_pending();
-        !unfinished && !state.failed && std::mem::take(&mut state.write_blocked)
+        let has_turn = state.turn_out_bytes < Pipe::MAX_TURN_BYTES;
+        !unfinished && !state.failed && has_turn && std::mem::take(&mut state.write_blocked)
     }
 
     /// Appends a final frame, unless the library is in the middle of writing one.
@@ -262,6 +266,12 @@ impl AsyncWrite for PipeEnd {
             let State { socket, waker, .. } = &mut *state;
             return Pin::new(socket).poll_write(&mut Context::from_waker(waker), buf);
         }
+        if state.turn_out_bytes >= Pipe::MAX_TURN_BYTES {
+            // Let other tasks run: a response of 5 MB would delay all others for 2 ms.
+            state.write_blocked = true;
+            state.waker.wake_by_ref();
+            return Poll::Pending;
+        }
         if state.out.len() >= Pipe::MAX_OUT_BYTES {
             if let Poll::Ready(Err(error)) = state.poll_out() {
                 return Poll::Ready(Err(error));
@@ -271,6 +281,7 @@ impl AsyncWrite for PipeEnd {
                 return Poll::Pending;
             }
         }
+        state.turn_out_bytes += buf.len();
         state.sent.scan(buf);
         state.out.extend_from_slice(buf);
         Poll::Ready(Ok(buf.len()))
