@@ -1,4 +1,4 @@
-"""The thread that appends to the raft log, so that the loop never waits for a disk."""
+"""The thread that appends to the raft log, so that the loop never waits for a slow disk."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import TypeVar
 
 from etcd_server.raft.messages import Entry, HardState, Ready
 from etcd_server.runtime.reports import DiskState, Persisted, Post, start_thread
@@ -14,10 +15,12 @@ from etcd_server.storage.errors import DiskFailed, DiskFull
 from etcd_server.storage.raftlog import RaftLog
 
 RETRY_FULL_DISK_S = 0.5
-QUICK_S = 0.001
-"""While writes take less than this, a single client's write is made by the loop itself."""
+QUICK_S = 0.002
+"""While writes take less than this, the loop makes a write itself if it has nothing else to do."""
 UNCHECKED_BYTES = 1024 * 1024
 """The free space is checked each time this much has been written to the log."""
+
+T = TypeVar("T")
 
 
 class LogWriter:
@@ -49,21 +52,36 @@ class LogWriter:
         self._stopping = threading.Event()
         self._thread = start_thread("log-writer", self._run, post)
 
-    def append(self, readies: Sequence[Ready], *, alone: bool) -> int:
-        """Write these to the log. Returns the number of the last one if it is on disk already; otherwise 0,
-        and `Persisted` is posted when it is.
-
-        alone: only one client is waiting. Then, while the disk is fast, the calling thread writes: handing
-        over to the log writer and back would add about half of a sync to that client's latency.
-        """
-        if alone and self._queued == self._finished and self._typical_s < QUICK_S:
-            return self._write(readies, wait_for_space=False)
-        self._enqueue(readies)
-        return 0
-
-    def _enqueue(self, readies: Sequence[Ready]) -> None:
+    def append(self, readies: Sequence[Ready]) -> None:
+        """Let the thread write these to the log; `Persisted` is posted when they are on disk."""
         self._queued += 1
         self._queue.put(readies)
+
+    @property
+    def is_quick(self) -> bool:
+        """Whether `append_here` may be called: the thread is idle, and the disk has been fast."""
+        return self._queued == self._finished and self._typical_s < QUICK_S
+
+    def append_here(self, readies: Sequence[Ready], meanwhile: Callable[[], T]) -> T | None:
+        """Write in the calling thread, and call `meanwhile` while the disk works. Returns its result when the
+        entries are on disk; None if the disk is full, which leaves them to `append`. Raises StorageError.
+
+        Handing over to the thread and back would add about half of a sync to the latency.
+        """
+        hard_state, entries = _merged(readies)
+        started_s = time.monotonic()
+        try:
+            self._log.write(hard_state, entries)
+        except DiskFull:
+            self._post(DiskState("log", full=True))
+            self.append(readies)
+            return None
+        paused_s = time.monotonic()
+        result = meanwhile()
+        started_s += time.monotonic() - paused_s
+        self._log.sync()
+        self._record(started_s, entries)
+        return result
 
     def finish(self, timeout_s: float) -> None:
         """Wait until everything queued is on disk. Raises DiskFailed after `timeout_s`."""
@@ -92,31 +110,27 @@ class LogWriter:
                 is_stopping |= item is None
                 if item is not None and not isinstance(item, threading.Event):
                     readies.extend(item)
-            if readies and (number := self._write(readies, wait_for_space=True)):
-                self._post(Persisted(number))
+            if readies and self._write(readies):
+                self._post(Persisted(readies[-1].number))
             self._finished += len(taken)
             for item in taken:
                 if isinstance(item, threading.Event):
                     item.set()
 
-    def _write(self, readies: Sequence[Ready], *, wait_for_space: bool) -> int:
-        """Append to the log; returns the number of the last Ready, or 0 if it is not written yet.
-
-        wait_for_space: on a full disk, retry until there is space or the member stops. Otherwise leave the
-        retries to the thread.
-        """
-        hard_state = next((r.hard_state for r in reversed(readies) if r.hard_state is not None), None)
-        entries = [entry for ready in readies for entry in ready.entries]
+    def _write(self, readies: Sequence[Ready]) -> bool:
+        """Append to the log, and retry on a full disk. Returns False if the member stops meanwhile."""
+        hard_state, entries = _merged(readies)
         started_s = time.monotonic()
         try:
             self._log.append(hard_state, entries)
         except DiskFull:
             self._post(DiskState("log", full=True))
-            if not wait_for_space:
-                self._enqueue(readies)
-                return 0
             if not self._retry_until_there_is_space(hard_state, entries):
-                return 0
+                return False
+        self._record(started_s, entries)
+        return True
+
+    def _record(self, started_s: float, entries: Sequence[Entry]) -> None:
         took_s = time.monotonic() - started_s
         self._typical_s += (took_s - self._typical_s) / 8
         size_bytes = sum([len(entry.data) for entry in entries])
@@ -125,7 +139,6 @@ class LogWriter:
         if self._unchecked_bytes >= UNCHECKED_BYTES:
             self._unchecked_bytes = 0
             self._check_free_space()
-        return readies[-1].number
 
     def _retry_until_there_is_space(self, hard_state: HardState | None, entries: Sequence[Entry]) -> bool:
         while not self._stopping.wait(RETRY_FULL_DISK_S):
@@ -134,3 +147,13 @@ class LogWriter:
                 self._post(DiskState("log", full=False))
                 return True
         return False
+
+
+def _merged(readies: Sequence[Ready]) -> tuple[HardState | None, list[Entry]]:
+    """The latest hard state, and all entries."""
+    hard_state = None
+    entries: list[Entry] = []
+    for ready in readies:
+        hard_state = ready.hard_state or hard_state
+        entries += ready.entries
+    return hard_state, entries

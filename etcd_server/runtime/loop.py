@@ -156,17 +156,18 @@ class Loop:
                     return self._stop()
 
     def _is_alone(self, effects: Effects) -> bool:
-        """Whether a single client is waiting in the cluster.
+        """Whether the loop has nothing to do until the entries of this turn are on disk.
 
-        On its own member, its call is the only one. The plain sets of the v2 API count as one, because they
-        are one call, and faster without the log writer. Another member can only judge by the size of the
-        entries. A client that receives a snapshot or a long read does not count: it can wait for a write.
+        So it is if all open calls wait for changes. Watches, snapshots and long reads do not count: they can
+        wait for a write. A member without calls can only judge by the size of the entries.
         """
-        open_calls = (
-            self._transport.open_calls - self._exchange.running_backups - len(self._engine.core.reading)
-        )
-        if open_calls > 0 or not effects.persist:
-            return open_calls == 1
+        if not effects.persist:
+            return False
+        engine = self._engine
+        patient_calls = engine.hub.stream_count + len(engine.core.reading) + self._exchange.running_backups
+        open_calls = self._transport.open_calls - patient_calls
+        if open_calls > 0:
+            return open_calls == 1 or open_calls == len(engine.core.proposals)
         return _is_short(effects)
 
     def _gather(self, wait_s: float) -> tuple[Batch, float]:
@@ -253,14 +254,11 @@ class Loop:
             self._links.distrust(message, reason)
         self._again_within_s = 0.0 if effects.more_work else effects.again_within_s
         self._acknowledgements_can_wait = effects.acknowledgements_can_wait
-        number = 0
+        writes_itself = alone and self._writer.is_quick
         if effects.install is not None:
             self._exchange.install(effects.install, effects)
-        elif effects.persist:
-            self._transport.expect_answer(False)
-            number = self._writer.append(effects.persist, alone=alone)
-            if number and not self._links.size and _is_short(effects):
-                self._transport.expect_answer(True)  # The only member commits what it has synced.
+        elif effects.persist and not writes_itself:
+            self._writer.append(effects.persist)
         self._transport.perform(effects)
         self._exchange.perform(effects)
         if effects.long_reads:
@@ -277,8 +275,18 @@ class Loop:
             self._checkpoint_wal()
         if effects.install is not None:
             self._perform(self._engine.handle(Batch(restored=True), time.monotonic()))
-        elif number:
-            self._perform(self._engine.persisted(number, time.monotonic(), effects))
+        elif writes_itself:
+            self._write(effects)
+
+    def _write(self, effects: Effects) -> None:
+        """Append to the log in this thread. The engine handles the completed write while the disk is still
+        working, and its effects wait for the sync (docs/adr/0004-one-client-at-a-time.md)."""
+        number = effects.persist[-1].number
+        following = self._writer.append_here(
+            effects.persist, lambda: self._engine.persisted(number, time.monotonic(), effects)
+        )
+        if following is not None:
+            self._perform(following)
 
     def _checkpoint_wal(self) -> None:
         """Checkpoint the journal of state.db after a commit.

@@ -33,7 +33,7 @@ def open_archive(
         config.archive_dir,
         directory.raft_log_path,
         Times(raft_log.last_index(), int(directory.log_written_s * 1000)),
-        lambda: machine.applied_index,
+        lambda: raft_log.synced_part(machine.applied_index),
         lambda: core.leader_id != 0,
         snapshot_worker,
         snapshot_worker.post,

@@ -215,9 +215,6 @@ class Wire:
         answers. None is given before the first call."""
     def take_repeated(self) -> int:
         """The number of kept answers that were given since the last call."""
-    def expect_answer(self, is_soon: bool) -> None:
-        """A hint for a single client's latency. True: an answer follows within microseconds, so the thread of
-        the sockets wakes up now. False: none does, so that thread need not stay awake."""
     def open_link(
         self, link: int, urls: list[str], headers: list[tuple[str, str]], queue_bytes: int = 67_108_864
     ) -> None:

@@ -134,8 +134,6 @@ class Transport:
             max_message_bytes=max_request_bytes + MESSAGE_OVERHEAD_BYTES,
             **limits,
         )
-        self.expect_answer = self._wire.expect_answer
-        """Wakes the thread of the sockets ahead of an answer, or lets it sleep."""
         self.keep_answers, self.revise_answers = self._wire.keep_answers, self._wire.revise_answers
         self.take_repeated = self._wire.take_repeated
         """These three are about the answers that the wire repeats itself."""

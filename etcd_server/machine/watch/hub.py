@@ -116,6 +116,11 @@ class WatchHub:
 
     # --- streams --------------------------------------------------------------------------------------
 
+    @property
+    def stream_count(self) -> int:
+        """The number of Watch calls."""
+        return len(self._streams)
+
     def open_stream(self, stream_id: int) -> None:
         """A Watch call has begun."""
         self._streams[stream_id] = Stream(stream_id)

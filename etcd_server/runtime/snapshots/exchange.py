@@ -80,7 +80,7 @@ class SnapshotExchange:
         readies, stands_for = effects.persist, received.snapshot
         at = next(position for position, ready in enumerate(readies) if ready.snapshot is not None)
         if at:
-            self._writer.append(readies[:at], alone=False)
+            self._writer.append(readies[:at])
         self._writer.finish(LONGEST_WRITE_S)
         plan = Plan(received.path, stands_for.index, stands_for.term, readies[at].hard_state)
         with (
@@ -90,7 +90,7 @@ class SnapshotExchange:
             self._backups.state_closed(),
         ):
             self._installation.install(plan, self._database)
-        self._writer.append(readies[at:], alone=False)
+        self._writer.append(readies[at:])
         self._files.installed(received)
         log.info(
             "applied snapshot",

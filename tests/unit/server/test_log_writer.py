@@ -29,6 +29,7 @@ class Log:
         self.open.set()
         self.entered = threading.Event()
         self.errors: list[Exception] = []
+        self.is_synced = True
 
     def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         self.entered.set()
@@ -37,6 +38,13 @@ class Log:
             raise self.errors.pop(0)
         self.indexes += [entry.index for entry in entries]
         self.threads.append(threading.current_thread().name)
+
+    def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        self.append(hard_state, entries)
+        self.is_synced = False
+
+    def sync(self) -> None:
+        self.is_synced = True
 
 
 class World:
@@ -50,6 +58,13 @@ class World:
         with self._changed:
             self.news.append(news)
             self._changed.notify_all()
+
+    def append(self, number: int, *, alone: bool) -> bool:
+        """As the loop; returns whether the calling thread has written."""
+        if alone and self.writer.is_quick:
+            return self.writer.append_here([ready(number)], lambda: True) or False
+        self.writer.append([ready(number)])
+        return False
 
     def wait(self, news: object) -> None:
         with self._changed:
@@ -69,17 +84,19 @@ def ready(number: int) -> Ready:
 
 
 def test_a_lone_write_is_done_by_the_calling_thread(world: World) -> None:
-    assert world.writer.append([ready(1)], alone=True) == 1
+    assert world.writer.is_quick
+    meanwhile = world.writer.append_here([ready(1)], lambda: (world.log.indexes[:], world.log.is_synced))
+    assert meanwhile == ([1], False) and world.log.is_synced
     assert world.log.threads == [threading.current_thread().name]
-    assert world.writer.append([ready(2)], alone=False) == 0
+    assert not world.append(2, alone=False)
     world.wait(Persisted(2))
     assert world.log.threads[1] == "log-writer"
 
 
 def test_entries_are_written_in_order_while_the_thread_is_busy(world: World) -> None:
     world.log.open.clear()
-    assert world.writer.append([ready(1)], alone=False) == 0
-    assert world.writer.append([ready(2)], alone=True) == 0
+    assert not world.append(1, alone=False)
+    assert not world.append(2, alone=True)
     world.log.open.set()
     world.wait(Persisted(2))
     assert world.log.indexes == [1, 2]
@@ -87,16 +104,16 @@ def test_entries_are_written_in_order_while_the_thread_is_busy(world: World) -> 
 
 def test_the_order_does_not_depend_on_the_timing(world: World) -> None:
     for number in range(1, 3_001):
-        world.writer.append([ready(number)], alone=number % 3 == 0)
+        world.append(number, alone=number % 3 == 0)
     world.writer.close(WAIT_S)
     assert world.log.indexes == [*range(1, 3_001)]
 
 
 def test_close_is_quick_while_writes_are_pending(world: World) -> None:
     world.log.open.clear()
-    world.writer.append([ready(1)], alone=False)
+    world.append(1, alone=False)
     assert world.log.entered.wait(WAIT_S)
-    world.writer.append([ready(2)], alone=False)
+    world.append(2, alone=False)
     begun_s = time.monotonic()
     threading.Timer(0.1, world.log.open.set).start()
     world.writer.close(WAIT_S)
@@ -107,8 +124,8 @@ def test_close_is_quick_while_writes_are_pending(world: World) -> None:
 @pytest.mark.parametrize("alone", [False, True])
 def test_a_full_disk_delays_the_write(world: World, alone: bool) -> None:
     world.log.errors = [DiskFull("full"), DiskFull("full")]
-    assert world.writer.append([ready(1)], alone=alone) == 0
-    assert world.writer.append([ready(2)], alone=True) == 0
+    assert not world.append(1, alone=alone)
+    assert not world.append(2, alone=True)
     world.wait(DiskState("log", full=False))
     world.wait(Persisted(2))
     assert world.log.indexes == [1, 2]
@@ -118,5 +135,5 @@ def test_a_full_disk_delays_the_write(world: World, alone: bool) -> None:
 def test_a_failure_is_reported(world: World) -> None:
     error = SyncFailed("the disk failed to sync")
     world.log.errors = [error]
-    world.writer.append([ready(1)], alone=False)
+    world.append(1, alone=False)
     world.wait(Failed(error))

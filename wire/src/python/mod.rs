@@ -117,6 +117,9 @@ impl Wire {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(worker_threads)
             .thread_name("wire")
+            // Look for other work more often than by default: a turn of a connection can take 100 µs.
+            .event_interval(8)
+            .global_queue_interval(8)
             .enable_all()
             .build()
             .map_err(|error| {
@@ -285,10 +288,6 @@ impl Wire {
 
     fn take_repeated(&self) -> u64 {
         self.shared.kept.take_repeated()
-    }
-
-    fn expect_answer(&self, is_soon: bool) {
-        self.shared.busy_poll.record(usize::from(is_soon));
     }
 
     #[pyo3(signature = (link, urls, headers, queue_bytes = 67_108_864))]
