@@ -18,7 +18,7 @@ from functools import partial
 from etcd_server.api.errors import Internal
 from etcd_server.machine import reading
 from etcd_server.machine.reading import LongOutcome, LongRead
-from etcd_server.runtime.allocator import release_memory
+from etcd_server.runtime.allocator import keep_memory_for_reads, release_memory
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.services.turn.state import Guard
 from etcd_server.storage.reading import StateReader
@@ -93,6 +93,7 @@ class Reader:
         while (job := self._next_job(has_read=has_read)) is not None:
             done = job(self)
             if has_read := isinstance(done, LongReadDone):
+                keep_memory_for_reads()
                 pool.untaken.acquire()
             pool.post(done)
             del job, done  # They may be large, and the next job may come much later.
