@@ -1,9 +1,10 @@
-//! A loadable extension of SQLite: an aggregate that joins rows to protobuf, and a VFS that coalesces writes.
+//! A loadable extension of SQLite: an aggregate that joins rows to protobuf, CRC-32, and a VFS that coalesces writes.
 //!
 //! The extension links no SQLite: it uses that of the connection, because two copies in one process would break
 //! each other's file locks. It knows no table and no rule of etcd. `etcd_server/storage/extensions/rows.py` loads it.
 
 mod aggregate;
+mod checksum;
 mod coalesce;
 #[allow(unsafe_code)]
 mod vfs;
@@ -16,6 +17,7 @@ use rusqlite::{Connection, Result, ffi};
 fn register(connection: Connection) -> Result<bool> {
     vfs::register()?;
     aggregate::register(&connection)?;
+    checksum::register(&connection)?;
     Ok(true)
 }
 

@@ -1,5 +1,6 @@
-"""The aggregate of the crate `rows/` returns what its twin in Python, `repeated_field`, does."""
+"""The functions of the crate `rows/` return what their twins in Python, `repeated_field` and `crc32`, do."""
 
+import zlib
 from pathlib import Path
 from random import Random
 
@@ -46,6 +47,13 @@ def test_it_equals_its_twin_up_to_the_most_bytes(
     else:
         with pytest.raises(apsw.TooBigError):
             joined(connection, number, [*messages], most_bytes)
+
+
+@settings(max_examples=100, deadline=None)
+@given(size=SIZES, start=st.integers(0, (1 << 32) - 1))
+def test_the_checksum_is_that_of_zlib(connection: apsw.Connection, size: int, start: int) -> None:
+    data = Random(start).randbytes(size)
+    assert connection.execute("SELECT crc32(?, ?)", (data, start)).get == zlib.crc32(data, start)
 
 
 @pytest.mark.parametrize("wrong", [None, "text", -1, 1.5, 1 << 40])

@@ -39,7 +39,9 @@ class Writeback:
             raise self._failed(error.errno or errno.EIO) from error
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:  # A second call must not close another file that has got the number.
+            os.close(descriptor)
 
     def _failed(self, number: int) -> SyncFailed:
         reason = os.strerror(number)

@@ -1,8 +1,8 @@
-"""Loads the SQLite extension of the crate `rows/`, which has an aggregate and a VFS.
+"""Loads the SQLite extension of the crate `rows/`, which has two functions and a VFS.
 
 The aggregate `repeated_field` joins the rows of a range in one call, without the interpreter lock and without
-an object for each row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
-(docs/adr/0022-coalesced-writes.md).
+an object for each row (docs/adr/0016-speed.md). `crc32` is that of zlib, but faster. The VFS writes adjacent
+pages with one system call (docs/adr/0022-coalesced-writes.md).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def coalesce_next_checkpoint(connection: apsw.Connection) -> None:
 
 
 def load_extension(connection: apsw.Connection) -> None:
-    """Add the aggregate to a connection that has no running statement. Raises StorageError."""
+    """Add the functions to a connection that has no running statement. Raises StorageError."""
     # This option, unlike `enable_load_extension`, does not let statements load libraries.
     connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 1)
     try:
