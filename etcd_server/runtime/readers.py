@@ -63,6 +63,7 @@ class Reader:
         self._pool = pool
         self.jobs = jobs
         self._state: StateReader | None = None
+        self._keeps_memory = False
         self.using_state = threading.Lock()
         self.thread = start_thread(name, self._run, pool.post)
 
@@ -79,20 +80,21 @@ class Reader:
                 self._state = StateReader.open(self._pool.path)
             return reading.answer(self._state, request)
 
-    def _next_job(self, *, has_read: bool) -> Callable[[Reader], object] | None:
+    def _next_job(self) -> Callable[[Reader], object] | None:
         """Wait for a job. If reads have ended, return the memory of their responses meanwhile."""
-        if has_read:
+        if self._keeps_memory:
             with suppress(queue.Empty):
                 return self.jobs.get(timeout=IDLE_S)
+            self._keeps_memory = False
             release_memory()
         return self.jobs.get()
 
     def _run(self) -> None:
         pool = self._pool
-        has_read = False
-        while (job := self._next_job(has_read=has_read)) is not None:
+        while (job := self._next_job()) is not None:
             done = job(self)
-            if has_read := isinstance(done, LongReadDone):
+            if isinstance(done, LongReadDone):
+                self._keeps_memory = True
                 keep_memory_for_reads()
                 pool.untaken.acquire()
             pool.post(done)

@@ -6,7 +6,10 @@ import subprocess
 import sys
 from unittest.mock import Mock
 
+import pytest
+
 from etcd_server.interchange import pacing
+from etcd_server.raft.messages import Ready
 from etcd_server.runtime.loop import Loop
 from etcd_server.runtime.snapshots import backups
 from etcd_server.services.turn.events import Effects
@@ -40,10 +43,23 @@ def test_the_parts_grow_with_the_turns_of_the_loop() -> None:
     assert backups.part_bytes(3600.0) == backups.LARGEST_PART_BYTES
 
 
-def test_a_snapshot_or_a_long_read_does_not_count_as_a_second_client() -> None:
-    loop = Mock(**{"_transport.open_calls": 2, "_exchange.running_backups": 1, "_engine.core.reading": {}})
-    assert Loop._is_alone(loop, Effects())
-    loop._exchange.running_backups = 0
-    assert not Loop._is_alone(loop, Effects())
-    loop._engine.core.reading = {7: None}
-    assert Loop._is_alone(loop, Effects())
+@pytest.mark.parametrize(
+    ("others", "is_alone"),
+    [
+        ({}, False),
+        ({"_exchange.running_backups": 1}, True),
+        ({"_engine.core.reading": {7: None}}, True),
+        ({"_engine.hub.stream_count": 1}, True),
+        ({"_engine.core.proposals": ["first", "second"]}, True),
+    ],
+    ids=["read", "snapshot", "long read", "watch", "change"],
+)
+def test_which_second_call_can_wait_for_a_write(others: dict[str, object], is_alone: bool) -> None:
+    one_change = {
+        "_transport.open_calls": 2,
+        "_exchange.running_backups": 0,
+        "_engine.core.reading": {},
+        "_engine.hub.stream_count": 0,
+        "_engine.core.proposals": ["first"],
+    }
+    assert Loop._is_alone(Mock(**one_change | others), Effects(persist=[Ready(1)])) is is_alone
