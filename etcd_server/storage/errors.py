@@ -75,6 +75,11 @@ def damaged(path: str, what: str) -> DamagedFile:
     )
 
 
+def sync_failed(path: str, reason: object) -> SyncFailed:
+    """The error for a failed sync of the file at `path`."""
+    return SyncFailed(f"{path}: the disk failed to sync ({reason}); check it before starting again")
+
+
 def translate(error: apsw.Error, path: str) -> StorageError:
     """Translate an error of SQLite about the file at `path`."""
     code: int = getattr(error, "extendedresult", apsw.SQLITE_ERROR)
@@ -85,7 +90,7 @@ def translate(error: apsw.Error, path: str) -> StorageError:
     if isinstance(error, apsw.CorruptError | apsw.NotADBError) or code in _DAMAGE:
         return damaged(path, str(error))
     if code in _SYNC_FAILURES:
-        return SyncFailed(f"{path}: the disk failed to sync ({error}); check it before starting again")
+        return sync_failed(path, error)
     if isinstance(error, apsw.BusyError | apsw.LockedError):
         return DirectoryInUse(f"{path}: another process holds a lock on the file ({error})")
     return DiskFailed(f"{path}: {error}; check the disk and its permissions before starting again")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from etcd_server.storage.errors import DiskFailed, DiskFull, SyncFailed
+from etcd_server.storage.errors import DiskFailed, DiskFull, sync_failed
 
 _CHUNK_SIZE_BYTES = 1 << 20
 
@@ -97,9 +97,7 @@ def _sync(path: str, descriptor: int) -> None:
     try:
         os.fsync(descriptor)
     except OSError as error:
-        raise SyncFailed(
-            f"{path}: the disk failed to sync ({error.strerror}); check it before starting again"
-        ) from error
+        raise sync_failed(path, error.strerror) from error
 
 
 @contextmanager

@@ -7,7 +7,7 @@ import errno
 import os
 
 from etcd_server.storage.directory.filesystem import failures_of
-from etcd_server.storage.errors import SyncFailed
+from etcd_server.storage.errors import sync_failed
 
 _SYNC_FILE_RANGE_WRITE = 2
 _sync_file_range = ctypes.CDLL(None, use_errno=True).sync_file_range
@@ -29,20 +29,16 @@ class Writeback:
             number = ctypes.get_errno()
             # Other errors mean that the call is not available, and `finish` then does all the work.
             if number in (errno.EIO, errno.ENOSPC):
-                raise self._failed(number)
+                raise sync_failed(self._path, os.strerror(number))
 
     def finish(self) -> None:
         """Return when all that was written to the file is on the disk. Raises SyncFailed."""
         try:
             os.fdatasync(self._descriptor)
         except OSError as error:
-            raise self._failed(error.errno or errno.EIO) from error
+            raise sync_failed(self._path, error.strerror) from error
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:  # A second call must not close another file that has got the number.
             os.close(descriptor)
-
-    def _failed(self, number: int) -> SyncFailed:
-        reason = os.strerror(number)
-        return SyncFailed(f"{self._path}: the disk failed to sync ({reason}); check it before starting again")
