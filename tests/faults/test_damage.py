@@ -219,11 +219,15 @@ def answers(calls: Calls) -> bool:
 
 
 def test_a_flipped_bit_in_an_entry_of_the_log(server: LiveServer) -> None:
-    """In the file itself, without its journal."""
+    """In the file itself, without its journal.
+
+    The value is in the last entry, and in one that has been cut, whose page may be free and still have it. So
+    all copies are damaged.
+    """
     path = server.data_dir / "raft.db"
-    data = bytearray(path.read_bytes())
-    data[data.index(value(49)[:100])] ^= 1
-    path.write_bytes(data)
+    data, intact = path.read_bytes(), value(49)
+    assert intact in data
+    path.write_bytes(data.replace(intact, bytes([intact[0] ^ 1]) + intact[1:]))
     found = server.verify()
     assert found.returncode == 1
     assert "does not match its checksum" in found.stdout
