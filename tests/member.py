@@ -132,7 +132,7 @@ class Member:
             self._persisted = ready.number
         self.answers.update((call_id, whole(answer)) for call_id, answer in effects.answers)
         for stream_id, message in effects.deliveries:
-            self.delivered.setdefault(stream_id, []).append(message)
+            self.delivered.setdefault(stream_id, []).append(whole(message))
         self.ended.update(effects.ended)
         if effects.cut_log_to:
             self.log.cut(effects.cut_log_to)

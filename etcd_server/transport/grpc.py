@@ -629,7 +629,7 @@ class Transport:
                     self.guard.caught("answer", error)
                     self._wire.send(_error_replies(reply))
 
-    def _deliver(self, deliveries: list[tuple[int, bytes]]) -> None:
+    def _deliver(self, deliveries: list[tuple[int, Response]]) -> None:
         operation, sinks, counted = _wire.DELIVER, self._sinks, self._counted
         if counted:
             self.counts.sent.update(
@@ -641,7 +641,7 @@ class Transport:
         for stream_id, message in deliveries:
             if stream_id in sinks:
                 try:
-                    sinks[stream_id].message(message)
+                    sinks[stream_id].message(whole(message))
                 except Exception as error:
                     self.guard.caught(self._open[stream_id].path, error)
                     self._end(stream_id, Internal())

@@ -345,7 +345,7 @@ class Process:
         for stream_id, data in effects.deliveries:
             stream = self.streams.get(stream_id)
             if stream is not None:
-                self.world.after(0.0005, stream.on_message, data)
+                self.world.after(0.0005, stream.on_message, whole(data))
         for stream_id, error in effects.ended:
             stream = self.streams.pop(stream_id, None)
             if stream is not None:

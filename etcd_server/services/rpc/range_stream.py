@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from etcd_server.api import errors
-from etcd_server.api.encoding import message_field
+from etcd_server.api.encoding import tag, varint
 from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine import range_stream
@@ -26,6 +26,7 @@ from etcd_server.services.turn.caller import Caller
 from etcd_server.storage.tables.limit import ReadTooLong
 
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
+_RANGE_RESPONSE = tag(1, 2)  # of RangeStreamResponse
 
 
 @dataclass(slots=True)
@@ -134,7 +135,9 @@ class RangeStreams(Service):
         stream, core = self._open[stream_id], self._core
         stream.rest = part.rest
         header = b"" if part.rest is not None else core.header(stream.revision)
-        core.turn.effects.deliveries.append((stream_id, message_field(1, header + part.fields)))
+        # The fields are not copied, because the next read waits for this turn.
+        start = _RANGE_RESPONSE + varint(len(header) + len(part.fields)) + header
+        core.turn.effects.deliveries.append((stream_id, (start, part.fields)))
         if part.rest is None:
             self._end(stream_id, None)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from math import inf
+from typing import overload
 
 from google.protobuf.message import Message as ProtoMessage
 
@@ -34,6 +35,10 @@ BackupPart = tuple[int, "bytes | EtcdError | None"]
 """(stream id, serialised message; or the end of the stream: None for status OK)."""
 
 
+@overload
+def whole(answer: Response) -> bytes: ...
+@overload
+def whole(answer: Response | EtcdError) -> bytes | EtcdError: ...
 def whole(answer: Response | EtcdError) -> bytes | EtcdError:
     """The same answer in one part."""
     return b"".join(answer) if isinstance(answer, tuple) else answer
@@ -186,7 +191,7 @@ class Effects:
     """(message, reason) of messages that violate the protocol: close the link on which they arrived."""
     answers: list[Answer] = field(default_factory=list)
     """Answers to unary calls: (call id, serialised response or error)."""
-    deliveries: list[tuple[int, bytes]] = field(default_factory=list)
+    deliveries: list[tuple[int, Response]] = field(default_factory=list)
     """Messages on streams: (stream id, serialised message), in order for each stream."""
     ended: list[tuple[int, EtcdError | None]] = field(default_factory=list)
     """Streams to end after their deliveries: (stream id, error or None for status OK)."""
