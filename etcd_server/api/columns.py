@@ -19,19 +19,25 @@ FEWEST_PUTS = 4
 """Fewer are read faster as a Batch."""
 FEWEST_BYTES = 1024
 """A shorter entry is not examined, because that would delay the put of a single client."""
-_FIRST_PUT = re.compile(rb"(\x08[\x80-\xff]*[\0-\x7f])?\x12[\x80-\xff]*[\0-\x7f]\x0a")
-"""The proposal ID, and the start of a command that is a put. Other entries need not be parsed twice."""
+_FIRST_PUT = re.compile(
+    rb"(?:\x08N)?\x12N(?:\x0a|(?P<txn>\x1aN\x12N\x12))".replace(b"N", rb"[\x80-\xff]*[\0-\x7f]")
+)
+"""The proposal ID, and the start of a put, or of a txn that begins with a put; N is a varint. Other entries
+need not be parsed twice."""
 
 
 class Puts(NamedTuple):
-    """The commands of an entry, if all are puts without options and leases. Both lists have the same length.
+    """The commands of an entry, if all are puts without options and leases, or all are txns that have nothing
+    but such puts, of different keys. `keys` and `values` have the same length.
 
-    signer: (user, auth_revision) of all of them; None if they differ. data: the entry.
+    txns: the txns; empty if the commands are puts. signer: (user, auth_revision) of all commands; None if
+    they differ. data: the entry.
     """
 
     proposal_id: int
     keys: Sequence[bytes]
     values: Sequence[bytes]
+    txns: Sequence[rpc_pb2.TxnRequest]
     signer: tuple[str, int] | None
     data: bytes
 
@@ -42,8 +48,11 @@ class Puts(NamedTuple):
 
 def read_entry(data: bytes, count: int | None = None) -> command_pb2.Batch | Puts:
     """Parse the data of a NORMAL entry. count: its number of commands, if known. Raises DecodeError."""
-    is_candidate = len(data) >= FEWEST_BYTES and _FIRST_PUT.match(data)
-    return (is_candidate and _puts(data, count)) or command_pb2.Batch.FromString(data)
+    first = len(data) >= FEWEST_BYTES and _FIRST_PUT.match(data)
+    if first and first["txn"]:
+        batch = command_pb2.Batch.FromString(data)
+        return _puts_of_txns(data, batch) or batch
+    return (first and _puts(data, count)) or command_pb2.Batch.FromString(data)
 
 
 def puts_of_success(request: rpc_pb2.TxnRequest) -> command_pb2.PutColumns.Put | None:
@@ -75,11 +84,29 @@ def _puts(data: bytes, known_count: int | None) -> Puts | None:
     commands = entry.commands
     put = commands.put
     count = len(put.key)
-    if count < FEWEST_PUTS or commands.HasField("other") or not _lines_up(put):
+    if count < FEWEST_PUTS or commands.HasField("other") or commands.HasField("txn") or not _lines_up(put):
         return None
     if (known_count or len(command_pb2.CommandCount.FromString(data).commands)) != count:
         return None
+    return Puts(entry.proposal_id, *lists(put), (), _signer(commands, count), data)
+
+
+def _puts_of_txns(data: bytes, batch: command_pb2.Batch) -> Puts | None:
+    commands = command_pb2.PutColumns.FromString(data).commands
+    txn, operations = commands.txn, commands.txn.success
+    has_others = txn.HasField("other") or operations.HasField("other") or commands.HasField("other")
+    if has_others or commands.HasField("put") or not _lines_up(operations.request_put):
+        return None
+    keys, values = lists(operations.request_put)
+    txns = [command.txn for command in batch.commands[:]]
+    sizes, different = [len(txn.success) for txn in txns], set(keys)
+    # So each txn passes `check_txn`, too.
+    if not all(sizes) or b"" in different or not sum(sizes) == len(keys) == len(different):
+        return None
+    return Puts(batch.proposal_id, keys, values, txns, _signer(commands, len(txns)), data)
+
+
+def _signer(commands: command_pb2.PutColumns.Commands, count: int) -> tuple[str, int] | None:
     users, revisions = commands.user[:], commands.auth_revision[:]
     is_of_one = len(users) == len(revisions) == count and len(set(users)) == len(set(revisions)) == 1
-    signer = (users[0], revisions[0]) if is_of_one else None
-    return Puts(entry.proposal_id, *lists(put), signer, data)
+    return (users[0], revisions[0]) if is_of_one else None

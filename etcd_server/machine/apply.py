@@ -215,6 +215,10 @@ class Machine:
         """Apply the lists at once, unless an alarm or a permission may refuse some of the puts."""
         if self.alarms or (self.auth.enabled and not self._permits(puts)):
             return self._apply_all(puts.commands())
+        if puts.txns:
+            outcomes = plain_txns.apply_columns(self._store, puts)
+            self.observer.applied("txn", puts.txns, outcomes)
+            return outcomes
         outcomes = self._store.put_all(puts.keys, puts.values, [0] * len(puts.keys), self.leases.exists)
         # The observer needs only the first request, and their number.
         first = rpc_pb2.PutRequest(key=puts.keys[0], value=puts.values[0])

@@ -31,7 +31,7 @@ Source of the behaviour: etcd server/storage/mvcc/{kvstore_txn,key_index}.go, se
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import repeat
+from itertools import islice, repeat
 from operator import itemgetter
 
 from etcd_server.api import errors
@@ -300,6 +300,42 @@ class PutRun:
             store.revision += 1
             store.changes.append((store.revision, events))
         return store.revision
+
+    def add_txns(self, keys: Sequence[bytes], values: Sequence[bytes], sizes: Sequence[int]) -> None:
+        """Add the puts of txns; then only `flush` may follow.
+
+        keys: those of the constructor, all different. sizes: the number of puts of each txn, at least 1.
+        """
+        value_sizes = list(map(len, values))
+        is_short = min(value_sizes) > 0 and max(value_sizes) < 16384 and max(map(len, keys)) < 16384
+        if is_short and not any(self.current.values()):
+            self._add_new_keys(keys, values, value_sizes, sizes)
+            return
+        puts = zip(keys, values, repeat(0))
+        for size in sizes:
+            self.add_txn(islice(puts, size))
+
+    def _add_new_keys(
+        self, keys: Sequence[bytes], values: Sequence[bytes], value_sizes: Sequence[int], sizes: Sequence[int]
+    ) -> None:
+        """What `add_txn` does for keys that are not live, as in an import, but without a loop over them."""
+        store, short, none = self._store, SHORT_VARINTS.__getitem__, repeat(0)
+        mains = range(store.revision + 1, store.revision + 1 + len(sizes))
+        packed: list[int] = []
+        creates: list[int] = []
+        middles: list[bytes] = []
+        for main, size in zip(mains, sizes, strict=True):
+            first, mod = pack(main), varint(main)
+            packed += range(first, first + size)
+            creates += [main] * size
+            middles += [_REVISIONS % (mod, mod, b"\x01")] * size
+        parts = repeat(b"\x0a"), map(short, map(len, keys)), keys, middles, map(short, value_sizes), values
+        kvs = list(map(b"".join, zip(*parts, strict=False)))
+        self._revisions += zip(packed, none, value_sizes, kvs, strict=False)
+        self._inserted += zip(keys, packed, creates, repeat(1), none, strict=False)
+        events = zip(repeat(PUT), keys, packed, kvs, none, strict=False)
+        store.changes += [(main, list(islice(events, size))) for main, size in zip(mains, sizes, strict=True)]
+        store.revision = mains[-1]
 
     def add(self, puts: Iterable[Put], step: int) -> list[Event]:
         """Add puts from the next main revision on; the caller advances the store to their last one.

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import repeat
 
 from etcd_server.api import errors
-from etcd_server.api.columns import FEWEST_PUTS, lists, puts_of_success
+from etcd_server.api.columns import FEWEST_PUTS, Puts, lists, puts_of_success
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine import txn
 from etcd_server.machine.mvcc import Outcome, Put, PutRun, Store
@@ -41,6 +41,19 @@ def apply_txns(
             outcomes.append(error)
     run.flush()
     return outcomes
+
+
+def apply_columns(store: Store, puts: Puts) -> list[Outcome]:
+    """As `apply_txns`, for an entry of txns that only put keys."""
+    sizes, first = [len(request.success) for request in puts.txns], store.revision + 1
+    run = PutRun(store, puts.keys)
+    run.add_txns(puts.keys, puts.values, sizes)
+    run.flush()
+    store.operations.txns += len(sizes)
+    return [
+        (revision, txn.response_of_puts(revision, size, succeeded=True))
+        for revision, size in enumerate(sizes, first)
+    ]
 
 
 def _of_success(request: rpc_pb2.TxnRequest, lease_exists: txn.LeaseExists) -> list[Put] | None:

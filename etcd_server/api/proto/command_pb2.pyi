@@ -268,8 +268,8 @@ class PutColumns(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
         PUT_FIELD_NUMBER: _builtins.int
-        DELETE_RANGE_FIELD_NUMBER: _builtins.int
         TXN_FIELD_NUMBER: _builtins.int
+        DELETE_RANGE_FIELD_NUMBER: _builtins.int
         COMPACTION_FIELD_NUMBER: _builtins.int
         LEASE_GRANT_FIELD_NUMBER: _builtins.int
         LEASE_REVOKE_FIELD_NUMBER: _builtins.int
@@ -281,7 +281,6 @@ class PutColumns(_message.Message):
         USER_FIELD_NUMBER: _builtins.int
         AUTH_REVISION_FIELD_NUMBER: _builtins.int
         delete_range: _builtins.bytes
-        txn: _builtins.bytes
         compaction: _builtins.bytes
         lease_grant: _builtins.bytes
         lease_revoke: _builtins.bytes
@@ -293,6 +292,8 @@ class PutColumns(_message.Message):
         @_builtins.property
         def put(self) -> Global___PutColumns.Put: ...
         @_builtins.property
+        def txn(self) -> Global___TxnColumns: ...
+        @_builtins.property
         def user(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
         @_builtins.property
         def auth_revision(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
@@ -300,8 +301,8 @@ class PutColumns(_message.Message):
             self,
             *,
             put: Global___PutColumns.Put | None = ...,
+            txn: Global___TxnColumns | None = ...,
             delete_range: _builtins.bytes = ...,
-            txn: _builtins.bytes = ...,
             compaction: _builtins.bytes = ...,
             lease_grant: _builtins.bytes = ...,
             lease_revoke: _builtins.bytes = ...,
@@ -317,7 +318,7 @@ class PutColumns(_message.Message):
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
         _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "auth_revision", b"auth_revision", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "other", b"other", "put", b"put", "txn", b"txn", "user", b"user", "v2", b"v2"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "alarm", "member_attributes", "cluster_version", "auth", "v2"]  # noqa: Y015
+        _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["delete_range", "compaction", "lease_grant", "lease_revoke", "alarm", "member_attributes", "cluster_version", "auth", "v2"]  # noqa: Y015
         _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
 
@@ -376,18 +377,26 @@ class TxnColumns(_message.Message):
         def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
 
     SUCCESS_FIELD_NUMBER: _builtins.int
+    COMPARE_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    compare: _builtins.bytes
+    failure: _builtins.bytes
     @_builtins.property
     def success(self) -> Global___TxnColumns.Operations: ...
     def __init__(
         self,
         *,
         success: Global___TxnColumns.Operations | None = ...,
+        compare: _builtins.bytes = ...,
+        failure: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["success", b"success"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "other", b"other", "success", b"success"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["success", b"success"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "other", b"other", "success", b"success"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["compare", "failure"]  # noqa: Y015
+    _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
 
 Global___TxnColumns: _TypeAlias = TxnColumns  # noqa: Y015
 

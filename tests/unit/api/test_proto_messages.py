@@ -338,11 +338,12 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         "etcdpy.PutColumns.Put: 1 repeated bytes key, 2 repeated bytes value, 3 int64 lease,"
         " 4 bool prev_kv, 5 bool ignore_value, 6 bool ignore_lease",
         "etcdpy.PutColumns.Commands: 1 etcdpy.PutColumns.Put put, 2 bytes delete_range (other),"
-        " 3 bytes txn (other), 4 bytes compaction (other), 5 bytes lease_grant (other),"
+        " 3 etcdpy.TxnColumns txn, 4 bytes compaction (other), 5 bytes lease_grant (other),"
         " 6 bytes lease_revoke (other), 7 bytes alarm (other), 8 bytes member_attributes (other),"
         " 9 bytes cluster_version (other), 10 bytes auth (other), 11 bytes v2 (other),"
         " 13 repeated string user, 14 repeated uint64 auth_revision",
-        "etcdpy.TxnColumns: 2 etcdpy.TxnColumns.Operations success",
+        "etcdpy.TxnColumns: 1 bytes compare (other), 2 etcdpy.TxnColumns.Operations success,"
+        " 3 bytes failure (other)",
         "etcdpy.TxnColumns.Operations: 1 bytes request_range (other), 2 etcdpy.PutColumns.Put request_put,"
         " 3 bytes request_delete_range (other), 4 bytes request_txn (other)",
         "etcdpy.CommandCount: 2 repeated bytes commands",

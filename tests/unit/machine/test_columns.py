@@ -1,5 +1,8 @@
 """An entry that is read as columns has the effect of its commands, one by one."""
 
+from collections.abc import Callable
+from itertools import count
+from operator import attrgetter
 from pathlib import Path
 from random import Random
 
@@ -20,11 +23,20 @@ def entry(commands: list[Command]) -> bytes:
     return command_pb2.Batch(proposal_id=5, commands=commands).SerializeToString()
 
 
-def plain(count: int = 8) -> list[Command]:
-    return [Command(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"v" * 200)) for number in range(count)]
+def plain() -> list[Command]:
+    return [Command(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"v" * 200)) for number in range(8)]
 
 
-def draw(random: Random, auth_revision: int) -> list[Command]:
+def txn_of(values: dict[bytes, bytes]) -> rpc_pb2.TxnRequest:
+    puts = [rpc_pb2.PutRequest(key=key, value=value) for key, value in values.items()]
+    return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
+
+
+def plain_txns() -> list[Command]:
+    return [Command(txn=txn_of({b"k%d%d" % (txn, put): b"v" * 90 for put in range(4)})) for txn in range(4)]
+
+
+def draw_puts(random: Random, auth_revision: int) -> list[Command]:
     """Mostly puts of one form, and now and then one that differs."""
     leases = random.choice(((0,),) * 8 + ((LEASE,), (LEASE, MISSING_LEASE)))
     sizes = random.choice(((200,), (1, 127, 128, 16_383, 16_384), (0,)))
@@ -59,8 +71,54 @@ def draw(random: Random, auth_revision: int) -> list[Command]:
     return commands
 
 
+def draw_txns(random: Random, auth_revision: int) -> list[Command]:
+    """Mostly txns that only put different keys, new or live ones, and now and then one that differs."""
+    first = random.choice((0, random.randrange(1 << 40), random.randrange(1 << 40)))
+    keys = (b"a%0100d" % number for number in count(first))
+    sizes = random.choice(((200,), (1, 127, 128, 16_383), (16_383, 16_384), (0,)))
+    commands = [
+        Command(
+            txn=txn_of({next(keys): b"v" * random.choice(sizes) for _ in range(random.randrange(1, 20))}),
+            user="writer" if auth_revision else "",
+            auth_revision=auth_revision,
+        )
+        for _ in range(random.randrange(1, 30))
+    ]
+    odd = random.choice(commands)
+    put = random.choice(odd.txn.success).request_put
+    match random.randrange(32):
+        case 0:
+            put.prev_kv = True
+        case 1:
+            put.value = b"" if put.value else b"v"
+        case 2:
+            put.lease = LEASE
+        case 3:
+            put.key = b"not permitted"
+        case 4:
+            put.key = b"a" * 16_384
+        case 5:
+            odd.user = "unknown"
+        case 6:
+            odd.txn.compare.add(key=put.key, version=1000)
+        case 7:
+            odd.txn.failure.add().request_put.key = b"not permitted"
+        case 8:
+            odd.txn.success.add().request_delete_range.key = b"a"
+        case 9:
+            odd.put.key = b"a"
+        case 10:
+            odd.delete_range.key = b"a"
+        case 11:
+            commands.append(odd)
+    return commands
+
+
 @pytest.mark.parametrize("has_users", [False, True])
-def test_columns_have_the_effect_of_their_commands(tmp_path: Path, has_users: bool) -> None:
+@pytest.mark.parametrize("draw", [draw_puts, draw_txns])
+def test_columns_have_the_effect_of_their_commands(
+    tmp_path: Path, draw: Callable[[Random, int], list[Command]], has_users: bool
+) -> None:
     random, labs = Random(1), []
     users = [*add_role("a", (WRITE, b"a", b"b")), *add_user("root", "root"), *add_user("writer", "a")]
     for name in ("together", "alone"):
@@ -84,15 +142,18 @@ def test_columns_have_the_effect_of_their_commands(tmp_path: Path, has_users: bo
     assert labs[0].content(tables) == labs[1].content(tables)
     changes = [[(main, list(events)) for main, events in one.take_changes()] for one in (together, alone)]
     assert changes[0] == changes[1]
+    counted = attrgetter("puts", "txns", "put_bytes", "keys.changed")
+    assert counted(together.operations) == counted(alone.operations)
 
 
-def test_an_alarm_refuses_columns(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commands", [plain(), plain_txns()], ids=["puts", "txns"])
+def test_an_alarm_refuses_columns(tmp_path: Path, commands: list[Command]) -> None:
     lab = Lab(tmp_path)
     lab.alarm(rpc_pb2.AlarmRequest.ACTIVATE, rpc_pb2.NOSPACE, 1)
-    read = read_entry(entry(plain()))
+    read = read_entry(entry(commands))
     assert isinstance(read, Puts)
     outcomes = lab.machine.apply(2, 1, read)
-    assert len(outcomes) == 8 and all(isinstance(outcome, Exception) for outcome in outcomes)
+    assert len(outcomes) == len(commands) and all(isinstance(outcome, Exception) for outcome in outcomes)
 
 
 def test_columns_know_each_kind_of_command_and_each_field_of_a_put() -> None:
@@ -101,9 +162,10 @@ def test_columns_know_each_kind_of_command_and_each_field_of_a_put() -> None:
 
     columns = command_pb2.PutColumns
     others = numbers(columns.Commands.DESCRIPTOR.oneofs_by_name["other"].fields)
-    assert {"put": 1, **others} == numbers(Command.DESCRIPTOR.oneofs_by_name["kind"].fields)
+    assert {"put": 1, "txn": 3, **others} == numbers(Command.DESCRIPTOR.oneofs_by_name["kind"].fields)
     operations = numbers(command_pb2.TxnColumns.Operations.DESCRIPTOR.fields)
     assert operations == numbers(rpc_pb2.RequestOp.DESCRIPTOR.fields)
+    assert numbers(command_pb2.TxnColumns.DESCRIPTOR.fields) == numbers(rpc_pb2.TxnRequest.DESCRIPTOR.fields)
     assert numbers(columns.Put.DESCRIPTOR.fields) == numbers(rpc_pb2.PutRequest.DESCRIPTOR.fields)
 
 
@@ -116,8 +178,38 @@ def test_a_lease_of_the_wrong_wire_type_stays_an_unknown_field(packed: bytes) ->
     assert isinstance(read, Puts) and read.keys == [command.put.key for command in commands]
 
 
-def test_a_command_of_an_unknown_kind_is_not_skipped() -> None:
-    assert isinstance(read_entry(entry([*plain(), Command()])), command_pb2.Batch)
+@pytest.mark.parametrize("commands", [plain(), plain_txns()], ids=["puts", "txns"])
+@pytest.mark.parametrize("other", [Command(), Command(txn={}), Command(put={}), Command(lease_revoke={})])
+def test_a_command_without_a_key_is_not_skipped(commands: list[Command], other: Command) -> None:
+    assert isinstance(read_entry(entry([*commands, other])), command_pb2.Batch)
+
+
+def test_txns_are_read_as_columns_only_if_they_are_valid() -> None:
+    """The leader does not check such txns of other members again."""
+    commands = plain_txns()
+    assert isinstance(read_entry(entry(commands)), Puts)
+    for key in (b"", b"k20"):
+        commands[2].txn.success[1].request_put.key = key
+        assert isinstance(read_entry(entry(commands)), command_pb2.Batch)
+
+
+def test_damaged_txns_that_are_read_as_columns_have_the_same_keys_as_messages() -> None:
+    random, data = Random(3), entry(plain_txns())
+    framing = [position for position, byte in enumerate(data) if byte != ord("v")]
+    as_columns = 0
+    for _ in range(20_000):
+        damaged = bytearray(data)
+        for position in random.sample(framing, random.randrange(1, 4)):
+            damaged[position] = random.randrange(128)
+        try:
+            read = read_entry(bytes(damaged))
+        except DecodeError:
+            continue
+        if isinstance(read, Puts):
+            as_columns += 1
+            puts = [each.request_put for command in read.commands() for each in command.txn.success]
+            assert [(put.key, put.value) for put in puts] == list(zip(read.keys, read.values, strict=True))
+    assert as_columns > 100
 
 
 def test_damaged_data_are_read_as_columns_only_if_they_are_a_batch_of_as_many_puts() -> None:
