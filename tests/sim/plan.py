@@ -101,6 +101,11 @@ class Plan:
         return 1.5 if self.seed % 10 in (3, 8) else 0.0
 
     @property
+    def catch_up_bytes(self) -> int | None:
+        """The size beyond which the log is cut early; None: no limit. It does not change the other seeds."""
+        return {5: 100, 7: 5_000}.get(self.seed % 10)
+
+    @property
     def election_timeout_s(self) -> float:
         return self.election_ticks * self.heartbeat_interval_s
 

@@ -213,6 +213,7 @@ class Process:
             election_timeout_s=plan.election_timeout_s,
             snapshot_count=plan.snapshot_count,
             catch_up_entries=plan.catch_up_entries,
+            catch_up_bytes=plan.catch_up_bytes,
             progress_notify_interval_s=3.0,
             commit_interval_s=plan.commit_interval_s,
             client_cert_auth=plan.has_users,

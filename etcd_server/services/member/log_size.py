@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 
-STEP_BYTES = 8 << 20
-"""Sizes are recorded no closer than this."""
+MOST_MARKS = 10
+"""The number of sizes that are recorded within the kept bytes."""
 
 
 class LogSize:
@@ -28,7 +28,7 @@ class LogSize:
         """
         if self._kept_bytes is None:
             return 0
-        if applied_bytes - self._marked_bytes >= STEP_BYTES:
+        if applied_bytes - self._marked_bytes > self._kept_bytes // MOST_MARKS:
             self._marked_bytes = applied_bytes
             self._marks.append((applied_index, applied_bytes))
         while self._marks and applied_bytes - self._marks[0][1] >= self._kept_bytes:

@@ -13,7 +13,6 @@ import pytest
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import AppendResponse, InstallSnapshot, Snapshot
 from etcd_server.raft.progress import ProgressState
-from etcd_server.services.member import log_size
 from etcd_server.services.member.snapshots import RETRY_S
 from etcd_server.services.turn.events import Batch, ReceivedSnapshot
 from etcd_server.storage.checks.verify import verify_files
@@ -55,10 +54,7 @@ def leave_behind(cluster: Cluster) -> ClusterMember:
     return behind
 
 
-def test_large_entries_are_cut_early_unless_an_active_follower_needs_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(log_size, "STEP_BYTES", 1)
+def test_large_entries_are_cut_early_unless_an_active_follower_needs_them(tmp_path: Path) -> None:
     with closing(Cluster(tmp_path, catch_up_bytes=25_000)) as cluster:
         leader, behind = cluster.leader, cluster.followers[0]
 
