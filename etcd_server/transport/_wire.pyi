@@ -126,7 +126,6 @@ class Wire:
         *,
         metadata_keys: tuple[str, ...] = (),
         connection: Callable[[str, str, str | None], object] | None = None,
-        worker_threads: int = 1,
         max_message_bytes: int = 2_097_152,
         max_header_bytes: int = 16_384,
         max_concurrent_streams: int = 4096,
@@ -200,7 +199,8 @@ class Wire:
     def poll(self, timeout_s: float, max: int, defer: bool = False) -> list[tuple[Any, ...]]:
         """Wait for events, at most `timeout_s` and without the interpreter lock; return up to `max` events,
         oldest first. Events of one id keep their order. Signals are not handled during the wait: end it with
-        :meth:`post` or the timeout. `defer`: frames that begin with DEFERRABLE_FRAME do not end the wait."""
+        :meth:`post` or the timeout. `defer`: frames that begin with DEFERRABLE_FRAME do not end the wait.
+        The timeout may be rounded up to whole milliseconds."""
     def send(self, replies: list[tuple[Any, ...]]) -> None:
         """Send a batch of replies. Never blocks. A malformed tuple raises TypeError or ValueError, and
         nothing of the batch is sent."""

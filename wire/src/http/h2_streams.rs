@@ -118,9 +118,6 @@ impl Streams {
 
     /// Moves the collected events to the inbox and updates the counters.
     pub fn publish(&mut self) {
-        if !self.events.is_empty() {
-            self.shared.busy_poll.record(self.events.len());
-        }
         self.shared.inbox.push_all(&mut self.events);
         let unfinished = &self.mailbox.held.unfinished;
         if self.held_bytes != unfinished.bytes() {

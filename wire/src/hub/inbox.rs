@@ -4,12 +4,16 @@
 //! stop reading from their sockets until Python has taken half of it.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::hub::busy_poll::{SPIN_LIMIT, SpareCpu};
+use tokio::task::yield_now;
+
 use crate::hub::event::Event;
+use crate::hub::spare_cpu::{SPIN_LIMIT, SpareCpu};
 
 #[derive(Default)]
 struct Queue {
@@ -18,6 +22,8 @@ struct Queue {
     urgent: usize,
     bytes: usize,
     waiter: Waiter,
+    /// Of a waiter in [`Inbox::take_in_runtime`].
+    waker: Option<Waker>,
 }
 
 /// What the thread in [`Inbox::take`] waits for.
@@ -27,6 +33,12 @@ enum Waiter {
     None,
     AnyEvent,
     UrgentEvent,
+}
+
+impl Waiter {
+    fn of(defer: bool) -> Self {
+        if defer { Waiter::UrgentEvent } else { Waiter::AnyEvent }
+    }
 }
 
 impl Queue {
@@ -48,7 +60,7 @@ pub struct Inbox {
     last_wait_was_short: AtomicBool,
     full: AtomicBool,
     max_bytes: usize,
-    spare_cpu: Arc<SpareCpu>,
+    spare_cpu: SpareCpu,
 }
 
 /// What [`Inbox::take`] returns.
@@ -60,7 +72,7 @@ pub struct Taken {
 
 impl Inbox {
     /// An empty inbox that is full at `max_bytes`.
-    pub fn new(max_bytes: usize, spare_cpu: Arc<SpareCpu>) -> Self {
+    pub fn new(max_bytes: usize) -> Self {
         Inbox {
             queue: Mutex::new(Queue::default()),
             arrived: Condvar::new(),
@@ -69,7 +81,7 @@ impl Inbox {
             last_wait_was_short: AtomicBool::new(false),
             full: AtomicBool::new(false),
             max_bytes,
-            spare_cpu,
+            spare_cpu: SpareCpu::default(),
         }
     }
 
@@ -110,10 +122,9 @@ impl Inbox {
         if is_awaited {
             // Each notification is a system call, and the waiter may not get a processor before the next event.
             queue.waiter = Waiter::None;
-        }
-        drop(queue);
-        if is_awaited {
-            self.arrived.notify_one();
+            let waker = queue.waker.take();
+            drop(queue);
+            waker.map_or_else(|| self.arrived.notify_one(), Waker::wake);
         }
     }
 
@@ -126,16 +137,13 @@ impl Inbox {
     /// not end the wait. It is set when a client was answered, whose next request is likely to come soon.
     pub fn take(&self, timeout: Duration, max: usize, defer: bool) -> Taken {
         let started = Instant::now();
-        if !timeout.is_zero()
-            && (defer || self.last_wait_was_short.load(Ordering::Relaxed))
-            && self.spare_cpu.is_available()
-        {
-            self.spin(started, defer);
+        if !timeout.is_zero() && self.may_spin(defer) {
+            while self.spins(started, defer) {}
         }
         let mut queue = self.lock();
         if queue.news(defer) == 0 && !timeout.is_zero() {
             let deadline = started + timeout;
-            queue.waiter = if defer { Waiter::UrgentEvent } else { Waiter::AnyEvent };
+            queue.waiter = Waiter::of(defer);
             while queue.news(defer) == 0 {
                 let left = deadline.saturating_duration_since(Instant::now());
                 if left.is_zero() {
@@ -143,8 +151,39 @@ impl Inbox {
                 }
                 queue = self.arrived.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0;
             }
-            queue.waiter = Waiter::None;
         }
+        self.take_from(queue, started, max)
+    }
+
+    /// As [`Inbox::take`], for the thread that runs the tasks. They get a turn even if it need not wait. A timeout
+    /// is rounded up to whole milliseconds.
+    pub async fn take_in_runtime(&self, timeout: Duration, max: usize, defer: bool) -> Taken {
+        let started = Instant::now();
+        if timeout.is_zero() || self.has_news(defer) {
+            run_ready_tasks().await;
+        } else {
+            if self.may_spin(defer) {
+                while self.spins(started, defer) {
+                    run_ready_tasks().await;
+                }
+            }
+            let arrival = poll_fn(|context| {
+                let mut queue = self.lock();
+                if queue.news(defer) > 0 {
+                    return Poll::Ready(());
+                }
+                (queue.waiter, queue.waker) = (Waiter::of(defer), Some(context.waker().clone()));
+                Poll::Pending
+            });
+            // After the timeout it takes what is there, too.
+            let _ = tokio::time::timeout(timeout.saturating_sub(started.elapsed()), arrival).await;
+        }
+        self.take_from(self.lock(), started, max)
+    }
+
+    /// Ends a wait that began at `started`.
+    fn take_from(&self, mut queue: MutexGuard<'_, Queue>, started: Instant, max: usize) -> Taken {
+        (queue.waiter, queue.waker) = (Waiter::None, None);
         if !queue.events.is_empty() {
             self.last_wait_was_short.store(started.elapsed() < SPIN_LIMIT, Ordering::Relaxed);
         }
@@ -163,22 +202,33 @@ impl Inbox {
         let resume_reading = queue.bytes <= self.max_bytes / 2 && self.full.swap(false, Ordering::AcqRel);
         Taken { events, resume_reading }
     }
+
+    fn has_news(&self, defer: bool) -> bool {
+        (if defer { &self.urgent } else { &self.count }).load(Ordering::Acquire) > 0
+    }
+
+    /// Whether a wait begins with spinning: a wake-up takes longer than a single client needs between two
+    /// requests, and longer than a fast disk needs for a sync.
+    fn may_spin(&self, defer: bool) -> bool {
+        (defer || self.last_wait_was_short.load(Ordering::Relaxed)) && self.spare_cpu.is_available()
+    }
+
+    /// One step of spinning, which yields to other threads; false when it has to end.
+    fn spins(&self, started: Instant, defer: bool) -> bool {
+        !self.has_news(defer) && started.elapsed() < SPIN_LIMIT && self.spare_cpu.yield_now()
+    }
 }
 
-impl Inbox {
-    /// Spins for a short time instead of sleeping: a wake-up takes longer than a single client needs between
-    /// two requests, and longer than a fast disk needs for a sync. Yields to other threads.
-    fn spin(&self, started: Instant, defer: bool) {
-        let news = if defer { &self.urgent } else { &self.count };
-        while news.load(Ordering::Acquire) == 0
-            && started.elapsed() < SPIN_LIMIT
-            && self.spare_cpu.yield_now()
-        {}
-    }
+/// The first round of the runtime finds the sockets that are ready, and the second runs their tasks.
+async fn run_ready_tasks() {
+    yield_now().await;
+    yield_now().await;
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use bytes::Bytes;
 
     use super::*;
@@ -194,7 +244,7 @@ mod tests {
 
     #[test]
     fn events_leave_in_order_and_at_most_max() {
-        let inbox = Inbox::new(1 << 20, Arc::default());
+        let inbox = Inbox::new(1 << 20);
         inbox.push_all(&mut vec![message(1, 0), message(2, 0), message(3, 0)]);
         assert_eq!(ids(&inbox.take(Duration::ZERO, 2, false)), [1, 2]);
         assert_eq!(ids(&inbox.take(Duration::ZERO, 2, false)), [3]);
@@ -203,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_spinning_waiter_sees_arrivals_and_keeps_its_timeout() {
-        let inbox = Arc::new(Inbox::new(1 << 20, Arc::default()));
+        let inbox = Arc::new(Inbox::new(1 << 20));
         inbox.push_all(&mut vec![message(1, 0)]);
         assert_eq!(ids(&inbox.take(Duration::from_secs(1), 9, false)), [1]);
         assert!(inbox.last_wait_was_short.load(Ordering::Relaxed));
@@ -219,7 +269,7 @@ mod tests {
     #[test]
     fn a_deferrable_event_does_not_end_the_wait_but_is_taken_with_the_next() {
         let frame = |first: u8| Event::FrameIn { id: 1, frame: Bytes::from(vec![first, 1]) };
-        let inbox = Arc::new(Inbox::new(1 << 20, Arc::default()));
+        let inbox = Arc::new(Inbox::new(1 << 20));
         inbox.push_all(&mut vec![frame(DEFERRABLE_FRAME)]);
         let started = Instant::now();
         let other = Arc::clone(&inbox);
@@ -238,7 +288,7 @@ mod tests {
 
     #[test]
     fn full_until_half_is_taken() {
-        let inbox = Inbox::new(10_000, Arc::default());
+        let inbox = Inbox::new(10_000);
         inbox.push_all(&mut (1..=4).map(|id| message(id, 2_500)).collect());
         assert!(inbox.is_full());
         assert!(!inbox.take(Duration::ZERO, 1, false).resume_reading);
@@ -249,7 +299,7 @@ mod tests {
 
     #[test]
     fn an_arrival_ends_the_wait() {
-        let inbox = Arc::new(Inbox::new(1 << 20, Arc::default()));
+        let inbox = Arc::new(Inbox::new(1 << 20));
         let other = Arc::clone(&inbox);
         let thread = std::thread::spawn(move || other.push_all(&mut vec![Event::Posted(7)]));
         assert_eq!(inbox.take(Duration::from_secs(30), 10, false).events.len(), 1);

@@ -149,10 +149,10 @@ impl Registry {
         }
     }
 
-    /// Delivers each command to its connection and wakes each connection once, after the whole batch is
-    /// delivered. Commands for closed connections are dropped. A connection with more than `max_bytes` unsent
-    /// receives no more and is ended. Returns the number of connections ended.
-    pub fn dispatch(&self, commands: Vec<(u64, Command)>, max_bytes: usize) -> u64 {
+    /// Delivers each command to its connection. Commands for closed connections are dropped. A connection with
+    /// more than `max_bytes` unsent receives no more and is ended. Returns the number of connections ended, and
+    /// one waker for each connection that the caller must wake.
+    pub fn dispatch(&self, commands: Vec<(u64, Command)>, max_bytes: usize) -> (u64, Vec<Waker>) {
         let mut ended = 0;
         let mut wakers: Vec<Waker> = Vec::new();
         let connections = self.lock();
@@ -182,9 +182,7 @@ impl Registry {
             }
             wakers.extend(pending.waker.take());
         }
-        drop(connections);
-        wakers.into_iter().for_each(Waker::wake);
-        ended
+        (ended, wakers)
     }
 
     /// Wakes every connection, to check the inbox again.
@@ -284,7 +282,9 @@ mod tests {
         let (a, b) = (boxes[0].0, boxes[1].0);
         let batch =
             vec![(id_of(a, 1), fail()), (id_of(b, 1), fail()), (id_of(a, 3), fail()), (id_of(99, 1), fail())];
-        assert_eq!(registry.dispatch(batch, 0), 0);
+        let (ended, wakers) = registry.dispatch(batch, 0);
+        assert_eq!(ended, 0);
+        wakers.into_iter().for_each(Waker::wake);
         assert_eq!(wakes.each_ref().map(|count| count.0.load(Ordering::SeqCst)), [1, 1]);
         let mut commands = Vec::new();
         boxes[0].1.collect(Waker::noop(), &mut commands);
@@ -298,9 +298,9 @@ mod tests {
         let reply = |stream| {
             (id_of(number, stream), Command::Reply { message: Framed::new(&[&[0; 95]], Vec::new()) })
         };
-        assert_eq!(registry.dispatch(vec![reply(1), reply(3)], 150), 0);
+        assert_eq!(registry.dispatch(vec![reply(1), reply(3)], 150).0, 0);
         assert_eq!(mailbox.held.unsent.bytes(), 200);
-        assert_eq!(registry.dispatch(vec![reply(5), reply(7)], 150), 1);
+        assert_eq!(registry.dispatch(vec![reply(5), reply(7)], 150).0, 1);
         let mut commands = Vec::new();
         assert_eq!(mailbox.collect(Waker::noop(), &mut commands), Phase::Overloaded);
         assert_eq!((commands.len(), mailbox.held.unsent.bytes()), (3, 0));

@@ -1,10 +1,10 @@
 //! The state that all connections share.
 
 use std::sync::Arc;
+use std::task::Waker;
 
 use http::header::HeaderName;
 
-use crate::hub::busy_poll::BusyPoll;
 use crate::hub::command::Command;
 use crate::hub::counters::Counters;
 use crate::hub::inbox::Inbox;
@@ -25,7 +25,6 @@ pub struct Shared {
     pub kept: KeptAnswers,
     pub registry: Registry,
     pub counters: Counters,
-    pub busy_poll: BusyPoll,
     pub peers: Peers,
     pub tls: Configs,
     pub handshakes: Handshakes,
@@ -37,9 +36,11 @@ impl Shared {
         self.count_shed(self.registry.shed(&self.settings));
     }
 
-    /// Delivers commands to their connections.
-    pub fn dispatch(&self, commands: Vec<(u64, Command)>) {
-        self.count_shed(self.registry.dispatch(commands, self.settings.max_answered_bytes()));
+    /// Delivers commands to their connections, which the caller must wake.
+    pub fn dispatch(&self, commands: Vec<(u64, Command)>) -> Vec<Waker> {
+        let (ended, wakers) = self.registry.dispatch(commands, self.settings.max_answered_bytes());
+        self.count_shed(ended);
+        wakers
     }
 
     fn count_shed(&self, ended: u64) {

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +16,35 @@ use tokio_rustls::TlsStream;
 use crate::net::address::Address;
 
 const KEEPALIVE: Duration = Duration::from_secs(30);
+/// A system call takes about as long as copying so many bytes.
+const CALL_BYTES: usize = 4096;
+
+static TRAFFIC: AtomicU64 = AtomicU64::new(0);
+
+/// The work of all sockets so far: the bytes that were read and written, and [`CALL_BYTES`] for each call.
+pub fn traffic() -> u64 {
+    TRAFFIC.load(Ordering::Relaxed)
+}
+
+fn count(bytes: usize) {
+    TRAFFIC.fetch_add((CALL_BYTES + bytes) as u64, Ordering::Relaxed);
+}
+
+fn counted_write(written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    written.map_ok(|bytes| {
+        count(bytes);
+        bytes
+    })
+}
+
+fn counted_read(
+    stream: &mut (impl AsyncRead + Unpin),
+    cx: &mut Context<'_>,
+    buf: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let before = buf.filled().len();
+    Pin::new(stream).poll_read(cx, buf).map_ok(|()| count(buf.filled().len() - before))
+}
 
 /// A connected socket.
 #[derive(Debug)]
@@ -89,8 +119,8 @@ impl Socket {
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
-            Socket::Unix(stream) => Pin::new(stream).poll_read(cx, buf),
+            Socket::Tcp(stream) => counted_read(stream, cx, buf),
+            Socket::Unix(stream) => counted_read(stream, cx, buf),
             Socket::Tls(stream) => {
                 // Data that TLS has accepted, but could not write yet. Each task that writes also reads, so it is
                 // written here when the socket is writable again; the read below reports an error.
@@ -106,8 +136,8 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
-            Socket::Unix(stream) => Pin::new(stream).poll_write(cx, buf),
+            Socket::Tcp(stream) => counted_write(Pin::new(stream).poll_write(cx, buf)),
+            Socket::Unix(stream) => counted_write(Pin::new(stream).poll_write(cx, buf)),
             Socket::Tls(stream) => Pin::new(&mut **stream).poll_write(cx, buf),
         }
     }
@@ -118,8 +148,8 @@ impl AsyncWrite for Socket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Socket::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Socket::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Socket::Tcp(stream) => counted_write(Pin::new(stream).poll_write_vectored(cx, slices)),
+            Socket::Unix(stream) => counted_write(Pin::new(stream).poll_write_vectored(cx, slices)),
             Socket::Tls(stream) => Pin::new(&mut **stream).poll_write_vectored(cx, slices),
         }
     }

@@ -102,8 +102,8 @@ impl Peers {
         }
     }
 
-    /// Queues frames for their links. Frames for unknown links are dropped.
-    pub fn push(&self, frames: Vec<(u64, Frame)>) {
+    /// Queues frames for their links. Frames for unknown links are dropped. The caller must wake the result.
+    pub fn push(&self, frames: Vec<(u64, Frame)>) -> Vec<Waker> {
         let mut wakers: Vec<Waker> = Vec::new();
         let state = self.lock();
         let mut frames = frames.into_iter().peekable();
@@ -115,8 +115,7 @@ impl Peers {
                 None => group.for_each(drop),
             }
         }
-        drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+        wakers
     }
 
     /// The statistics of all links: outgoing ones by number, accepted ones by ID.

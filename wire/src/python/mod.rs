@@ -6,24 +6,26 @@ mod arguments;
 mod events;
 mod kept;
 mod replies;
+mod turns;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use self::arguments::{WireError, read_headers, read_keys, read_methods, read_urls, seconds};
 use self::events::{KINDS, SharedObjects};
 use self::kept::keep_answer;
 use self::replies::{Latest, LatestHeaders, OPERATIONS, Reply, parse_reply};
-use crate::hub::busy_poll::{BusyPoll, SpareCpu};
+use self::turns::Turns;
 use crate::hub::counters::Counters;
+use crate::hub::driver::{Driver, SHUTDOWN_LIMIT};
 use crate::hub::event::{Event, Object};
 use crate::hub::inbox::Inbox;
 use crate::hub::kept::KeptAnswers;
@@ -44,14 +46,14 @@ use crate::tls::pending::Handshakes;
 struct Wire {
     shared: SharedRef,
     objects: SharedObjects,
-    runtime: Mutex<Option<Runtime>>,
+    turns: Turns,
     listeners: Mutex<Vec<JoinHandle<()>>>,
 }
 
 #[pymethods]
 impl Wire {
     #[new]
-    #[pyo3(signature = (methods, *, metadata_keys = Vec::new(), connection = None, worker_threads = 1, max_message_bytes = 2_097_152,
+    #[pyo3(signature = (methods, *, metadata_keys = Vec::new(), connection = None, max_message_bytes = 2_097_152,
         max_header_bytes = 16_384, max_concurrent_streams = 4096, max_inbox_bytes = 268_435_456,
         stream_buffer_bytes = 4_194_304, keepalive_min_time_s = 5.0, keepalive_interval_s = 7200.0,
         keepalive_timeout_s = 20.0, header_timeout_s = 10.0, idle_http_timeout_s = 300.0,
@@ -62,7 +64,6 @@ impl Wire {
         methods: HashMap<String, u8>,
         metadata_keys: Vec<String>,
         connection: Option<Py<PyAny>>,
-        worker_threads: usize,
         max_message_bytes: usize,
         max_header_bytes: u32,
         max_concurrent_streams: u32,
@@ -78,7 +79,6 @@ impl Wire {
         link_timeout_s: f64,
     ) -> PyResult<Self> {
         for (name, value) in [
-            ("worker_threads", worker_threads),
             ("max_message_bytes", max_message_bytes),
             ("max_header_bytes", max_header_bytes as usize),
             ("max_concurrent_streams", max_concurrent_streams as usize),
@@ -114,47 +114,32 @@ impl Wire {
             link_ping: seconds("link_ping_s", link_ping_s)?,
             link_timeout: seconds("link_timeout_s", link_timeout_s)?,
         };
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(worker_threads)
-            .thread_name("wire")
-            // Look for other work more often than by default: a turn of a connection can take 100 µs.
-            .event_interval(8)
-            .global_queue_interval(8)
-            .enable_all()
-            .build()
-            .map_err(|error| {
-                WireError::new_err(format!("the threads of the wire cannot be started: {error}"))
-            })?;
+        let driver = Driver::start().map_err(|error| {
+            WireError::new_err(format!("the thread of the wire cannot be started: {error}"))
+        })?;
         let methods = read_methods(&methods)?;
         let intern = |text: &String| PyString::intern(py, text).unbind();
-        let spare_cpu = Arc::new(SpareCpu::default());
-        let wire = Wire {
+        Ok(Wire {
             objects: SharedObjects {
                 paths: methods.paths.iter().map(intern).collect(),
                 keys: metadata_keys.iter().map(intern).collect(),
                 connection,
             },
             shared: Arc::new(Shared {
-                inbox: Inbox::new(settings.max_inbox_bytes, Arc::clone(&spare_cpu)),
+                inbox: Inbox::new(settings.max_inbox_bytes),
                 settings,
                 methods,
                 metadata_keys: read_keys(&metadata_keys)?,
                 kept: KeptAnswers::default(),
                 registry: Registry::default(),
                 counters: Counters::default(),
-                busy_poll: BusyPoll::new(spare_cpu),
                 peers: Peers::default(),
                 tls: Configs::default(),
                 handshakes: Handshakes::default(),
             }),
-            runtime: Mutex::new(Some(runtime)),
+            turns: Turns::new(driver),
             listeners: Mutex::new(Vec::new()),
-        };
-        let shared = Arc::clone(&wire.shared);
-        if let Some(runtime) = wire.runtime.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
-            runtime.spawn(async move { shared.busy_poll.run().await });
-        }
-        Ok(wire)
+        })
     }
 
     #[pyo3(signature = (name, *, certificate, key, ca = None, crl = None, allowed_common_names = Vec::new(),
@@ -217,9 +202,8 @@ impl Wire {
         } else {
             None
         };
+        let runtime = self.runtime()?;
         py.detach(|| {
-            let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner);
-            let runtime = runtime.as_ref().ok_or_else(|| "the wire has been closed".to_owned())?;
             let _context = runtime.enter();
             let (listener, bound) =
                 Listener::open(&endpoint).map_err(|error| format!("cannot listen on {url}: {error}"))?;
@@ -242,13 +226,7 @@ impl Wire {
         if max == 0 {
             return Err(PyValueError::new_err("max is 0: expected a positive number"));
         }
-        let taken = py.detach(|| {
-            let taken = self.shared.inbox.take(timeout, max, defer);
-            if taken.resume_reading {
-                self.shared.registry.wake_all();
-            }
-            taken
-        });
+        let taken = py.detach(|| self.turns.take(&self.shared, timeout, max, defer));
         let list = PyList::empty(py);
         for event in taken.events {
             list.append(self.objects.event(py, event)?)?;
@@ -267,13 +245,7 @@ impl Wire {
             }
         }
         // Keep the interpreter lock: taking it again would cost more than this work.
-        if !commands.is_empty() {
-            self.shared.busy_poll.record(commands.len());
-            self.shared.dispatch(commands);
-        }
-        if !frames.is_empty() {
-            self.shared.peers.push(frames);
-        }
+        self.turns.send(&self.shared, commands, frames);
         Ok(())
     }
 
@@ -378,32 +350,24 @@ impl Wire {
             let grace = deadline.saturating_duration_since(Instant::now());
             if !registry.wait_empty(grace) {
                 registry.advance(Phase::Ending);
-                registry.wait_empty(Self::SHUTDOWN_LIMIT);
+                registry.wait_empty(SHUTDOWN_LIMIT);
             }
-            let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(runtime) = runtime {
-                runtime.shutdown_timeout(Self::SHUTDOWN_LIMIT);
-            }
+            self.turns.driver.stop();
         });
         Ok(())
     }
 }
 
 impl Wire {
-    /// Time limit for ending connections and threads after the grace period.
-    const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
-
     fn runtime(&self) -> PyResult<Handle> {
-        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner);
-        let runtime = runtime.as_ref().ok_or_else(|| WireError::new_err("the wire has been closed"))?;
-        Ok(runtime.handle().clone())
+        self.turns.driver.handle().ok_or_else(|| WireError::new_err("the wire has been closed"))
     }
 
     /// Closes the listeners, then lets all connections finish their open requests.
     fn drain(&self) {
-        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner);
+        self.turns.driver.give_back();
         let listeners = std::mem::take(&mut *self.listeners.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Some(runtime) = &*runtime {
+        if let Some(runtime) = self.turns.driver.handle() {
             listeners.iter().for_each(JoinHandle::abort);
             for listener in listeners {
                 // The task was aborted, so its error is expected.
@@ -412,14 +376,6 @@ impl Wire {
         }
         self.shared.kept.close();
         self.shared.registry.advance(Phase::Draining);
-    }
-}
-
-impl Drop for Wire {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
-            runtime.shutdown_background();
-        }
     }
 }
 
