@@ -119,8 +119,8 @@ class Ledger:
     def put_until_refused(self, calls: Calls, size: int = 1_000) -> None:
         wait_until(lambda: self.put(calls, size) == NO_SPACE, "the refusal of a write")
 
-    def put_until_taken(self, calls: Calls) -> None:
-        wait_until(lambda: self.put(calls)[0] == grpc.StatusCode.OK, "a write that is taken")
+    def put_until_taken(self, calls: Calls, size: int = 1_000) -> None:
+        wait_until(lambda: self.put(calls, size)[0] == grpc.StatusCode.OK, "a write that is taken")
 
     def check(self, calls: Calls) -> None:
         """Check that every acknowledged write exists."""
@@ -305,9 +305,10 @@ def scenario_full_of_its_own_data(kind: str, folder: str) -> None:
             assert deletion.deleted >= len(keys)
             ledger.acknowledged.clear()
             calls.call(COMPACT, rpc_pb2.CompactionRequest(revision=deletion.header.revision, physical=True))
-            ledger.put_until_taken(calls)
-            for _ in range(10):
-                assert ledger.put(calls, 100_000)[0] == grpc.StatusCode.OK
+            # The release of the free pages needs room in the journal, so writes may be refused again until it
+            # has ended. Half of the data fits only if the space is really free.
+            for _ in range(len(keys) // 2):
+                ledger.put_until_taken(calls, 100_000)
             ledger.check(calls)
         assert server.stop() == 0
         assert server.verify().returncode == 0

@@ -13,7 +13,7 @@ import pytest
 from etcd_server.api.proto import rpc_pb2
 from tests.etcd_programs import Programs, newest_utility, releases
 from tests.integration.test_snapshot_rpc import add_users, content, fill, log_in, save
-from tests.live import Calls, LiveServer, wait_until
+from tests.live import STATUS, Calls, LiveServer, wait_until
 from tests.servers import Server
 
 
@@ -148,4 +148,6 @@ def test_a_member_that_is_added_later_gets_the_restored_state(tmp_path: Path) ->
             assert len(save(others)) > 2  # a learner has snapshots, too
             promotion = rpc_pb2.MemberPromoteRequest(ID=added.ID)
             wait_until(lambda: promoted(calls, promotion), "the learner is ready")
+            # The leader answers before the learner has applied its promotion.
+            wait_until(lambda: not others.call(STATUS, rpc_pb2.StatusRequest()).isLearner, "it is a voter")
             assert content(others) == content(calls) == expected
