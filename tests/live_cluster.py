@@ -86,6 +86,17 @@ class LiveCluster:
             member.launch()
         for member in started:
             wait_until(self._serves(member), f"{member.folder.name} serves\n{member.log_tail()}")
+        if not members:
+            self.catch_up()
+
+    def catch_up(self) -> None:
+        """Wait until all running members have applied what any of them has, such as the others' URLs."""
+
+        def applied_indexes() -> list[int]:
+            return [status.raftAppliedIndex if (status := each.status()) else 0 for each in self.running]
+
+        index = max(applied_indexes())
+        wait_until(lambda: min(applied_indexes()) >= index, f"all members have applied entry {index}")
 
     def _serves(self, member: LiveMember) -> Callable[[], bool]:
         def serves() -> bool:
