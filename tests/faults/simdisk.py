@@ -77,6 +77,7 @@ class SimulatedDisk:
     capacity_bytes: the limit for all files together; a write beyond it fails as on a full disk.
     None: no limit.
     sync_fails_at: number of the sync (from 1) that fails and drops its writes.
+    sync_kills: instead, the process is killed just before that sync; see `restart_process`.
     syncs_lie: syncs report success without doing anything, to show that a test would notice.
     """
 
@@ -98,6 +99,7 @@ class SimulatedDisk:
         self.unsynced_torn = 0
         self.capacity_bytes: int | None = None
         self.sync_fails_at: int | None = None
+        self.sync_kills = False
         self.syncs_lie = False
         self.vfs_name = f"simulated-{os.getpid()}-{next(_numbers)}"
         self._vfs = _Vfs(self, seed)
@@ -127,6 +129,11 @@ class SimulatedDisk:
     def cut_power(self) -> None:
         """Cut the power now."""
         self.is_dead = True
+
+    def restart_process(self) -> None:
+        """Let the disk work again as if only the process had died: unsynced writes are still pending."""
+        self.is_dead = False
+        self._dies_at = self.sync_fails_at = None
 
     def restart(self) -> None:
         """Let the disk work again with what has survived. All connections must have been closed."""
@@ -160,6 +167,12 @@ class SimulatedDisk:
             if replaced is not None:
                 self._files[target] = replaced
         self._renamed.clear()
+
+    def match_disk(self, name: str) -> None:
+        """As `filesystem.match_disk`: sync the file, and forget the writes that a failed sync has dropped."""
+        file = self._files[self.path(name)]
+        self.sync(file)
+        file.current = bytearray(file.durable)
 
     def contents(self) -> dict[str, bytes]:
         """The current content of each file, by base name."""
@@ -294,8 +307,11 @@ class SimulatedDisk:
             raise
         self.syncs += 1
         if self.sync_fails_at == self.syncs:
-            # As in Linux: the pages are marked clean after a failed sync, although they were not written.
-            file.pending.clear()
+            if self.sync_kills:
+                self.is_dead = True
+            else:
+                # As in Linux: the pages are marked clean after a failed sync, although they were not written.
+                file.pending.clear()
             raise apsw.exception_for(apsw.SQLITE_IOERR_FSYNC)
         if not self.syncs_lie:
             file.sync()

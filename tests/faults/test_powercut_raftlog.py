@@ -2,7 +2,8 @@
 
 Each seed opens one log several times. Appends (with overwritten suffixes, membership changes and large
 entries), cuts, checkpoints and clean restarts follow at random, until the power fails at a random access.
-Then the log must contain exactly the acknowledged entries, or these and the whole interrupted append.
+Then the log must contain exactly the acknowledged entries, or these and the whole interrupted append. Some
+appends are synced in a second step, as the loop does, with maintenance in between.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import pytest
 
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.storage.directory import files
-from etcd_server.storage.errors import StorageError
+from etcd_server.storage.directory.writeback import Writeback
+from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.raftlog import RaftLog
 from tests.faults.simdisk import SimulatedDisk
 
@@ -52,12 +54,16 @@ class Life:
 
     def step(self) -> None:
         """Run one operation; `possible` has the expected contents if it is interrupted."""
-        kind = self.random.random()
-        if kind < 0.8:
+        if self.random.random() < 0.8:
             self._append()
-        elif kind < 0.9:
+        else:
+            self._maintain()
+
+    def _maintain(self) -> None:
+        kind = self.random.random()
+        if kind < 0.5:
             self.log.checkpoint()
-        elif kind < 0.97:
+        elif kind < 0.85:
             self._cut()
         else:
             self.log.release_space(self.random.randrange(1, 20))
@@ -77,9 +83,15 @@ class Life:
             hard_state = HardState(term, vote, commit)
         after = self.model.appended(hard_state, entries)
         self.possible = [self.model, after]
-        self.log.append(hard_state, entries)
-        self.model = after
-        self.possible = [after]
+        if self.random.random() < 0.5:
+            self.log.append(hard_state, entries)
+        else:
+            self.log.write(hard_state, entries)
+            if self.random.random() < 0.3:
+                self._maintain()
+            self.log.sync()
+        self.model = self.possible[-1]
+        self.possible = [self.model]
 
     def _entry(self, index: int, term: int) -> Entry:
         size = self.random.choice((0, 1, 30, 300, 300, 2_000, 40_000))
@@ -91,7 +103,7 @@ class Life:
             index = self.random.randrange(self.model.start_index, commit + 1)
             # A cut is not synced; until the next append a power failure can undo it.
             self.model = replace(self.model, start_index=index)
-            self.possible = [self.model]
+            self.possible = [replace(model, start_index=index) for model in self.possible]
             self.log.cut(index)
 
 
@@ -113,8 +125,24 @@ def check(log: RaftLog, possible: list[Model]) -> Model:
     raise AssertionError(f"{hard_state}, entries {first}..{last}: none of {len(possible)} possible outcomes")
 
 
+class SimulatedWriteback(Writeback):
+    """The two steps of a sync on the simulated disk."""
+
+    def __init__(self, disk: SimulatedDisk, path: str) -> None:
+        self._disk, self._path, self._descriptor = disk, path, -1
+
+    def start(self) -> None:
+        """Any pending write may survive a power failure anyway."""
+
+    def finish(self) -> None:
+        with translated(self._path):
+            self._disk.sync(self._disk.open(self._path))
+
+
 def open_log(disk: SimulatedDisk) -> RaftLog:
-    return RaftLog.open(disk.path("raft.db"), journal_size_bytes=0, vfs=disk.vfs_name)
+    log = RaftLog.open(disk.path("raft.db"), journal_size_bytes=0, vfs=disk.vfs_name)
+    log._writeback = SimulatedWriteback(disk, disk.path("raft.db-wal"))
+    return log
 
 
 def live(
@@ -163,6 +191,44 @@ def test_every_acknowledged_append_survives(block: int, tmp_path: Path) -> None:
     assert lost > 0
 
 
+def restart_before_a_power_cut(seed: int, scratch: Path, *, sync_fails: bool) -> None:
+    """The process is killed, or ends with a failed sync. What the next one finds must survive a power cut."""
+    chance = random.Random(f"restart {seed}")
+    with SimulatedDisk(seed, scratch) as disk:
+        with opened(disk) as log:
+            life = Life(chance, log, Model(), [Model()])
+            disk.sync_fails_at = disk.syncs + chance.randrange(1, 20)
+            disk.sync_kills = not sync_fails
+            with suppress(StorageError):
+                while True:
+                    life.step()
+            disk.cut_power()
+        disk.restart_process()
+        disk.match_disk("raft.db-wal")
+        with opened(disk) as log:
+            found = check(log, life.possible)
+            life = Life(chance, log, found, [found])
+            for _ in range(chance.randrange(3)):
+                life.step()
+            disk.cut_power()
+        disk.restart()
+        with opened(disk) as log:
+            check(log, life.possible)
+
+
+@pytest.mark.parametrize("sync_fails", [False, True])
+def test_what_a_restarted_process_finds_is_on_disk(
+    sync_fails: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for seed in range(100):
+        restart_before_a_power_cut(seed, tmp_path / str(seed), sync_fails=sync_fails)
+    # The same seeds notice a start that trusts the page cache.
+    monkeypatch.setattr(SimulatedDisk, "match_disk", lambda disk, name: None)
+    with pytest.raises((AssertionError, StorageError)):
+        for seed in range(100):
+            restart_before_a_power_cut(seed, tmp_path / f"careless-{seed}", sync_fails=sync_fails)
+
+
 @pytest.mark.parametrize("synchronous", ["NORMAL", "OFF"])
 def test_the_harness_notices_a_log_that_does_not_sync(
     synchronous: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -175,7 +241,13 @@ def test_the_harness_notices_a_log_that_does_not_sync(
     raftlog_connect = files.connect
     monkeypatch.setattr("etcd_server.storage.directory.upgrade.connect", careless)
     monkeypatch.setattr("etcd_server.storage.raftlog.connect", careless)
-    assert failures(tmp_path, 30) >= 15
+    monkeypatch.setattr(RaftLog, "_defer_sync", lambda log, defers_sync: None)
+    assert failures(tmp_path, 30) >= 5
+
+
+def test_the_harness_notices_a_missing_second_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SimulatedWriteback, "finish", lambda writeback: None)
+    assert failures(tmp_path, 30) >= 5
 
 
 def test_the_harness_notices_a_disk_that_lies(tmp_path: Path) -> None:

@@ -32,6 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from etcd_server.storage.directory import rekey_plan
+from etcd_server.storage.directory.filesystem import match_disk
 from etcd_server.storage.directory.identity import IDENTITY_FILE
 from etcd_server.storage.encryption import DataKey, check_key, use_key
 from etcd_server.storage.errors import (
@@ -73,8 +74,9 @@ class DataDirectory:
     ) -> DataDirectory:
         """Create the directory (mode 0700) unless it exists, check its format and lock it.
 
+        What the databases contain is on disk afterwards, however the previous process has ended.
         log_path: the directory for raft.db, if it is another one; a link leads there.
-        Raises UnknownFormat, WrongKey, DirectoryInUse, DiskFull, DiskFailed.
+        Raises UnknownFormat, WrongKey, DirectoryInUse, DiskFull, DiskFailed, SyncFailed.
         """
         directory = Path(os.path.abspath(path))
         try:
@@ -88,6 +90,9 @@ class DataDirectory:
                 if log_path and Path(os.path.abspath(log_path)) != directory:
                     locks.append(_place_log(directory, Path(os.path.abspath(log_path))))
                 opened = cls(directory, *locks, key=key)
+                # Raft acknowledges the entries that it finds, and repeats its vote, without another write.
+                for database_path in opened.database_paths:
+                    match_disk(f"{database_path}-wal")
                 rekey_plan.recover(str(directory), opened.database_paths)
                 opened.apply_key()
             except BaseException:

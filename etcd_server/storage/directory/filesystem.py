@@ -93,6 +93,25 @@ def sync_file(path: str) -> None:
             os.close(descriptor)
 
 
+def match_disk(path: str) -> None:
+    """Make the file read as it would after a power cut, if it exists. Raises DiskFailed, SyncFailed.
+
+    The page cache may have writes of a process that was killed before their sync, so they are synced. After a
+    failed sync Linux keeps the pages, but never writes them, so the cache is dropped (Rebello et al., "Can
+    Applications Recover from fsync Failures?", 2020).
+    """
+    with failures_of(path), suppress(FileNotFoundError):
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            _sync(path, descriptor)
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            # Fill the cache again: a write to a part of a page would otherwise wait for a read of the disk.
+            while os.read(descriptor, _CHUNK_SIZE_BYTES):
+                continue
+        finally:
+            os.close(descriptor)
+
+
 def _sync(path: str, descriptor: int) -> None:
     try:
         os.fsync(descriptor)
