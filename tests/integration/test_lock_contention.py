@@ -92,6 +92,8 @@ def test_one_holder_at_a_time_and_no_lost_turn(tmp_path: Path) -> None:
             for contender in contenders:
                 contender.start()
             wait_until(lambda: queue_of(calls) == 1 + CONTENDERS, "all of them wait", LIMIT_S)
+            # A key stays if its client is killed before its own member has applied the key.
+            cluster.catch_up()
             for contender in contenders[:KILLED]:
                 contender.kill()
             rest = contenders[KILLED:]

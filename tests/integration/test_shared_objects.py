@@ -14,6 +14,7 @@ from tests.live_cluster import STEADY, LiveCluster
 from tests.markdown import code, read, rows, section
 
 FLAGS = ("--snapshot-count", "20", "--snapshot-catchup-entries", "5", "--bcrypt-cost", "4", *STEADY)
+ALWAYS_SLOW = ("--warning-apply-duration", "1ns")
 
 
 def use_every_thread(cluster: LiveCluster) -> None:
@@ -37,7 +38,7 @@ def use_every_thread(cluster: LiveCluster) -> None:
 
 
 def test_threads_share_only_the_listed_objects(tmp_path: Path) -> None:
-    with LiveCluster(tmp_path, flags=FLAGS) as cluster:
+    with LiveCluster(tmp_path, flags=(*FLAGS, *ALWAYS_SLOW)) as cluster:
         for member in cluster.members:
             folder = member.folder
             member.add_flags("--archive-dir", str(folder / "archive"), "--audit-log", str(folder / "audit"))
