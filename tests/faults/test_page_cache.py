@@ -1,4 +1,4 @@
-"""A start does not trust the page cache: it reads the journals as they would be after a power cut.
+"""A start does not trust the page cache: it finds journals and folders as they would be after a power cut.
 
 The data directory is on ext4 in an image file, which shows what the disk holds. `test_powercut_raftlog.py`
 shows that this is enough for the log.
@@ -49,6 +49,23 @@ def scenario_the_sync_has_failed(kind: str, folder: str) -> None:
             assert path.read_bytes() == bytes(4096)
 
 
-@on_each_disk([(scenario_killed_before_the_sync, "ext4"), (scenario_the_sync_has_failed, "ext4")])
+def scenario_killed_before_the_sync_of_a_folder(kind: str, folder: str) -> None:
+    """The plan of a snapshot would empty the log again if its removal were undone."""
+    with journals(kind, folder) as (path, _):
+        (path.parent / "snapshot").mkdir()
+        for parent in (path.parent, path.parent / "snapshot"):
+            (parent / (name := os.urandom(16).hex())).touch(0o600)
+            DataDirectory.open(path.parent).close()
+            assert name.encode() in Path(folder, "image").read_bytes()
+
+
+SCENARIOS = (
+    scenario_killed_before_the_sync,
+    scenario_the_sync_has_failed,
+    scenario_killed_before_the_sync_of_a_folder,
+)
+
+
+@on_each_disk([(scenario, "ext4") for scenario in SCENARIOS])
 def test_page_cache(scenario: Callable[[str, str], None], kind: str, tmp_path: Path) -> None:
     in_mount_namespace("tests.faults.test_page_cache", scenario.__name__, kind, str(tmp_path))

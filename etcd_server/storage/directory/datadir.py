@@ -32,7 +32,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from etcd_server.storage.directory import rekey_plan
-from etcd_server.storage.directory.filesystem import match_disk
+from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, match_disk
 from etcd_server.storage.directory.identity import IDENTITY_FILE
 from etcd_server.storage.encryption import DataKey, check_key, use_key
 from etcd_server.storage.errors import (
@@ -74,7 +74,7 @@ class DataDirectory:
     ) -> DataDirectory:
         """Create the directory (mode 0700) unless it exists, check its format and lock it.
 
-        What the databases contain is on disk afterwards, however the previous process has ended.
+        The databases and the names of all files are on disk afterwards, even if a process has died here.
         log_path: the directory for raft.db, if it is another one; a link leads there.
         Raises UnknownFormat, WrongKey, DirectoryInUse, DiskFull, DiskFailed, SyncFailed.
         """
@@ -90,9 +90,7 @@ class DataDirectory:
                 if log_path and Path(os.path.abspath(log_path)) != directory:
                     locks.append(_place_log(directory, Path(os.path.abspath(log_path))))
                 opened = cls(directory, *locks, key=key)
-                # Raft acknowledges the entries that it finds, and repeats its vote, without another write.
-                for database_path in opened.database_paths:
-                    match_disk(f"{database_path}-wal")
+                opened._make_durable()
                 rekey_plan.recover(str(directory), opened.database_paths)
                 opened.apply_key()
             except BaseException:
@@ -130,6 +128,14 @@ class DataDirectory:
             os.close(lock)
             raise
         return opened
+
+    def _make_durable(self) -> None:
+        """Finish the syncs of a process that has died, because a start acts on what it finds without writing
+        it again: raft acknowledges the entries and repeats its vote, and a removed plan counts as done."""
+        for folder in filter(os.path.isdir, self._folders):
+            OPERATING_SYSTEM.sync_directory(folder)
+        for path in self.database_paths:
+            match_disk(f"{path}-wal")
 
     def apply_key(self) -> None:
         """Open the databases of this directory with its key from now on. Raises WrongKey, StorageError."""
