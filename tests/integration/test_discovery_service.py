@@ -40,6 +40,22 @@ time.time = lambda: time.time_ns() / 1e9
 sys.exit(main(sys.argv[2:]))
 """
 """A member whose calendar is ahead by as many seconds as a file has bytes."""
+STOPPED_IN_A_FINALIZER = """
+import io, signal, sys
+from etcd_server.cli import main
+from etcd_server.startup.discovery.v2 import RegistryV2
+class Response(io.IOBase):
+    def close(self):
+        signal.raise_signal(signal.SIGTERM)
+wait = RegistryV2.wait
+def wait_after_a_signal(registry, index):
+    RegistryV2.wait = wait
+    Response()
+    wait(registry, index)
+RegistryV2.wait = wait_after_a_signal
+sys.exit(main(sys.argv[1:]))
+"""
+"""A member that gets SIGTERM while it frees a response, where Python ignores exceptions."""
 
 
 class Service(Server):
@@ -126,6 +142,14 @@ def test_v2_with_a_restart_and_a_late_member(service: Service, make: Make, tmp_p
     third.start()
     assert "discovery token ignored since a cluster has already been initialized" in third.warnings
     assert_no_traceback(first.output)
+
+
+def test_a_stop_is_repeated_if_a_finalizer_drops_it(service: Service, make: Make) -> None:
+    member = make("m1", f"--discovery={get(f'{service.url}/new?size=3').text}")
+    member.run_through("-c", STOPPED_IN_A_FINALIZER)
+    member.launch()
+    assert member.wait_for_exit() == 0
+    assert_no_traceback(member.output)
 
 
 def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> None:

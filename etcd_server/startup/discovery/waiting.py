@@ -37,6 +37,7 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
 """Between attempts to reach the service."""
 PATIENCE_S, ASKING_INTERVAL_S = 90.0, 1.0
 """How much more time systemd is asked for, and how often."""
+REPEAT_S = 1
 
 
 class Terminated(BaseException):
@@ -120,15 +121,21 @@ class _Status:
 
 @contextmanager
 def _signals() -> Iterator[None]:
-    """SIGTERM raises Terminated, and SIGHUP opens the files of the log again."""
+    """SIGTERM raises Terminated, and SIGHUP opens the files of the log again.
+
+    Terminated is repeated until it arrives here: Python drops an exception that is raised in a finalizer, and
+    one that is raised in a library can leave a lock held for which the closing then waits.
+    """
 
     def terminate(*_: object) -> None:
+        signal.alarm(REPEAT_S)
         raise Terminated
 
-    handlers = {signal.SIGTERM: terminate, signal.SIGHUP: lambda *_: logs.reopen()}
+    handlers = {signal.SIGTERM: terminate, signal.SIGALRM: terminate, signal.SIGHUP: lambda *_: logs.reopen()}
     former = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         yield
     finally:
+        signal.alarm(0)
         for number, handler in former.items():
             signal.signal(number, handler)
