@@ -242,7 +242,8 @@ def test_the_harness_notices_a_log_that_does_not_sync(
     monkeypatch.setattr("etcd_server.storage.directory.upgrade.connect", careless)
     monkeypatch.setattr("etcd_server.storage.raftlog.connect", careless)
     monkeypatch.setattr(RaftLog, "_defer_sync", lambda log, defers_sync: None)
-    assert failures(tmp_path, 30) >= 5
+    monkeypatch.setattr(SimulatedWriteback, "finish", lambda writeback: None)
+    assert failures(tmp_path, 30) >= 15
 
 
 def test_the_harness_notices_a_missing_second_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
