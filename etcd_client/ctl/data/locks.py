@@ -5,9 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import NoReturn
+from collections.abc import Iterator, Sequence
 
 import click
 
@@ -17,6 +15,7 @@ from etcd_client.client import Client
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.data.watch import message_of
 from etcd_client.ctl.formats import show
+from etcd_client.ctl.interruption import Interrupted, handling, interrupted_by
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.recipes.lock import Lock
 
@@ -24,30 +23,8 @@ _ELECTION_TTL_S = 60
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
-class _Stopped(BaseException):
-    """A signal has asked the command to end."""
-
-
-def _stop(number: int, frame: object) -> NoReturn:
-    """Only the first signal counts, because the lease must be ended before the command."""
-    for each in _SIGNALS:
-        signal.signal(each, _go_on)
-    raise _Stopped
-
-
 def _go_on(number: int, frame: object) -> None:
     """For the time in which another command runs: the terminal sends it the signal, too."""
-
-
-@contextmanager
-def _handling(handler: Callable[[int, object], None]) -> Iterator[None]:
-    """Calls `handler` for SIGINT and SIGTERM."""
-    before = {number: signal.signal(number, handler) for number in _SIGNALS}
-    try:
-        yield
-    finally:
-        for number, former in before.items():
-            signal.signal(number, former)
 
 
 @click.command()
@@ -66,15 +43,22 @@ def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int)
       etcd-pyctl lock nightly-job -- rsync -a /data backup:/data
       etcd-pyctl lock deploy
     """
-    with settings.client() as client, _handling(_stop):
-        _hold(client, settings, Lock(client, name, ttl_s=ttl_s, timeout_s=None), command)
+    with settings.client() as client, interrupted_by(_SIGNALS) as received:
+        _hold(client, settings, Lock(client, name, ttl_s=ttl_s, timeout_s=None), received, command)
 
 
-def _hold(client: Client, settings: Settings, held: Lock, command: tuple[str, ...] = ()) -> None:
-    """Wait for a lock, show its key, and keep it until a signal arrives; or run a command."""
+def _hold(
+    client: Client, settings: Settings, held: Lock, received: Sequence[int], command: tuple[str, ...] = ()
+) -> None:
+    """Wait for a lock, show its key, and keep it until a signal arrives; or run a command.
+
+    received: the signals so far.
+    """
     is_held = False
     try:
         with held:
+            if received:  # Its exception was dropped, and would be repeated while the command runs.
+                raise Interrupted
             is_held = True
             if command:
                 _run(command, held)
@@ -82,7 +66,7 @@ def _hold(client: Client, settings: Settings, held: Lock, command: tuple[str, ..
             show(settings, "Range", call(client, "Range", ops.range_body(held.key)))
             held.lost.wait()
             raise Failure("session expired")
-    except _Stopped:
+    except Interrupted:
         if not is_held:
             raise Failure("context canceled") from None
 
@@ -91,7 +75,7 @@ def _run(command: tuple[str, ...], held: Lock) -> None:
     """Run a command. Raises Failure with its exit status."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.held_revision)}
     try:
-        with _handling(_go_on):
+        with handling(_SIGNALS, _go_on):
             done = subprocess.run(command, env=variables | os.environ, check=False)
     except OSError as error:
         raise Failure(f"command {command[0]}: {error.strerror}") from None
@@ -116,15 +100,17 @@ def elect(settings: Settings, *, name: str, proposal: str | None, listen: bool) 
     if listen == (proposal is not None):
         text = "proposal given but -l is set" if listen else "no proposal argument but -l not set"
         raise Failure(text, ARGUMENTS)
-    with settings.client() as client, _handling(_stop):
+    with settings.client() as client, interrupted_by(_SIGNALS) as received:
         if proposal is None:
             try:
                 for leader in _leaders(client, name):
                     show(settings, "Range", leader)
-            except _Stopped:
+            except Interrupted:
                 return
         value = (proposal or "").encode(errors="surrogateescape")
-        _hold(client, settings, Lock(client, name, ttl_s=_ELECTION_TTL_S, timeout_s=None, value=value))
+        _hold(
+            client, settings, Lock(client, name, ttl_s=_ELECTION_TTL_S, timeout_s=None, value=value), received
+        )
 
 
 def _leaders(client: Client, name: str) -> Iterator[Message]:

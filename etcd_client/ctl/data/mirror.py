@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
@@ -17,6 +15,7 @@ from etcd_client.copies.takeover import Takeover
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.formats import write
 from etcd_client.ctl.hints import told
+from etcd_client.ctl.interruption import interrupted_by
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.errors import EtcdError
 
@@ -135,32 +134,13 @@ def make_mirror(
 
 def _move(source: Client, copy: Client, destination: str) -> None:
     takeover = Takeover(source, copy, on_trouble=tell_trouble)
-    with _interrupted_by_signals():
+    # After an exception the source accepts changes again. A signal that is ignored, as by nohup, stays so.
+    with interrupted_by(number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN):
         takeover.run()
     write(
         f"{destination} has replaced the source at revision {takeover.revision}, after a pause of "
         f"{takeover.pause_s:.2f} s: let the clients use it\n"
     )
-
-
-@contextmanager
-def _interrupted_by_signals() -> Iterator[None]:
-    """Raise KeyboardInterrupt for signals that end a process, so that the source accepts changes again."""
-    usual = {number: signal.getsignal(number) for number in _SIGNALS}
-    handled = [number for number, handler in usual.items() if handler is not signal.SIG_IGN]
-
-    def interrupt(number: int, frame: object) -> NoReturn:
-        for each in handled:  # Another one must not prevent that.
-            signal.signal(each, signal.SIG_IGN)
-        raise KeyboardInterrupt
-
-    for number in handled:
-        signal.signal(number, interrupt)
-    try:
-        yield
-    finally:
-        for number in handled:
-            signal.signal(number, usual[number])
 
 
 def tell_trouble(error: EtcdError) -> None:

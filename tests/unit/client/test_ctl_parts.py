@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import json
 import signal
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -217,6 +221,71 @@ def test_portions_of_a_mirror() -> None:
     assert [len(each) for each in portions([small] * 5, 2)] == [2, 2, 1]
     assert [len(each) for each in portions([small, large, large, small], 9)] == [2, 2]
     assert list(portions([], 2)) == []
+
+
+class SignalledWhenFreed(io.IOBase):
+    """As an HTTP response. Python ignores the exceptions of its finalizer."""
+
+    def close(self) -> None:
+        signal.raise_signal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize(
+    ("module", "waiter", "arguments", "status"),
+    [
+        ("mirror", "Takeover", ["make-mirror", "--move", "http://127.0.0.1:1"], 130),
+        ("locks", "Lock", ["lock", "job"], 1),
+        ("locks", "Lock", ["elect", "boss", "one"], 1),
+        ("locks", "_leaders", ["elect", "--listen", "boss"], 0),
+    ],
+)
+def test_a_signal_is_repeated_if_a_finalizer_drops_it(
+    monkeypatch: pytest.MonkeyPatch, module: str, waiter: str, arguments: list[str], status: int
+) -> None:
+    steps_done = []
+
+    def wait(*_: object) -> None:
+        try:
+            SignalledWhenFreed()
+            threading.Event().wait(10)
+            pytest.fail("the signal was lost")
+        finally:
+            with suppress(OSError):
+                try:
+                    raise OSError("a first attempt to clean up fails")
+                finally:
+                    signal.raise_signal(signal.SIGTERM)
+            steps_done.append("cleaned up")
+
+    class Waiting:
+        def __init__(self, *arguments: object, **options: object) -> None:
+            """It uses none."""
+
+        run = __enter__ = __exit__ = __iter__ = wait
+
+    monkeypatch.setattr(f"etcd_client.ctl.data.{module}.{waiter}", Waiting)
+    with pytest.raises(SystemExit) as ended:
+        main(arguments)
+    assert (ended.value.code or 0, steps_done) == (status, ["cleaned up"])
+
+
+def test_a_lock_starts_no_command_after_a_dropped_signal(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    @contextmanager
+    def holding() -> Iterator[None]:
+        SignalledWhenFreed()
+        yield
+
+    def lock(*arguments: object, **options: object) -> object:
+        held = holding()
+        vars(held).update(key=b"job/1", held_revision=2)
+        return held
+
+    monkeypatch.setattr("etcd_client.ctl.data.locks.Lock", lock)
+    with pytest.raises(SystemExit) as ended:
+        main(["lock", "job", "touch", str(tmp_path / "started")])
+    assert (ended.value.code, list(tmp_path.iterdir())) == (1, [])
 
 
 def test_a_signal_interrupts_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
