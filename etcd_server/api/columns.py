@@ -10,7 +10,8 @@ Source: https://protobuf.dev/programming-guides/encoding/#last-one-wins.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from etcd_server.api.proto import command_pb2, rpc_pb2
@@ -19,6 +20,7 @@ FEWEST_PUTS = 4
 """Fewer are read faster as a Batch."""
 FEWEST_BYTES = 1024
 """A shorter entry is not examined, because that would delay the put of a single client."""
+_MOST_JOINED_BYTES = 4 << 20
 _FIRST_PUT = re.compile(
     rb"(?:\x08N)?\x12N(?:\x0a|(?P<txn>\x1aN\x12N\x12))".replace(b"N", rb"[\x80-\xff]*[\0-\x7f]")
 )
@@ -65,6 +67,30 @@ def puts_of_success(request: rpc_pb2.TxnRequest) -> command_pb2.PutColumns.Put |
     put = operations.request_put
     is_plain = len(put.key) == len(request.success) and not operations.HasField("other") and _lines_up(put)
     return put if is_plain else None
+
+
+def serialize_txns_of_puts(requests: Iterable[rpc_pb2.TxnRequest], most_puts: int) -> list[bytes]:
+    """The txns, serialised, if each has FEWEST_PUTS to `most_puts` puts of different keys, without options
+    and leases, and nothing else. Such txns pass `check_txn`. Otherwise, or if they are very large, none.
+
+    Joined messages are parsed as one, so a single parse replaces one for each txn.
+    """
+    serialized, sizes = [], []
+    for request in requests:
+        size = len(request.success)
+        if not FEWEST_PUTS <= size <= most_puts:
+            return []
+        sizes.append(size)
+        serialized.append(request.SerializeToString())
+    if sum(map(len, serialized)) > _MOST_JOINED_BYTES:
+        return []
+    txn = command_pb2.TxnColumns.FromString(b"".join(serialized))
+    put = txn.success.request_put
+    # An operation has no key here if it is of another kind, or if its key is empty.
+    if txn.HasField("other") or len(put.key) != sum(sizes) or not _lines_up(put):
+        return []
+    keys = iter(put.key[:])
+    return serialized if all(len(set(islice(keys, size))) == size for size in sizes) else []
 
 
 def lists(put: command_pb2.PutColumns.Put) -> tuple[list[bytes], list[bytes]]:

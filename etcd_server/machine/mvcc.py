@@ -30,7 +30,7 @@ Source of the behaviour: etcd server/storage/mvcc/{kvstore_txn,key_index}.go, se
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice, repeat
 from operator import itemgetter
 
@@ -114,6 +114,12 @@ class Operations:
         self.put_bytes = self.compacted = 0
         self.keys = KeyCount()
 
+    def count_puts(self, kvs: Sequence[bytes], new_keys: int) -> None:
+        """kvs: the stored key-value pairs."""
+        self.puts += len(kvs)
+        self.put_bytes += sum(map(len, kvs))
+        self.keys.changed += new_keys
+
 
 class Store:
     """The key space. `revision` is the main revision of the last change; a new store is at 1, as in etcd."""
@@ -152,6 +158,44 @@ class Store:
         if missing:
             return [errors.LeaseNotFound() if lease in missing else next(outcomes) for lease in leases]
         return list(outcomes)
+
+    def put_txns(self, keys: Sequence[bytes], values: Sequence[bytes], sizes: Sequence[int]) -> None:
+        """Apply txns of puts without options and leases, each at its own revision.
+
+        keys: of all puts, all different. sizes: the number of puts of each txn, at least 1.
+        """
+        # An import writes keys in their order, so one lookup shows that all of them are new.
+        may_be_live = self.tables.is_any_live_between(min(keys), max(keys))
+        live = self.tables.current_of(keys) if may_be_live else {}
+        value_sizes = list(map(len, values))
+        if not live and min(value_sizes) > 0 and max(value_sizes) < 16384 and max(map(len, keys)) < 16384:
+            self._put_new_keys(keys, values, value_sizes, sizes)
+            return
+        run, puts = PutRun(self, keys, live), zip(keys, values, repeat(0))
+        for size in sizes:
+            run.add_txn(islice(puts, size))
+        run.flush()
+
+    def _put_new_keys(
+        self, keys: Sequence[bytes], values: Sequence[bytes], value_sizes: Sequence[int], sizes: Sequence[int]
+    ) -> None:
+        """`put_txns` for short keys and values if no key is live, without a loop over them."""
+        short, mains = SHORT_VARINTS.__getitem__, range(self.revision + 1, self.revision + 1 + len(sizes))
+        packed: list[int] = []
+        creates: list[int] = []
+        middles: list[bytes] = []
+        for main, size in zip(mains, sizes, strict=True):
+            first, mod = pack(main), varint(main)
+            packed += range(first, first + size)
+            creates += [main] * size
+            middles += [_REVISIONS % (mod, mod, b"\x01")] * size
+        parts = repeat(b"\x0a"), map(short, map(len, keys)), keys, middles, map(short, value_sizes), values
+        kvs = list(map(b"".join, zip(*parts, strict=False)))
+        self.operations.count_puts(kvs, len(keys))
+        self.tables.put_new(keys, packed, creates, value_sizes, kvs)
+        events = zip(repeat(PUT), keys, packed, kvs, repeat(0), strict=False)
+        self.changes += [(main, list(islice(events, size))) for main, size in zip(mains, sizes, strict=True)]
+        self.revision = mains[-1]
 
     def write(self) -> Write:
         """Start the changes of one main revision."""
@@ -282,12 +326,15 @@ class PutRun:
 
     __slots__ = ("_inserted", "_revisions", "_store", "_superseded", "_updated", "current")
 
-    def __init__(self, store: Store, keys: Sequence[bytes]) -> None:
-        """keys: those that will probably be used; they are looked up together."""
+    def __init__(
+        self, store: Store, keys: Sequence[bytes], live: Mapping[bytes, CurrentRow] | None = None
+    ) -> None:
+        """keys: those that will probably be used; they are looked up together, unless `live` has the rows of
+        those that are live."""
         self._store = store
         self.current = _CurrentRows(zip(keys, repeat(None)))
         self.current.tables = store.tables
-        self.current.update(store.tables.current_of(keys))
+        self.current.update(store.tables.current_of(keys) if live is None else live)
         self._revisions: list[RevisionRow] = []
         self._inserted: list[tuple[bytes, int, int, int, int]] = []
         self._updated: list[tuple[int, int, int, bytes]] = []
@@ -300,42 +347,6 @@ class PutRun:
             store.revision += 1
             store.changes.append((store.revision, events))
         return store.revision
-
-    def add_txns(self, keys: Sequence[bytes], values: Sequence[bytes], sizes: Sequence[int]) -> None:
-        """Add the puts of txns; then only `flush` may follow.
-
-        keys: those of the constructor, all different. sizes: the number of puts of each txn, at least 1.
-        """
-        value_sizes = list(map(len, values))
-        is_short = min(value_sizes) > 0 and max(value_sizes) < 16384 and max(map(len, keys)) < 16384
-        if is_short and not any(self.current.values()):
-            self._add_new_keys(keys, values, value_sizes, sizes)
-            return
-        puts = zip(keys, values, repeat(0))
-        for size in sizes:
-            self.add_txn(islice(puts, size))
-
-    def _add_new_keys(
-        self, keys: Sequence[bytes], values: Sequence[bytes], value_sizes: Sequence[int], sizes: Sequence[int]
-    ) -> None:
-        """What `add_txn` does for keys that are not live, as in an import, but without a loop over them."""
-        store, short, none = self._store, SHORT_VARINTS.__getitem__, repeat(0)
-        mains = range(store.revision + 1, store.revision + 1 + len(sizes))
-        packed: list[int] = []
-        creates: list[int] = []
-        middles: list[bytes] = []
-        for main, size in zip(mains, sizes, strict=True):
-            first, mod = pack(main), varint(main)
-            packed += range(first, first + size)
-            creates += [main] * size
-            middles += [_REVISIONS % (mod, mod, b"\x01")] * size
-        parts = repeat(b"\x0a"), map(short, map(len, keys)), keys, middles, map(short, value_sizes), values
-        kvs = list(map(b"".join, zip(*parts, strict=False)))
-        self._revisions += zip(packed, none, value_sizes, kvs, strict=False)
-        self._inserted += zip(keys, packed, creates, repeat(1), none, strict=False)
-        events = zip(repeat(PUT), keys, packed, kvs, none, strict=False)
-        store.changes += [(main, list(islice(events, size))) for main, size in zip(mains, sizes, strict=True)]
-        store.revision = mains[-1]
 
     def add(self, puts: Iterable[Put], step: int) -> list[Event]:
         """Add puts from the next main revision on; the caller advances the store to their last one.
@@ -376,10 +387,7 @@ class PutRun:
         """Write the puts, and forget all rows, so that the tables may be changed in other ways."""
         self.current.clear()
         if revisions := self._revisions:
-            operations = self._store.operations
-            operations.puts += len(revisions)
-            operations.put_bytes += sum(map(len, map(_kv, revisions)))
-            operations.keys.changed += len(self._inserted)
+            self._store.operations.count_puts(list(map(_kv, revisions)), len(self._inserted))
             self._store.tables.put_all(revisions, self._inserted, self._updated, self._superseded)
             self._revisions, self._inserted, self._updated, self._superseded = [], [], [], []
 

@@ -46,9 +46,7 @@ def apply_txns(
 def apply_columns(store: Store, puts: Puts) -> list[Outcome]:
     """As `apply_txns`, for an entry of txns that only put keys."""
     sizes, first = [len(request.success) for request in puts.txns], store.revision + 1
-    run = PutRun(store, puts.keys)
-    run.add_txns(puts.keys, puts.values, sizes)
-    run.flush()
+    store.put_txns(puts.keys, puts.values, sizes)
     store.operations.txns += len(sizes)
     return [
         (revision, txn.response_of_puts(revision, size, succeeded=True))

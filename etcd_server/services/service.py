@@ -22,7 +22,7 @@ from etcd_server.services.turn.reads import Reads
 from etcd_server.services.turn.state import MemberState, Random
 
 Calls = Iterable[Call]
-"""Calls of one method."""
+"""Calls of one method: a list, or an iterator over one, in whose copy a handler can look ahead."""
 
 
 def never(request: object) -> bool:

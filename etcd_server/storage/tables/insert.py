@@ -16,16 +16,17 @@ GROUP_ROWS = 16
 class Insert:
     """The statements that insert into one table. one: for a single row."""
 
-    def __init__(self, table: str, *, columns: int, conflict: str = "FAIL") -> None:
-        """table: its name, and the names of the columns unless they are all. conflict: SQLite's algorithm.
+    def __init__(self, table: str, values: str, *, conflict: str = "FAIL") -> None:
+        """table: its name, and the names of the columns unless they are all. values: of a row, as "?, 0, ?".
+        conflict: SQLite's algorithm.
 
         With the default, ABORT, SQLite would keep a journal to undo the earlier rows of a failed statement.
         That is not needed, because no transaction is committed after a failure.
         """
-        row = f"({', '.join('?' * columns)})"
+        row = f"({values})"
         self.one = f"INSERT OR {conflict} INTO {table} VALUES {row}"
         self._group = self.one + f", {row}" * (GROUP_ROWS - 1)
-        self._group_values = GROUP_ROWS * columns
+        self._group_values = GROUP_ROWS * values.count("?")
 
     def run(self, cursor: apsw.Cursor, rows: Sequence[tuple[Any, ...]]) -> None:
         """Insert the rows in their order. Raises apsw.Error."""
@@ -39,3 +40,9 @@ class Insert:
             rows = rows[len(rows) - len(rows) % GROUP_ROWS :]
         if rows:
             cursor.executemany(self.one, rows)
+
+    def run_columns(self, cursor: apsw.Cursor, *columns: Sequence[Any]) -> None:
+        """As `run`, but faster, for one list for each "?". They have the same length."""
+        cursor.executemany(self._group, zip(*[*map(iter, columns)] * GROUP_ROWS, strict=False))
+        if left := len(columns[0]) % GROUP_ROWS:
+            cursor.executemany(self.one, zip(*[column[-left:] for column in columns], strict=True))

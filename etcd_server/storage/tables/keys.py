@@ -43,13 +43,16 @@ _CURRENT_OF_GROUP = {
     f" FROM (VALUES {', '.join(['(?)'] * keys)}) CROSS JOIN current ON key = column1"
     for keys in range(1, _GROUP_KEYS + 1)
 }
+_ANY_CURRENT = "SELECT EXISTS (SELECT 1 FROM current WHERE key BETWEEN ? AND ?)"
 _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
-_INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", columns=4)
-_INSERT_CURRENT = Insert("current", columns=5)
+_INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", "?, ?, ?, ?")
+_INSERT_CURRENT = Insert("current", "?, ?, ?, ?, ?")
+_INSERT_FIRST_REVISION = Insert("revisions (revision, previous, value_size, kv)", "?, 0, ?, ?")
+_INSERT_FIRST_CURRENT = Insert("current", "?, ?, ?, 1, 0")
 _UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
 _DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
-_INSERT_HISTORY = Insert("history", columns=5)
+_INSERT_HISTORY = Insert("history", "?, ?, ?, ?, ?")
 
 
 class Column(Enum):
@@ -269,6 +272,10 @@ class KeyTables:
                 found[row[0]] = row[1:]
         return found
 
+    def is_any_live_between(self, first: bytes, last: bytes) -> bool:
+        """Whether a key with first <= key <= last is live."""
+        return bool(self._execute(_ANY_CURRENT, (first, last)).get)
+
     def latest(self, key: bytes) -> bytes | None:
         """The live key's serialised key-value."""
         kv: bytes | None = self._find_latest(_LATEST, (key,)).get
@@ -477,6 +484,19 @@ class KeyTables:
         if updated:
             self.update_current(updated)
             self.insert_history(superseded)
+
+    def put_new(
+        self,
+        keys: Sequence[bytes],
+        packed: Sequence[int],
+        create_revisions: Sequence[int],
+        value_sizes: Sequence[int],
+        kvs: Sequence[bytes],
+    ) -> None:
+        """Write puts of different keys that are not live, without leases. Each list has one element for
+        each."""
+        _INSERT_FIRST_REVISION.run_columns(self._writer, packed, value_sizes, kvs)
+        _INSERT_FIRST_CURRENT.run_columns(self._writer, keys, packed, create_revisions)
 
     def put(self, row: RevisionRow, key: bytes, create_revision: int, version: int, lease: int) -> None:
         """Write one put to `revisions`, `current` and `history`."""

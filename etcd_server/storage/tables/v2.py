@@ -36,9 +36,9 @@ _VALUE_COLUMN = 2
 _NODE = "SELECT value, created, modified, expires_ns FROM v2_nodes WHERE parent = ? AND name = ?"
 _GROUP_PATHS = 32
 _SMALL = f"octet_length(value) <= {SMALL_FILE_BYTES}"
-_SET_NODE = Insert("v2_nodes", columns=6, conflict="REPLACE")
-_ADD_NODE = Insert("v2_nodes", columns=6, conflict="IGNORE")
-_SET_EVENT = Insert("v2_events", columns=6, conflict="REPLACE")
+_SET_NODE = Insert("v2_nodes", "?, ?, ?, ?, ?, ?", conflict="REPLACE")
+_ADD_NODE = Insert("v2_nodes", "?, ?, ?, ?, ?, ?", conflict="IGNORE")
+_SET_EVENT = Insert("v2_events", "?, ?, ?, ?, ?, ?", conflict="REPLACE")
 _EVENT = 'SELECT "index", kind, path, nodes, body FROM v2_events WHERE slot = ?'
 _TREE = "SELECT parent, name, value, created, modified, expires_ns FROM v2_nodes"
 _ORDER = " ORDER BY parent, name"

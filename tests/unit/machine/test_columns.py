@@ -1,5 +1,6 @@
 """An entry that is read as columns has the effect of its commands, one by one."""
 
+from collections import Counter
 from collections.abc import Callable
 from itertools import count
 from operator import attrgetter
@@ -9,9 +10,10 @@ from random import Random
 import pytest
 from google.protobuf.message import DecodeError
 
-from etcd_server.api.columns import Puts, read_entry
+from etcd_server.api.columns import Puts, read_entry, serialize_txns_of_puts
 from etcd_server.api.encoding import message_field
 from etcd_server.api.proto import command_pb2, rpc_pb2
+from etcd_server.machine.txn import check_txn, is_read_only
 from tests.unit.machine.auth_commands import WRITE, add_role, add_user, enable
 from tests.unit.machine.machines import Lab
 
@@ -191,6 +193,39 @@ def test_txns_are_read_as_columns_only_if_they_are_valid() -> None:
     for key in (b"", b"k20"):
         commands[2].txn.success[1].request_put.key = key
         assert isinstance(read_entry(entry(commands)), command_pb2.Batch)
+
+
+@pytest.mark.parametrize("live", [b"k00", b"k20", b"k21x", b"k33", b"l"])
+def test_txns_find_a_live_key_at_either_end_of_theirs(tmp_path: Path, live: bytes) -> None:
+    lab = Lab(tmp_path)
+    lab.apply(Command(put=rpc_pb2.PutRequest(key=live)))
+    read = read_entry(entry(plain_txns()))
+    assert isinstance(read, Puts)
+    lab.machine.apply(lab.machine.applied_index + 1, 1, read)
+    kvs = rpc_pb2.RangeResponse.FromString(
+        lab.machine.range(rpc_pb2.RangeRequest(key=b"k", range_end=b"m"))
+    ).kvs
+    assert {kv.key: kv.version for kv in kvs} == Counter([live, *read.keys])
+
+
+def test_txns_that_are_checked_together_pass_the_check_of_each() -> None:
+    random, data = Random(4), [command.txn.SerializeToString() for command in plain_txns()]
+    framing = [position for position, byte in enumerate(data[0]) if byte != ord("v")]
+    accepted = 0
+    for _ in range(20_000):
+        damaged = bytearray(data[0])
+        for position in random.sample(framing, random.randrange(1, 3)):
+            damaged[position] = random.choice((random.randrange(64), random.choice(b"\x0a\x12\x1a0123")))
+        try:
+            requests = [rpc_pb2.TxnRequest.FromString(each) for each in (data[1], bytes(damaged), data[1])]
+        except DecodeError:
+            continue
+        if serialized := serialize_txns_of_puts(requests, 4):
+            accepted += 1
+            check_txn(requests[1], 4)
+            assert not is_read_only(requests[1])
+            assert serialized == [request.SerializeToString() for request in requests]
+    assert accepted > 100
 
 
 def test_damaged_txns_that_are_read_as_columns_have_the_same_keys_as_messages() -> None:

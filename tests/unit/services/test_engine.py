@@ -94,6 +94,34 @@ def test_refused(member: Member, path: str, request_: Any, error: type[errors.Et
     assert member.call(RANGE, get(b"x")).header.revision == 1
 
 
+@pytest.mark.parametrize(
+    ("odd", "error"),
+    [
+        ([put(b"odd")], None),
+        ([put(b"0")], errors.DuplicateKey),
+        ([put(b"")], errors.KeyNotProvided),
+        ([put(b"odd", ignore_value=True)], errors.ValueProvided),
+        ([put(b"odd", bytes(1_600_000))], errors.RequestTooLarge),
+        ([put(b"odd%d" % number) for number in range(125)], errors.TooManyOperations),
+    ],
+)
+def test_an_invalid_txn_among_txns_of_puts_fails_alone(
+    member: Member, odd: list[rpc_pb2.PutRequest], error: type[errors.EtcdError] | None
+) -> None:
+    def txn(*more: rpc_pb2.PutRequest) -> rpc_pb2.TxnRequest:
+        puts = [*(put(b"%d" % number) for number in range(4)), *more]
+        return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=each) for each in puts])
+
+    first, middle, last = member.send(TXN, txn(), txn(*odd), txn())
+    assert member.result(TXN, first).header.revision == 2
+    assert member.result(TXN, last).header.revision == (3 if error else 4)
+    if error:
+        with pytest.raises(error):
+            member.result(TXN, middle)
+    else:
+        assert len(member.result(TXN, middle).responses) == 5
+
+
 def test_a_read_only_txn_creates_no_entry(member: Member) -> None:
     before = member.log.last_index()
     txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=get(b"k"))])
