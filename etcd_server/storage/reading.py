@@ -9,6 +9,7 @@ import apsw
 
 from etcd_server.storage.directory.files import connect
 from etcd_server.storage.errors import translated
+from etcd_server.storage.extensions.rows import yield_while_reading
 from etcd_server.storage.tables.facts import FactTables, Meta
 from etcd_server.storage.tables.keys import KeyTables
 from etcd_server.storage.tables.v2 import V2Tables
@@ -30,7 +31,9 @@ class StateReader:
     def open(cls, path: str, *, vfs: str | None = None) -> StateReader:
         """Raises StorageError."""
         with translated(path):
-            return cls(path, connect(path, synchronous="NORMAL", cache_size_bytes=_CACHE_SIZE_BYTES, vfs=vfs))
+            connection = connect(path, synchronous="NORMAL", cache_size_bytes=_CACHE_SIZE_BYTES, vfs=vfs)
+            yield_while_reading(connection)
+            return cls(path, connection)
 
     @contextmanager
     def snapshot(self) -> Iterator[tuple[KeyTables, Meta]]:

@@ -1,4 +1,5 @@
-//! A loadable extension of SQLite: an aggregate that joins rows to protobuf, CRC-32, and a VFS that coalesces writes.
+//! A loadable extension of SQLite: an aggregate that joins rows to protobuf, CRC-32, and a VFS that
+//! coalesces writes and paces long reads.
 //!
 //! The extension links no SQLite: it uses that of the connection, because two copies in one process would break
 //! each other's file locks. It knows no table and no rule of etcd. `etcd_server/storage/extensions/rows.py` loads it.
@@ -6,6 +7,7 @@
 mod aggregate;
 mod checksum;
 mod coalesce;
+mod pace;
 #[allow(unsafe_code)]
 mod vfs;
 

@@ -1,4 +1,5 @@
-//! The VFS "coalescing": SQLite's VFS "unix" with the rules of `coalesce.rs` (<https://sqlite.org/vfs.html>).
+//! The VFS "coalescing": SQLite's VFS "unix" with the rules of `coalesce.rs` and `pace.rs`
+//! (<https://sqlite.org/vfs.html>).
 //!
 //! This module is the boundary to C. SQLite calls its functions with a file that `open` has initialised, from one
 //! thread at a time for a database and its journal, and with buffers of the stated size. Each `unsafe` relies on
@@ -9,24 +10,29 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::io::Write;
 use std::rc::Rc;
 use std::sync::OnceLock;
-use std::{ptr, slice};
+use std::time::Instant;
+use std::{ptr, slice, thread};
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_vfs};
 
 use crate::coalesce::{self, Database, File, Journal, Pending};
+use crate::pace::Pace;
 
 /// File control: the next checkpoint may coalesce. The numbers up to 100 are SQLite's own.
 const ALLOW_CHECKPOINT: c_int = 0x6574_0001;
-/// File control between the two files of a connection; the argument is a `*mut Option<Rc<RefCell<Writes>>>`.
-const SHARE_WRITES: c_int = 0x6574_0002;
+/// File control between the two files of a connection; the argument is a `*mut Option<Rc<RefCell<Shared>>>`.
+const SHARE_STATE: c_int = 0x6574_0002;
+/// File control: from now on, the connection yields its processor between reads of pages.
+const YIELD_WHILE_READING: c_int = 0x6574_0003;
 /// <https://sqlite.org/walformat.html#wal_locks>
 const WRITE_LOCK: c_int = 0;
 
 /// Shared by both files of a connection, because the locks of the journal are taken through the database.
 #[derive(Default)]
-struct Writes {
+struct Shared {
     database: Database,
     journal: Journal,
+    pace: Option<Pace>,
 }
 
 /// What SQLite has allocated for a file: this, followed by the file of "unix".
@@ -36,7 +42,7 @@ struct Opened {
     below: Below,
     name: *const c_char,
     is_journal: bool,
-    writes: Rc<RefCell<Writes>>,
+    shared: Rc<RefCell<Shared>>,
 }
 
 struct Below(*mut sqlite3_file);
@@ -64,7 +70,7 @@ impl Opened {
     }
 
     fn with_pending(&self, function: impl FnOnce(&mut Pending) -> coalesce::Result) -> coalesce::Result {
-        let Writes { database, journal } = &mut *self.writes.borrow_mut();
+        let Shared { database, journal, .. } = &mut *self.shared.borrow_mut();
         function(if self.is_journal { &mut journal.pending } else { &mut database.pending })
     }
 
@@ -112,24 +118,24 @@ unsafe extern "C" fn open(
         let open_below =
             |file| (*unix()).xOpen.expect("a VFS lacks xOpen")(unix(), name, file, flags, out_flags);
         let is_journal = flags & ffi::SQLITE_OPEN_WAL != 0;
-        let mut writes: Option<Rc<RefCell<Writes>>> = None;
+        let mut shared: Option<Rc<RefCell<Shared>>> = None;
         if is_journal {
             call!(
                 ffi::sqlite3_database_file_object(name),
                 xFileControl,
-                SHARE_WRITES,
-                (&raw mut writes).cast()
+                SHARE_STATE,
+                (&raw mut shared).cast()
             );
         } else if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 && !name.is_null() {
-            writes = Some(Rc::default());
+            shared = Some(Rc::default());
         }
-        let Some(writes) = writes else { return open_below(file) };
+        let Some(shared) = shared else { return open_below(file) };
         let below = file.cast::<Opened>().add(1).cast::<sqlite3_file>();
         (*file).pMethods = ptr::null();
         let code = open_below(below);
         if code == SQLITE_OK {
             let methods = sqlite3_file { pMethods: &METHODS };
-            file.cast::<Opened>().write(Opened { methods, below: Below(below), name, is_journal, writes });
+            file.cast::<Opened>().write(Opened { methods, below: Below(below), name, is_journal, shared });
         }
         code
     }
@@ -143,16 +149,22 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
 
 unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, size: c_int, offset: i64) -> c_int {
     let (file, bytes) = unsafe { (Opened::of(file), slice::from_raw_parts(bytes.cast(), size as usize)) };
-    let mut writes = file.writes.borrow_mut();
+    let mut shared = file.shared.borrow_mut();
     let result = match file.is_journal {
-        true => writes.journal.write(&file.below, offset as u64, bytes),
-        false => writes.database.write(&file.below, offset as u64, bytes),
+        true => shared.journal.write(&file.below, offset as u64, bytes),
+        false => shared.database.write(&file.below, offset as u64, bytes),
     };
     result.err().unwrap_or(SQLITE_OK)
 }
 
 unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, size: c_int, offset: i64) -> c_int {
     let file = unsafe { Opened::of(file) };
+    if let Some(pace) = &mut file.shared.borrow_mut().pace {
+        pace.step(Instant::now(), || {
+            thread::yield_now();
+            Instant::now()
+        });
+    }
     let flushed =
         file.with_pending(|pending| pending.flush_for_read(&file.below, offset as u64, size as u64));
     flushed.err().unwrap_or_else(|| unsafe { call!(file.below.0, xRead, bytes, size, offset) })
@@ -160,10 +172,11 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, size: c_i
 
 unsafe extern "C" fn control(file: *mut sqlite3_file, operation: c_int, argument: *mut c_void) -> c_int {
     let file = unsafe { Opened::of(file) };
-    let database = &mut file.writes.borrow_mut().database;
+    let Shared { database, pace, .. } = &mut *file.shared.borrow_mut();
     match operation {
         ALLOW_CHECKPOINT => database.is_allowed = true,
-        SHARE_WRITES => unsafe { *argument.cast::<Option<_>>() = Some(Rc::clone(&file.writes)) },
+        YIELD_WHILE_READING => *pace = Some(Pace::default()),
+        SHARE_STATE => unsafe { *argument.cast::<Option<_>>() = Some(Rc::clone(&file.shared)) },
         ffi::SQLITE_FCNTL_CKPT_START => database.begin_checkpoint(),
         ffi::SQLITE_FCNTL_CKPT_DONE => database.end_checkpoint(&file.below).unwrap_or_else(|_| file.exit()),
         _ => return unsafe { call!(file.below.0, xFileControl, operation, argument) },
@@ -179,7 +192,7 @@ unsafe extern "C" fn lock_journal(
 ) -> c_int {
     let file = unsafe { Opened::of(file) };
     if first == WRITE_LOCK && flags & ffi::SQLITE_SHM_UNLOCK != 0 {
-        file.writes.borrow_mut().journal.end_transaction();
+        file.shared.borrow_mut().journal.end_transaction();
     }
     unsafe { call!(file.below.0, xShmLock, first, count, flags) }
 }

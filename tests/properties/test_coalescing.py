@@ -14,7 +14,7 @@ import apsw
 import pytest
 
 from etcd_server.storage.directory.files import connect, copy_journal
-from etcd_server.storage.extensions.rows import coalesce_next_checkpoint
+from etcd_server.storage.extensions.rows import coalesce_next_checkpoint, yield_while_reading
 
 PUT = "INSERT OR REPLACE INTO rows VALUES (?, ?)"
 
@@ -138,3 +138,13 @@ def test_the_process_ends_if_the_last_write_of_a_checkpoint_fails(tmp_path: Path
         == f"etcd-py: {path}: a checkpoint failed ({reason}); check the disk before starting again\n"
     )
     assert after_a_crash(path) == {1: b"x" * 100_000}
+
+
+def test_only_this_vfs_yields_while_reading_and_reads_the_same(tmp_path: Path) -> None:
+    rows = {key: Random(key).randbytes(70_000) for key in range(20)}
+    with closing(opened(tmp_path / "db")) as connection:
+        connection.executemany(PUT, rows.items())
+        assert yield_while_reading(connection)
+        assert content(connection) == rows
+    with closing(apsw.Connection(str(tmp_path / "db"), vfs="unix")) as connection:
+        assert not yield_while_reading(connection)

@@ -2,7 +2,8 @@
 
 The aggregate `repeated_field` joins the rows of a range in one call, without the interpreter lock and without
 an object for each row (docs/adr/0016-speed.md). `crc32` is that of zlib, but faster. The VFS writes adjacent
-pages with one system call (docs/adr/0022-coalesced-writes.md).
+pages with one system call (docs/adr/0022-coalesced-writes.md), and lets long reads yield their processor
+(docs/adr/0024-long-work-yields.md).
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from etcd_server.storage.errors import StorageError
 
 LIBRARY = os.path.join(os.path.dirname(__file__), "_rows.abi3.so")
 _VFS = "coalescing"
-_ALLOW_CHECKPOINT = 0x6574_0001  # A file control of rows/src/vfs.rs.
+# File controls of rows/src/vfs.rs.
+_ALLOW_CHECKPOINT = 0x6574_0001
+_YIELD_WHILE_READING = 0x6574_0003
 
 
 def coalescing_vfs() -> str:
@@ -33,6 +36,14 @@ def coalesce_next_checkpoint(connection: apsw.Connection) -> None:
     The device must have room for them: if the last write fails, the process exits.
     """
     connection.file_control("main", _ALLOW_CHECKPOINT, 0)
+
+
+def yield_while_reading(connection: apsw.Connection) -> bool:
+    """Let other threads run between the connection's reads of pages; false if it uses another VFS.
+
+    SQLite reads without the interpreter lock, so no thread has to wait for the one that has yielded.
+    """
+    return connection.file_control("main", _YIELD_WHILE_READING, 0)
 
 
 def load_extension(connection: apsw.Connection) -> None:

@@ -60,7 +60,7 @@ pub struct Inbox {
     last_wait_was_short: AtomicBool,
     full: AtomicBool,
     max_bytes: usize,
-    spare_cpu: SpareCpu,
+    pub spare_cpu: SpareCpu,
 }
 
 /// What [`Inbox::take`] returns.

@@ -3,6 +3,9 @@
 //! Waking a thread takes longer than the work it is woken for. Spinning yields the processor to any other thread. When
 //! another thread took it, spinning stops for [`CONTENTION_PAUSE`]: on a loaded machine a spinning thread is
 //! descheduled just when work arrives for it.
+//!
+//! A thread that sends a large response yields, too, so that the threads of a small request need not wait for the
+//! end of its time slice (`docs/adr/0024-long-work-yields.md`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,6 +17,8 @@ pub const SPIN_LIMIT: Duration = Duration::from_micros(300);
 const CONTENDED_YIELD: Duration = Duration::from_micros(60);
 /// How long nothing spins after such a yield.
 const CONTENTION_PAUSE: Duration = Duration::from_millis(50);
+/// After [`SpareCpu::share`], the thread runs for at least one part in so many of the time that it has waited.
+const WAIT_PER_RUN: u64 = 4;
 
 /// Whether the machine has idle processors, measured by how long a yield takes.
 #[derive(Debug)]
@@ -21,11 +26,17 @@ pub struct SpareCpu {
     started: Instant,
     /// Nanoseconds since `started` until which the processors count as contended.
     contended_until: AtomicU64,
+    /// Nanoseconds since `started` until which `share` does not yield.
+    kept_until: AtomicU64,
 }
 
 impl Default for SpareCpu {
     fn default() -> Self {
-        SpareCpu { started: Instant::now(), contended_until: AtomicU64::new(0) }
+        SpareCpu {
+            started: Instant::now(),
+            contended_until: AtomicU64::new(0),
+            kept_until: AtomicU64::new(0),
+        }
     }
 }
 
@@ -50,6 +61,22 @@ impl SpareCpu {
         }
         is_available
     }
+
+    /// Yields in the middle of long work, but not so often that a program that never sleeps could starve it.
+    pub fn share(&self) {
+        self.share_at(self.now(), || {
+            std::thread::yield_now();
+            self.now()
+        });
+    }
+
+    /// `yield_now` returns the time after the yield.
+    fn share_at(&self, now: u64, yield_now: impl FnOnce() -> u64) {
+        if now >= self.kept_until.load(Ordering::Relaxed) {
+            let resumed = yield_now();
+            self.kept_until.store(resumed + (resumed - now) / WAIT_PER_RUN, Ordering::Relaxed);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -62,5 +89,17 @@ mod tests {
         assert!(spare_cpu.is_available());
         spare_cpu.contended_until.store(u64::MAX, Ordering::Relaxed);
         assert!(!spare_cpu.is_available());
+    }
+
+    #[test]
+    fn long_work_runs_for_a_quarter_of_the_time_that_it_has_waited() {
+        let (spare_cpu, mut yielded_at) = (SpareCpu::default(), Vec::new());
+        for (now, wait) in [(0, 4000), (4999, 0), (5000, 0), (5001, 0)] {
+            spare_cpu.share_at(now, || {
+                yielded_at.push(now);
+                now + wait
+            });
+        }
+        assert_eq!(yielded_at, [0, 5000, 5001]);
     }
 }

@@ -7,7 +7,7 @@
 //! running task once for each answer.
 
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -130,12 +130,15 @@ impl Pipe {
     }
 
     /// Writes the buffer to the socket. True if a refused write of the library can now succeed: drive it
-    /// again.
+    /// again. Yields the processor if the task has used up its turn.
     pub fn flush(&self) -> bool {
         let mut state = self.lock();
         let unfinished = state.poll_out().is_pending();
-        let has_turn = state.turn_out_bytes < Pipe::MAX_TURN_BYTES;
-        !unfinished && !state.failed && has_turn && std::mem::take(&mut state.write_blocked)
+        if state.turn_out_bytes >= Pipe::MAX_TURN_BYTES {
+            self.shared.inbox.spare_cpu.share();
+            return false;
+        }
+        !unfinished && !state.failed && std::mem::take(&mut state.write_blocked)
     }
 
     /// Appends a final frame, unless the library is in the middle of writing one.
@@ -267,9 +270,10 @@ impl AsyncWrite for PipeEnd {
             return Pin::new(socket).poll_write(&mut Context::from_waker(waker), buf);
         }
         if state.turn_out_bytes >= Pipe::MAX_TURN_BYTES {
-            // Let other tasks run: a response of 5 MB would delay all others for 2 ms.
+            // Let other tasks run: a response of 5 MB would delay all others for 2 ms. `yield_now` wakes this
+            // task after the runtime has polled the sockets; `wake_by_ref` would leave new requests unread.
             state.write_blocked = true;
-            state.waker.wake_by_ref();
+            let _pending = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&state.waker));
             return Poll::Pending;
         }
         if state.out.len() >= Pipe::MAX_OUT_BYTES {
