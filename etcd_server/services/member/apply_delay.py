@@ -18,8 +18,9 @@ from etcd_server.services.turn.events import Batch
 
 DELAY_S = 0.005
 """The longest time for which entries are not applied, and background work waits."""
-RECENT_CALL_S = 1.0
-"""For this time after a call, entries are applied at once, because the call may wait for one."""
+RECENT_CALL_S = 0.1
+"""For this time after a call, entries are applied at once, because the call may wait for one. To a call that
+has waited longer, the delay adds at most a twentieth."""
 
 
 class ApplyDelay:
@@ -42,11 +43,16 @@ class ApplyDelay:
                 return False
         return bool(batch.messages or batch.persisted)
 
-    def extend(self, now: float) -> float:
-        """Begin or continue the delay. Returns the seconds until its end."""
+    def extend(self, now: float, *, is_writing: bool) -> float:
+        """Begin or continue the delay. Returns the seconds after which the next turn should end it.
+
+        is_writing: this turn appends entries. If not, it confirms them, and the next ones of a single client
+        are a round trip away. That is the best time to apply, so half of the delay is then enough.
+        """
         if self.until_s == inf:
             self.until_s = now + DELAY_S
-        return max(0.0, self.until_s - now)
+        left_s = self.until_s - now
+        return left_s if left_s > (0.0 if is_writing else DELAY_S / 2) else 0.0
 
     def end(self) -> bool:
         """End the delay; returns whether there was one."""

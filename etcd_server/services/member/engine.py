@@ -296,13 +296,13 @@ class Engine:
 
     def _drain_writes(self) -> None:
         """Process a follower's Ready without its committed entries."""
-        turn = self.core.turn
-        turn.effects.again_within_s = self._delay.extend(turn.now)
+        effects, now = self.core.turn.effects, self.core.turn.now
         ready = self.node.ready(apply=False)
         if ready is not None:
             if ready.must_persist:
-                turn.effects.persist.append(ready)
-            turn.effects.send += ready.messages
+                effects.persist.append(ready)
+            effects.send += ready.messages
+        effects.again_within_s = self._delay.extend(now, is_writing=bool(effects.persist))
 
     def persisted(self, number: int, now: float, former: Effects) -> Effects:
         """Handle the completed write of a turn whose effects were `former`, before anything else happens.

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.raft.messages import AppendRequest
 from etcd_server.services.member.apply_delay import DELAY_S
 from etcd_server.services.member.engine import COMMIT_DELAY_S, SPARE_INTERVAL_S
 from etcd_server.services.turn.events import Batch
@@ -51,6 +52,25 @@ def test_a_follower_confirms_at_once_and_applies_within_the_delay(cluster: Clust
     cluster.now += DELAY_S
     follower.turn()
     assert follower.engine.machine.revision == 4 and not follower.engine.is_busy
+
+
+@pytest.mark.parametrize(("passed", "wait"), [(0.4, 0.6), (0.6, 0.0)])
+def test_after_half_of_the_delay_a_follower_applies_right_after_it_has_confirmed(
+    cluster: Cluster, passed: float, wait: float
+) -> None:
+    follower = put_twice(cluster)
+    cluster.leader.send(PUT, rpc_pb2.PutRequest(key=b"third"))
+    cluster.now += DELAY_S * passed
+    appends, follower.inbox = [one for one in follower.inbox if isinstance(one, AppendRequest)], []
+    appended = follower.engine.handle(Batch(messages=[*appends]), cluster.now)
+    assert appended.again_within_s > 0
+    [ready] = appended.persist
+    follower.log.append(ready.hard_state, ready.entries)
+    confirmed = follower.engine.persisted(ready.number, cluster.now, appended)
+    assert confirmed.send and follower.engine.machine.revision == 1
+    assert confirmed.again_within_s == pytest.approx(DELAY_S * wait)
+    follower.turn()
+    assert follower.engine.machine.revision == 3
 
 
 def test_the_leader_serves_a_spare_follower_by_itself_within_the_interval(cluster: Cluster) -> None:
