@@ -5,6 +5,7 @@ etcd counts a POST below a file twice, and some refused changes as successful. T
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any
 
@@ -40,7 +41,7 @@ def form(document: Any) -> Any:
     if isinstance(document, dict):
         return [(name, form(value)) for name, value in document.items()]
     if isinstance(document, str):
-        return re.sub(r"\d+", "0", re.sub(r"\.\d+|[0-9a-f]{15,}", "", document)).replace("m", "")
+        return re.sub(r"\d+", "0", re.sub(r"\.\d+", "", document)).replace("m", "")
     return type(document).__name__
 
 
@@ -52,6 +53,8 @@ def counts(server: Server) -> dict[str, int]:
 
 def observe(server: Server) -> dict[str, Any]:
     found: dict[str, Any] = {}
+    # The ID depends on the port, and has no fixed length because leading zeros are omitted.
+    [member] = requests.get(f"{server.url}/v2/members", timeout=LIMIT_S).json()["members"]
     before = counts(server)
     for method, path, fields in REQUESTS:
         requests.request(method, f"{server.url}/v2/keys/{path}", data=fields, timeout=LIMIT_S)
@@ -63,7 +66,7 @@ def observe(server: Server) -> dict[str, Any]:
         for page in ("self", "leader", "store", "none", "self/"):
             answer = requests.request(method, f"{server.url}/v2/stats/{page}", timeout=LIMIT_S)
             headers = [name for name in COMPARED if name in answer.headers]
-            body = form(answer.json()) if answer.ok else answer.text
+            body = form(json.loads(answer.text.replace(member["id"], "ID"))) if answer.ok else answer.text
             found[f"{method} {page}"] = (answer.status_code, headers, body)
     return found
 
