@@ -69,28 +69,41 @@ def puts_of_success(request: rpc_pb2.TxnRequest) -> command_pb2.PutColumns.Put |
     return put if is_plain else None
 
 
-def serialize_txns_of_puts(requests: Iterable[rpc_pb2.TxnRequest], most_puts: int) -> list[bytes]:
-    """The txns, serialised, if each has FEWEST_PUTS to `most_puts` puts of different keys, without options
-    and leases, and nothing else. Such txns pass `check_txn`. Otherwise, or if they are very large, none.
+def serialize_common_txns(requests: Iterable[rpc_pb2.TxnRequest], most_operations: int) -> list[bytes]:
+    """The txns, serialised, if all pass `check_txn` and have a common form; otherwise, or if they are very
+    large, none. In that form, `success` has puts of different keys or one deletion, and `failure` has only
+    unsorted ranges. Imports, compare-and-swap and Kubernetes send such txns.
 
-    Joined messages are parsed as one, so a single parse replaces one for each txn.
+    Joined messages are parsed as one, so a single parse replaces the check of each txn.
     """
-    serialized, sizes = [], []
+    serialized, sizes, compares, failures = [], [], [], []
     for request in requests:
         size = len(request.success)
-        if not FEWEST_PUTS <= size <= most_puts:
+        if not size:
             return []
         sizes.append(size)
+        compares.append(len(request.compare))
+        failures.append(len(request.failure))
         serialized.append(request.SerializeToString())
-    if sum(map(len, serialized)) > _MOST_JOINED_BYTES:
+    if max(sizes + compares + failures) > most_operations or sum(map(len, serialized)) > _MOST_JOINED_BYTES:
         return []
     txn = command_pb2.TxnColumns.FromString(b"".join(serialized))
-    put = txn.success.request_put
-    # An operation has no key here if it is of another kind, or if its key is empty.
-    if txn.HasField("other") or len(put.key) != sum(sizes) or not _lines_up(put):
+    put, deleted, read = (
+        txn.success.request_put,
+        txn.success.request_delete_range.key,
+        txn.failure.request_range,
+    )
+    # A compare or an operation has no key in these lists if it is of another kind, or if its key is empty.
+    found = len(txn.compare.key), len(put.key) + len(deleted), len(read.key)
+    if found != (sum(compares), sum(sizes), sum(failures)):
         return []
+    if put.ignore_value or put.ignore_lease or read.sort_order or read.sort_target:
+        return []
+    if max(sizes) == 1:
+        return serialized
     keys = iter(put.key[:])
-    return serialized if all(len(set(islice(keys, size))) == size for size in sizes) else []
+    are_different = not deleted and all(len(set(islice(keys, size))) == size for size in sizes)
+    return serialized if are_different else []
 
 
 def lists(put: command_pb2.PutColumns.Put) -> tuple[list[bytes], list[bytes]]:
@@ -120,8 +133,9 @@ def _puts(data: bytes, known_count: int | None) -> Puts | None:
 def _puts_of_txns(data: bytes, batch: command_pb2.Batch) -> Puts | None:
     commands = command_pb2.PutColumns.FromString(data).commands
     txn, operations = commands.txn, commands.txn.success
-    has_others = txn.HasField("other") or operations.HasField("other") or commands.HasField("other")
-    if has_others or commands.HasField("put") or not _lines_up(operations.request_put):
+    is_conditional = txn.HasField("compare") or txn.HasField("failure")
+    has_others = operations.HasField("other") or commands.HasField("other") or commands.HasField("put")
+    if is_conditional or has_others or not _lines_up(operations.request_put):
         return None
     keys, values = lists(operations.request_put)
     txns = [command.txn for command in batch.commands[:]]

@@ -343,9 +343,69 @@ Global___PutColumns: _TypeAlias = PutColumns  # noqa: Y015
 
 @_typing.final
 class TxnColumns(_message.Message):
-    """A TxnRequest, read so that the fields of all puts of `success` are merged into lists. It is never written."""
+    """A TxnRequest, read so that the fields of its compares and operations are merged into lists. It is never written."""
 
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Compare(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        def __init__(
+            self,
+            *,
+            key: _abc.Iterable[_builtins.bytes] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Range(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        SORT_ORDER_FIELD_NUMBER: _builtins.int
+        SORT_TARGET_FIELD_NUMBER: _builtins.int
+        sort_order: _builtins.int
+        sort_target: _builtins.int
+        @_builtins.property
+        def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        def __init__(
+            self,
+            *,
+            key: _abc.Iterable[_builtins.bytes] | None = ...,
+            sort_order: _builtins.int = ...,
+            sort_target: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "sort_order", b"sort_order", "sort_target", b"sort_target"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class DeleteRange(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        def __init__(
+            self,
+            *,
+            key: _abc.Iterable[_builtins.bytes] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
     class Operations(_message.Message):
@@ -355,17 +415,19 @@ class TxnColumns(_message.Message):
         REQUEST_RANGE_FIELD_NUMBER: _builtins.int
         REQUEST_DELETE_RANGE_FIELD_NUMBER: _builtins.int
         REQUEST_TXN_FIELD_NUMBER: _builtins.int
-        request_range: _builtins.bytes
-        request_delete_range: _builtins.bytes
         request_txn: _builtins.bytes
         @_builtins.property
         def request_put(self) -> Global___PutColumns.Put: ...
+        @_builtins.property
+        def request_range(self) -> Global___TxnColumns.Range: ...
+        @_builtins.property
+        def request_delete_range(self) -> Global___TxnColumns.DeleteRange: ...
         def __init__(
             self,
             *,
             request_put: Global___PutColumns.Put | None = ...,
-            request_range: _builtins.bytes = ...,
-            request_delete_range: _builtins.bytes = ...,
+            request_range: Global___TxnColumns.Range | None = ...,
+            request_delete_range: Global___TxnColumns.DeleteRange | None = ...,
             request_txn: _builtins.bytes = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["other", b"other", "request_delete_range", b"request_delete_range", "request_put", b"request_put", "request_range", b"request_range", "request_txn", b"request_txn"]  # noqa: Y015
@@ -376,27 +438,27 @@ class TxnColumns(_message.Message):
         _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
 
-    SUCCESS_FIELD_NUMBER: _builtins.int
     COMPARE_FIELD_NUMBER: _builtins.int
+    SUCCESS_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
-    compare: _builtins.bytes
-    failure: _builtins.bytes
+    @_builtins.property
+    def compare(self) -> Global___TxnColumns.Compare: ...
     @_builtins.property
     def success(self) -> Global___TxnColumns.Operations: ...
+    @_builtins.property
+    def failure(self) -> Global___TxnColumns.Operations: ...
     def __init__(
         self,
         *,
+        compare: Global___TxnColumns.Compare | None = ...,
         success: Global___TxnColumns.Operations | None = ...,
-        compare: _builtins.bytes = ...,
-        failure: _builtins.bytes = ...,
+        failure: Global___TxnColumns.Operations | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "other", b"other", "success", b"success"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "success", b"success"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "other", b"other", "success", b"success"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "failure", b"failure", "success", b"success"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_other: _TypeAlias = _typing.Literal["compare", "failure"]  # noqa: Y015
-    _WhichOneofArgType_other: _TypeAlias = _typing.Literal["other", b"other"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType_other) -> _WhichOneofReturnType_other | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TxnColumns: _TypeAlias = TxnColumns  # noqa: Y015
 

@@ -16,7 +16,7 @@ from copy import copy
 from operator import attrgetter, itemgetter, length_hint
 
 from etcd_server.api import errors
-from etcd_server.api.columns import serialize_txns_of_puts
+from etcd_server.api.columns import serialize_common_txns
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.range_stream import Part
@@ -110,7 +110,7 @@ class KV(Service):
     def txn(self, calls: Calls) -> None:
         core = self._core
         refused = core.refuses_growth()
-        if refused is None and length_hint(calls) > 1 and self._propose_txns_of_puts(calls):
+        if refused is None and length_hint(calls) > 1 and self._propose_common_txns(calls):
             return
         linearizable = self._reads.gathered
         for call_id, request, caller in calls:
@@ -129,11 +129,11 @@ class KV(Service):
             else:
                 core.propose(TXN, request, call_id, caller)
 
-    def _propose_txns_of_puts(self, calls: Calls) -> bool:
-        """Check and propose the txns together if all of them only put keys; otherwise take no call."""
+    def _propose_common_txns(self, calls: Calls) -> bool:
+        """Check and propose the txns together if all have a common form; otherwise take no call."""
         core = self._core
         requests: Iterable[rpc_pb2.TxnRequest] = map(itemgetter(1), copy(calls))
-        serialized = serialize_txns_of_puts(requests, core.settings.max_txn_operations)
+        serialized = serialize_common_txns(requests, core.settings.max_txn_operations)
         for data, (call_id, _, caller) in zip(serialized, calls, strict=False):
             core.propose_serialized(TXN, data, call_id, caller)
         return bool(serialized)

@@ -259,6 +259,7 @@ v3lockpb.UnlockResponse: 1 etcdserverpb.ResponseHeader header
 
 TYPES = {
     FieldDescriptor.TYPE_INT64: "int64",
+    FieldDescriptor.TYPE_INT32: "int32",
     FieldDescriptor.TYPE_UINT64: "uint64",
     FieldDescriptor.TYPE_UINT32: "uint32",
     FieldDescriptor.TYPE_BOOL: "bool",
@@ -342,10 +343,14 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         " 6 bytes lease_revoke (other), 7 bytes alarm (other), 8 bytes member_attributes (other),"
         " 9 bytes cluster_version (other), 10 bytes auth (other), 11 bytes v2 (other),"
         " 13 repeated string user, 14 repeated uint64 auth_revision",
-        "etcdpy.TxnColumns: 1 bytes compare (other), 2 etcdpy.TxnColumns.Operations success,"
-        " 3 bytes failure (other)",
-        "etcdpy.TxnColumns.Operations: 1 bytes request_range (other), 2 etcdpy.PutColumns.Put request_put,"
-        " 3 bytes request_delete_range (other), 4 bytes request_txn (other)",
+        "etcdpy.TxnColumns: 1 etcdpy.TxnColumns.Compare compare, 2 etcdpy.TxnColumns.Operations success,"
+        " 3 etcdpy.TxnColumns.Operations failure",
+        "etcdpy.TxnColumns.Compare: 3 repeated bytes key",
+        "etcdpy.TxnColumns.Range: 1 repeated bytes key, 5 int32 sort_order, 6 int32 sort_target",
+        "etcdpy.TxnColumns.DeleteRange: 1 repeated bytes key",
+        "etcdpy.TxnColumns.Operations: 1 etcdpy.TxnColumns.Range request_range (other),"
+        " 2 etcdpy.PutColumns.Put request_put, 3 etcdpy.TxnColumns.DeleteRange request_delete_range (other),"
+        " 4 bytes request_txn (other)",
         "etcdpy.CommandCount: 2 repeated bytes commands",
         "etcdpy.MemberAttributes: 1 uint64 member_id, 2 string name, 3 repeated string client_urls",
         "etcdpy.ClusterVersion: 1 string version, 2 string downgrade_target (_downgrade_target)",

@@ -10,12 +10,14 @@ from random import Random
 import pytest
 from google.protobuf.message import DecodeError
 
-from etcd_server.api.columns import Puts, read_entry, serialize_txns_of_puts
+from etcd_server.api.columns import Puts, read_entry, serialize_common_txns
 from etcd_server.api.encoding import message_field
+from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.txn import check_txn, is_read_only
 from tests.unit.machine.auth_commands import WRITE, add_role, add_user, enable
 from tests.unit.machine.machines import Lab
+from tests.unit.machine.operations import delete, nested, put, read, txn, when
 
 LEASE, MISSING_LEASE = 7, 8
 Command = command_pb2.Command
@@ -208,24 +210,64 @@ def test_txns_find_a_live_key_at_either_end_of_theirs(tmp_path: Path, live: byte
     assert {kv.key: kv.version for kv in kvs} == Counter([live, *read.keys])
 
 
-def test_txns_that_are_checked_together_pass_the_check_of_each() -> None:
-    random, data = Random(4), [command.txn.SerializeToString() for command in plain_txns()]
-    framing = [position for position, byte in enumerate(data[0]) if byte != ord("v")]
+UPDATE = txn(when("mod_revision", b"k", "=", 5), then=[put(b"k", b"v", lease=LEASE)], otherwise=[read(b"k")])
+DELETION = txn(when("mod_revision", b"k", "=", 5), then=[delete(b"k")], otherwise=[read(b"k"), read(b"l")])
+CREATION = txn(when("create_revision", b"k", "=", 0), then=[put(b"k")])
+
+
+@pytest.mark.parametrize(
+    ("usual", "changed"),
+    [(plain_txns()[0].txn, plain_txns()[1].txn), (DELETION, UPDATE), (CREATION, DELETION)],
+    ids=["puts", "update", "deletion"],
+)
+def test_txns_that_are_checked_together_pass_the_check_of_each(
+    usual: rpc_pb2.TxnRequest, changed: rpc_pb2.TxnRequest
+) -> None:
+    random, data = Random(4), changed.SerializeToString()
+    framing = [position for position, byte in enumerate(data) if byte != ord("v")]
     accepted = 0
     for _ in range(20_000):
-        damaged = bytearray(data[0])
+        damaged = bytearray(data)
         for position in random.sample(framing, random.randrange(1, 3)):
             damaged[position] = random.choice((random.randrange(64), random.choice(b"\x0a\x12\x1a0123")))
         try:
-            requests = [rpc_pb2.TxnRequest.FromString(each) for each in (data[1], bytes(damaged), data[1])]
+            requests = [usual, rpc_pb2.TxnRequest.FromString(bytes(damaged)), usual]
         except DecodeError:
             continue
-        if serialized := serialize_txns_of_puts(requests, 4):
+        if serialized := serialize_common_txns(requests, 4):
             accepted += 1
             check_txn(requests[1], 4)
             assert not is_read_only(requests[1])
             assert serialized == [request.SerializeToString() for request in requests]
     assert accepted > 100
+
+
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        txn(when("version", b"", "=", 0), then=[put(b"k")]),
+        txn(*[when("version", b"k", "=", 0)] * 5, then=[put(b"k")]),
+        txn(then=[put(b"")]),
+        txn(then=[delete(b"")]),
+        txn(then=[rpc_pb2.RequestOp()]),
+        txn(then=[put(b"k", b"v", ignore_value=True)]),
+        txn(then=[put(b"k", lease=LEASE, ignore_lease=True)]),
+        txn(then=[put(b"k"), put(b"k")]),
+        txn(then=[put(b"k"), delete(b"a", b"z")]),
+        txn(then=[nested(then=[put(b"")])]),
+        txn(then=[put(b"k")], otherwise=[read(b"")]),
+        txn(then=[put(b"k")], otherwise=[read(b"k")] * 5),
+        txn(then=[put(b"k")], otherwise=[read(b"k", sort_order=9)]),
+        txn(then=[put(b"k")], otherwise=[read(b"k", sort_target=9)]),
+        txn(then=[put(b"k")], otherwise=[put(b"k"), put(b"k")]),
+    ],
+)
+def test_one_invalid_txn_has_all_checked_one_by_one(invalid: rpc_pb2.TxnRequest) -> None:
+    with pytest.raises(EtcdError):
+        check_txn(invalid, 4)
+    for usual in (UPDATE, DELETION, CREATION):
+        assert serialize_common_txns([usual, UPDATE, usual], 4)
+        assert not serialize_common_txns([usual, invalid, usual], 4)
 
 
 def test_damaged_txns_that_are_read_as_columns_have_the_same_keys_as_messages() -> None:
