@@ -53,8 +53,9 @@ _HASHED_ROWS, _HASHED_BYTES = 10_000, 16 * 1024 * 1024
 # In the units of storage/tables/limit.py: about 2 ms for one read, and 10 ms for all reads of a turn.
 LONGEST_READ = 10
 LONGEST_READS = 50
-LONGEST_READ_BESIDE_OTHERS = 1
-"""While other threads answer long reads, the next one is probably long too, and the attempt is wasted."""
+SHORT_ATTEMPT = 1
+"""The limit for a read while other threads answer long ones, because it is probably long too. Also for a
+range of a committed revision, which they can answer without a commit."""
 VALUES_BYTES = 8 * 1024 * 1024
 """The limit for reads of single keys in a turn: a client can request thousands of large values at once."""
 
@@ -117,6 +118,7 @@ class Machine:
         self.operations.keys.rolled_back()
         self.applied_index = meta.applied_index
         self.applied_term = meta.applied_term
+        self._committed_revision = meta.revision
         self.cluster_version = meta.cluster_version
         self.downgrade_target = self._facts.downgrade_target()
         self._store = Store(self._keys, meta.revision, meta.compacted_revision, self.operations)
@@ -136,6 +138,10 @@ class Machine:
     def compacted_revision(self) -> int:
         """The lowest revision that can be read; -1 before the first compaction."""
         return self._store.compacted_revision
+
+    def is_committed(self, revision: int) -> bool:
+        """Whether the last commit has this main revision, and no applied compaction has ended it."""
+        return max(1, self._store.compacted_revision) <= revision <= self._committed_revision
 
     # --- the log ----------------------------------------------------------------------------------
 
@@ -191,6 +197,7 @@ class Machine:
         except StateRolledBack:
             self.reload()
             raise
+        self._committed_revision = self._store.revision
         self.operations.keys.committed(self._store.revision)
 
     def _is_next(self, index: int) -> bool:
@@ -411,7 +418,7 @@ class Machine:
         `most`; so do reads of single keys after VALUES_BYTES. `reading.answer` then answers them. inf, the
         initial value: no limit. beside_others: other threads are answering long reads.
         """
-        self._longest_read = LONGEST_READ_BESIDE_OTHERS if beside_others else LONGEST_READ
+        self._longest_read = SHORT_ATTEMPT if beside_others else LONGEST_READ
         self._left_for_reads = most
         self._left_for_values = inf if most == inf else VALUES_BYTES
 
@@ -421,7 +428,8 @@ class Machine:
         Raises FutureRevision, Compacted, ReadTooLong.
         """
         if request.range_end:
-            return self._limited(lambda: self._store.range(request))
+            longest = SHORT_ATTEMPT if self.is_committed(request.revision) else inf
+            return self._limited(lambda: self._store.range(request), longest)
         if self._left_for_values <= 0:
             raise ReadTooLong
         answer = self._store.range(request)
@@ -456,14 +464,14 @@ class Machine:
             return self.v2.read(request)
         return reading.outcome(self._store, request)
 
-    def _limited(self, read: Callable[[], T]) -> T:
+    def _limited(self, read: Callable[[], T], longest: float = inf) -> T:
         if self._left_for_reads == inf:
             return read()
         if self._left_for_reads <= 0:
             raise ReadTooLong
         limit = self._keys.limit
         begun = limit.done
-        limit.set(begun + min(self._longest_read, self._left_for_reads))
+        limit.set(begun + min(longest, self._longest_read, self._left_for_reads))
         try:
             return read()
         except Interrupted:

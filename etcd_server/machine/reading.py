@@ -3,6 +3,7 @@
 The machine ends a range that would block the loop for too long (`Machine.limit_reads`). The engine then
 commits the state, and another thread answers the same request here, with the same code. So the response
 covers everything that had been applied when the read was started, and has the revision that it was read at.
+A read of a revision that is committed already needs no commit.
 """
 
 from __future__ import annotations
@@ -17,7 +18,19 @@ from etcd_server.machine.range_stream import Part, Rest
 from etcd_server.machine.v2.store import V2Store
 from etcd_server.storage.reading import StateReader
 
-KeyRead = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest | Rest
+
+@dataclass(frozen=True, slots=True)
+class PastRange:
+    """A range of a committed revision, such as a later page of a list.
+
+    applied_revision: for the header. The committed state may be older than what the client has seen.
+    """
+
+    request: rpc_pb2.RangeRequest
+    applied_revision: int
+
+
+KeyRead = rpc_pb2.RangeRequest | PastRange | rpc_pb2.TxnRequest | Rest
 """A range, a txn of ranges only, or what is left of a range that is sent as a stream."""
 LongRead = KeyRead | v2_pb2.V2Request
 """Also a directory of the v2 API."""
@@ -60,9 +73,17 @@ def outcome(store: Store, request: KeyRead) -> LongOutcome:
             return range_stream.next_part(store, request)
         if isinstance(request, rpc_pb2.TxnRequest):
             return store.revision, txn.read_txn(store, request)
-        return _in_parts(store, request) if _is_plain(request) else (store.revision, store.range(request))
+        if isinstance(request, PastRange):
+            return _range(store, request.request, request.applied_revision)
+        return _range(store, request, store.revision)
     except EtcdError as error:
         return error
+
+
+def _range(store: Store, request: rpc_pb2.RangeRequest, header_revision: int) -> LongOutcome:
+    if _is_plain(request):
+        return LongRange(header_revision, _in_parts(store, request))
+    return header_revision, store.range(request)
 
 
 def _is_plain(request: rpc_pb2.RangeRequest) -> bool:
@@ -75,7 +96,7 @@ def _is_plain(request: rpc_pb2.RangeRequest) -> bool:
     )
 
 
-def _in_parts(store: Store, request: rpc_pb2.RangeRequest) -> LongRange:
+def _in_parts(store: Store, request: rpc_pb2.RangeRequest) -> tuple[bytes, ...]:
     """The response to a range is that of a stream, in one message.
 
     Raises FutureRevision, Compacted, MessageTooLarge.
@@ -90,4 +111,4 @@ def _in_parts(store: Store, request: rpc_pb2.RangeRequest) -> LongRange:
             sizes = f"{size_bytes} vs. {LARGEST_RESPONSE_BYTES}"
             raise MessageTooLarge(f"grpc: trying to send message larger than max ({sizes})")
         rest = part.rest
-    return LongRange(store.revision, tuple(parts))
+    return tuple(parts)

@@ -17,7 +17,7 @@ from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.observer import Observer
 from etcd_server.machine.range_stream import Part, Rest
-from etcd_server.machine.reading import LongOutcome, LongRange, LongRead
+from etcd_server.machine.reading import LongOutcome, LongRange, LongRead, PastRange
 from etcd_server.runtime.logs import duration
 from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.metrics.measurements import Measurements
@@ -94,6 +94,8 @@ class MachineObserver(Observer):
         """A thread has answered a long read, or a part of it (any thread)."""
         if took_s <= self._warning_apply_s:
             return
+        if isinstance(request, PastRange):
+            request = request.request
         is_txn = isinstance(request, rpc_pb2.TxnRequest)
         kind, prefix = ("txn", "read-only txn ") if is_txn else ("range", "read-only range ")
         self._slow(took_s, prefix, describe(kind, (request,)), outcome)

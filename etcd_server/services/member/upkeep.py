@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from math import inf
 
+from etcd_server.machine.range_stream import Rest
+from etcd_server.machine.reading import PastRange
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.log_size import LogSize
@@ -75,8 +77,8 @@ class Upkeep:
                 self._free_space()
             else:
                 self._stepped_changes = self._changes
-        reads_committed = effects.long_reads or effects.backups
-        is_due = now - self._committed_s >= interval_s or (reads_committed and not core.state_full)
+        is_needed = effects.backups or (effects.long_reads and self._reads_need_commit)
+        is_due = now - self._committed_s >= interval_s or (is_needed and not core.state_full)
         if (machine.database.in_transaction or core.state_full) and is_due:
             self._committed_s = now
             effects.committed = self._applier.commit()
@@ -84,6 +86,15 @@ class Upkeep:
                 self._request_checkpoint()
         if durable_index:
             self._cut_log(durable_index)
+
+    @property
+    def _reads_need_commit(self) -> bool:
+        """Whether a long read of this turn may depend on changes since the last commit."""
+        is_committed = self._core.machine.is_committed
+        return not all(
+            isinstance(read, PastRange) or (isinstance(read, Rest) and is_committed(read.revision))
+            for _, read in self._core.turn.effects.long_reads
+        )
 
     def _cut_log(self, durable_index: int) -> None:
         """Cut the log if it has too many entries or bytes, or if the disk is full."""

@@ -20,7 +20,7 @@ from etcd_server.api.columns import serialize_common_txns
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.range_stream import Part
-from etcd_server.machine.reading import LongOutcome, LongRange, LongRead
+from etcd_server.machine.reading import LongOutcome, LongRange, LongRead, PastRange
 from etcd_server.machine.txn import (
     check_delete_range,
     check_put,
@@ -73,7 +73,8 @@ class KV(Service):
                 core.turn.effects.answers.append((call_id, error))
                 return
             except ReadTooLong:
-                core.offload_read(call_id, request)
+                is_past = machine.is_committed(request.revision)
+                core.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
                 return
             self._recent.keep(response)
         core.turn.effects.answers.append((call_id, response))
