@@ -76,6 +76,5 @@ def next_part(store: Store, rest: Rest) -> Part:
         return Part(fields + integer_field(4, sent), None)
     if not left:
         return Part(fields + MORE + integer_field(4, sent + tables.count(end, high, at)), None)
-    is_small = len(fields) < rest.limit_bytes // 2
-    limit_rows = chunk.count * 2 if is_small else chunk.count
+    limit_rows = chunk.count * 2
     return Part(fields, replace(rest, span=Interval(end, high), left=left, sent=sent, limit_rows=limit_rows))

@@ -14,7 +14,7 @@ from etcd_server.api.errors import EtcdError, MessageTooLarge
 from etcd_server.api.proto import rpc_pb2, v2_pb2
 from etcd_server.machine import range_stream, txn
 from etcd_server.machine.mvcc import Operations, Outcome, Store, has_revision_filters
-from etcd_server.machine.range_stream import Part, Rest
+from etcd_server.machine.range_stream import UNLIMITED, Part, Rest
 from etcd_server.machine.v2.store import V2Store
 from etcd_server.storage.reading import StateReader
 
@@ -35,7 +35,6 @@ KeyRead = rpc_pb2.RangeRequest | PastRange | rpc_pb2.TxnRequest | Rest
 LongRead = KeyRead | v2_pb2.V2Request
 """Also a directory of the v2 API."""
 PART_BYTES = 1 << 20
-FIRST_ROWS = 1000
 LARGEST_RESPONSE_BYTES = (1 << 31) - 1
 """As in etcd (maxSendBytes in server/etcdserver/api/v3rpc/grpc.go). A store can be larger than the memory."""
 
@@ -102,7 +101,7 @@ def _in_parts(store: Store, request: rpc_pb2.RangeRequest) -> tuple[bytes, ...]:
     Raises FutureRevision, Compacted, MessageTooLarge.
     """
     parts, size_bytes = [], 0
-    rest: Rest | None = range_stream.begin(request, store.revision, PART_BYTES, FIRST_ROWS)
+    rest: Rest | None = range_stream.begin(request, store.revision, PART_BYTES, UNLIMITED)
     while rest is not None:
         part = range_stream.next_part(store, rest)
         parts.append(part.fields)

@@ -10,47 +10,32 @@
 use rusqlite::functions::{Aggregate, Context, FunctionFlags};
 use rusqlite::{Connection, Error, Result, ffi};
 
-/// Protobuf's wire type of a field with a length.
-const LENGTH_DELIMITED: u64 = 2;
+use crate::field::Field;
 
 struct RepeatedField;
 
 /// The state of one aggregation. The first and the last argument are those of its first row.
-struct Field {
-    tag: u64,
-    most_bytes: usize,
-    joined: Vec<u8>,
+struct Joining {
+    field: Field,
+    most_bytes: u32,
 }
 
-impl Aggregate<Field, Vec<u8>> for RepeatedField {
-    fn init(&self, arguments: &mut Context<'_>) -> Result<Field> {
-        let (number, most_bytes): (u32, u32) = (arguments.get(0)?, arguments.get(2)?);
-        let tag = u64::from(number) << 3 | LENGTH_DELIMITED;
-        Ok(Field { tag, most_bytes: most_bytes as usize, joined: Vec::new() })
+impl Aggregate<Joining, Vec<u8>> for RepeatedField {
+    fn init(&self, arguments: &mut Context<'_>) -> Result<Joining> {
+        Ok(Joining { field: Field::new(arguments.get(0)?), most_bytes: arguments.get(2)? })
     }
 
-    fn step(&self, arguments: &mut Context<'_>, field: &mut Field) -> Result<()> {
-        let message = arguments.get_raw(1).as_blob()?;
-        push_varint(&mut field.joined, field.tag);
-        push_varint(&mut field.joined, message.len() as u64);
-        if field.joined.len() + message.len() > field.most_bytes {
+    fn step(&self, arguments: &mut Context<'_>, joining: &mut Joining) -> Result<()> {
+        joining.field.push(arguments.get_raw(1).as_blob()?);
+        if joining.field.joined.len() > joining.most_bytes as usize {
             return Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), None));
         }
-        field.joined.extend_from_slice(message);
         Ok(())
     }
 
-    fn finalize(&self, _: &mut Context<'_>, field: Option<Field>) -> Result<Vec<u8>> {
-        Ok(field.map(|field| field.joined).unwrap_or_default())
+    fn finalize(&self, _: &mut Context<'_>, joining: Option<Joining>) -> Result<Vec<u8>> {
+        Ok(joining.map(|joining| joining.field.joined).unwrap_or_default())
     }
-}
-
-fn push_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }
 
 /// Adds the aggregate to a connection.

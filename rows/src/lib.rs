@@ -1,4 +1,4 @@
-//! A loadable extension of SQLite: an aggregate that joins rows to protobuf, CRC-32, and a VFS that
+//! A loadable extension of SQLite: functions that join rows to protobuf, CRC-32, and a VFS that
 //! coalesces writes and paces long reads.
 //!
 //! The extension links no SQLite: it uses that of the connection, because two copies in one process would break
@@ -6,7 +6,9 @@
 
 mod aggregate;
 mod checksum;
+mod chunk;
 mod coalesce;
+mod field;
 mod pace;
 #[allow(unsafe_code)]
 mod vfs;
@@ -19,6 +21,7 @@ use rusqlite::{Connection, Result, ffi};
 fn register(connection: Connection) -> Result<bool> {
     vfs::register()?;
     aggregate::register(&connection)?;
+    chunk::register(&connection)?;
     checksum::register(&connection)?;
     Ok(true)
 }

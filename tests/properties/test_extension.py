@@ -1,8 +1,9 @@
-"""The functions of the crate `rows/` return what their twins in Python, `repeated_field` and `crc32`, do."""
+"""The functions of the crate `rows/` return what their twins in Python do."""
 
 import zlib
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import apsw
 import pytest
@@ -11,11 +12,12 @@ from hypothesis import strategies as st
 
 from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.machine.mvcc import key_of
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.extensions import rows
 from etcd_server.storage.tables import keys
 from tests.unit.machine.machines import ALL, Lab
-from tests.unit.machine.operations import put, read
+from tests.unit.machine.operations import delete, put, read
 
 SIZES = st.one_of(st.integers(0, 300), st.sampled_from([16_383, 16_384, (1 << 21) - 1, 1 << 21]))
 
@@ -47,6 +49,58 @@ def test_it_equals_its_twin_up_to_the_most_bytes(
     else:
         with pytest.raises(apsw.TooBigError):
             joined(connection, number, [*messages], most_bytes)
+
+
+def first_chunk(messages: list[bytes], limit: keys.ChunkLimit) -> list[bytes]:
+    """The twin of the functions `chunk_*`."""
+    count = 0
+    while (
+        count < min(limit.rows, len(messages))
+        and len(repeated_field(2, messages[:count])) <= limit.size_bytes
+    ):
+        count += 1
+    return messages[:count]
+
+
+@pytest.fixture(scope="module")
+def tables(tmp_path_factory: pytest.TempPathFactory) -> keys.KeyTables:
+    """A store at revision 201, whose keys were put, replaced and deleted in any order."""
+    lab, random = Lab(tmp_path_factory.mktemp("store")), Random(1)
+    while lab.machine.revision < 201:
+        key, value = b"%02d" % random.randrange(40), bytes(random.choice((0, 1, 100, 200, 17_000)))
+        lab.txn(rpc_pb2.TxnRequest(success=[delete(key) if random.random() < 0.2 else put(key, value)]))
+    return keys.KeyTables(lab.machine.database.connection)
+
+
+@settings(max_examples=500, deadline=None)
+@given(
+    span=st.tuples(st.sampled_from([b"\0", b"07", b"39x"]), st.sampled_from([None, b"08", b"30"])),
+    at=st.none() | st.integers(1, 201),
+    keys_only=st.booleans(),
+    limit=st.builds(keys.ChunkLimit, st.integers(1, 45), st.integers(0, 400) | st.integers(0, 200_000)),
+)
+def test_a_chunk_is_the_beginning_of_its_range(
+    tables: keys.KeyTables,
+    span: tuple[bytes, bytes | None],
+    at: int | None,
+    keys_only: bool,
+    limit: keys.ChunkLimit,
+) -> None:
+    """SQLite must call `chunk_add` once for each selected row, in the order of keys."""
+    kvs = tables.select(*span, keys.Selection(at=at, keys_only=keys_only))
+    first = first_chunk(kvs, limit)
+    end = key_of(kvs[len(first)]) if len(first) < len(kvs) else None
+    expected = keys.Chunk(len(first), repeated_field(2, first), end)
+    assert tables.chunk_fields(2, *span, at, keys_only, limit) == expected
+
+
+@pytest.mark.parametrize("wrong", [None, "text", 1.5])
+def test_a_failed_scan_leaves_nothing_in_the_next_chunk(connection: apsw.Connection, wrong: Any) -> None:
+    scan = "SELECT chunk_begin(2, 9, 99); SELECT 1 FROM (VALUES (x'61'), (?)) WHERE NOT chunk_add(column1)"
+    with pytest.raises(apsw.Error):
+        connection.execute(scan, (wrong,)).fetchall()
+    connection.execute(scan, (b"b",)).fetchall()
+    assert connection.execute("SELECT chunk_rows(), chunk_take()").get == (2, b"\x12\x01a\x12\x01b")
 
 
 @settings(max_examples=100, deadline=None)

@@ -93,15 +93,13 @@ class Selection:
     limit_before_sort: bool = False
 
 
-_EVERYTHING = Selection()
 _MOST_JOINED_BYTES = 16 << 20
-"""A larger result is joined from rows, because the aggregate needs its memory three times."""
+"""A larger result is joined from rows, because the extension needs its memory three times."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChunkLimit:
-    """A chunk has at most `rows` keys. If these exceed `size_bytes` by half, it ends after the key with which
-    it reaches `size_bytes`."""
+    """A chunk ends after `rows` keys, or after the key with which it exceeds `size_bytes`."""
 
     rows: int
     size_bytes: int
@@ -166,43 +164,6 @@ def _select(
     if limit_before_sort:
         halves = f"SELECT * FROM ({halves} ORDER BY key LIMIT :limit)"
     return f"{halves} ORDER BY sort_key {direction}, key LIMIT :limit"
-
-
-@cache
-def _chunk_end(open_ended: bool, at: bool, keys_only: bool) -> str:
-    """The statement for the first key after a chunk. The running total lets SQLite stop at that key, and
-    `length` does not load the values."""
-    size = "length(r.kv) - ifnull(r.value_size, 0)" if keys_only else "length(r.kv)"
-    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
-
-    def half(table: str, conditions: str) -> str:
-        return (
-            f"SELECT c.key AS key, {size} AS size FROM {table} c"
-            f" CROSS JOIN revisions r ON r.revision = c.revision WHERE {bounds}{conditions}"
-        )
-
-    halves = half("current", " AND c.revision <= :at" if at else "")
-    if at:
-        halves += " UNION ALL " + half("history", " AND c.revision <= :at AND c.superseded > :at")
-    return (
-        "SELECT key FROM (SELECT key, row_number() OVER (ORDER BY key) AS number,"
-        " sum(size) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) - size AS size_before"
-        f" FROM ({halves} ORDER BY key LIMIT :limit_rows + 1))"
-        " WHERE number > :limit_rows OR (number > 1 AND size_before >= :limit_bytes) LIMIT 1"
-    )
-
-
-@cache
-def _key_after(open_ended: bool, at: bool) -> str:
-    """The statement for the key after the first :rows keys."""
-    bounds = "key >= :low" if open_ended else "key >= :low AND key < :high"
-    if not at:
-        return f"SELECT key FROM current WHERE {bounds} ORDER BY key LIMIT 1 OFFSET :rows"
-    return (
-        f"SELECT key FROM current WHERE {bounds} AND revision <= :at UNION ALL"
-        f" SELECT key FROM history WHERE {bounds} AND revision <= :at AND superseded > :at"
-        " ORDER BY key LIMIT 1 OFFSET :rows"
-    )
 
 
 @cache
@@ -293,30 +254,17 @@ class KeyTables:
 
     def range_fields(self, number: int, low: bytes, high: bytes | None) -> tuple[int, bytes]:
         """The number of key-values in the interval, and the key-values as elements of the repeated field
-        `number`."""
-        if joined := self._joined(number, low, high, _EVERYTHING, _MOST_JOINED_BYTES):
-            return joined
-        kvs = self.range(low, high)
-        return len(kvs), repeated_field(number, kvs)
-
-    def _joined(
-        self, number: int, low: bytes, high: bytes | None, selection: Selection, most_bytes: int
-    ) -> tuple[int, bytes] | None:
-        """As `range_fields`, for a selection; None if it has more than `most_bytes`. Raises ReadTooLong."""
-        if selection == _EVERYTHING:
-            rows, bindings = _live(high is None), self._bindings(low, high, None)
-        else:
-            rows, bindings = self._selecting(low, high, selection)
-            rows = f"({rows})"
-        allowed_bytes = int(min(most_bytes, self.limit.left_bytes))
-        statement = f"SELECT count(*), repeated_field({number}, kv, :most_bytes) FROM {rows}"
+        `number`. Raises ReadTooLong."""
+        most_bytes = int(min(_MOST_JOINED_BYTES, self.limit.left_bytes))
+        statement = f"SELECT count(*), repeated_field({number}, kv, :most_bytes) FROM {_live(high is None)}"
         try:
-            count, fields = self._execute(statement, bindings | {"most_bytes": allowed_bytes}).get
+            count, fields = self._execute(statement, {"low": low, "high": high, "most_bytes": most_bytes}).get
         except apsw.TooBigError:
-            self.limit.count_bytes(allowed_bytes)
-            if allowed_bytes < most_bytes:
+            self.limit.count_bytes(most_bytes)
+            if most_bytes < _MOST_JOINED_BYTES:
                 raise ReadTooLong from None
-            return None
+            kvs = self.range(low, high)
+            return len(kvs), repeated_field(number, kvs)
         self.limit.count_bytes(len(fields))
         return count, fields
 
@@ -352,25 +300,24 @@ class KeyTables:
     ) -> Chunk:
         """The first chunk of an interval, as elements of the repeated field `number`.
 
-        at: main revision; None: the current one. keys_only: omit the values.
-
-        To find the end of a chunk by its size, all its rows have to be read once more. So this first takes
-        `limit.rows`, and reads the sizes only if they exceed `limit.size_bytes` by half.
+        at: main revision; None: the current one. keys_only: omit the values. Raises ReadTooLong.
         """
-        selection = Selection(at=at, keys_only=keys_only)
-        end = self.key_after(low, high, at, limit.rows)
-        if joined := self._joined(number, low, end or high, selection, limit.size_bytes * 3 // 2):
-            return Chunk(*joined, end)
-        bindings = self._bindings(low, high, at) | {"limit_rows": limit.rows, "limit_bytes": limit.size_bytes}
-        end = self._execute(_chunk_end(high is None, at is not None, keys_only), bindings).get
-        kvs = self.select(low, end or high, selection)
-        return Chunk(len(kvs), repeated_field(number, kvs), end)
-
-    def key_after(self, low: bytes, high: bytes | None, at: int | None, rows: int) -> bytes | None:
-        """The key that follows the first `rows` keys of an interval; None if there is none."""
-        bindings = self._bindings(low, high, at) | {"rows": rows}
-        key: bytes | None = self._execute(_key_after(high is None, at is not None), bindings).get
-        return key
+        if at is None and not keys_only:
+            # A subquery would copy each key-value once more.
+            rows = f"{_live(high is None)} AND NOT chunk_add(kv) ORDER BY key"
+            bindings = self._bindings(low, high, None)
+        else:
+            selected, bindings = self._selecting(low, high, Selection(at=at, keys_only=keys_only))
+            rows = f"({selected}) WHERE NOT chunk_add(kv)"
+        left_bytes = self.limit.left_bytes
+        size_bytes = int(min(limit.size_bytes, _MOST_JOINED_BYTES, left_bytes))
+        self._execute("SELECT chunk_begin(?, ?, ?)", (number, limit.rows, size_bytes)).fetchall()
+        end = self._execute(f"SELECT key FROM {rows} LIMIT 1", bindings).get
+        count, fields = self._execute("SELECT chunk_rows(), chunk_take()").get
+        self.limit.count_bytes(len(fields))
+        if len(fields) > left_bytes:
+            raise ReadTooLong
+        return Chunk(count, fields, end)
 
     @staticmethod
     def _bindings(low: bytes, high: bytes | None, at: int | None) -> dict[str, Any]:
