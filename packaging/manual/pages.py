@@ -71,7 +71,7 @@ FILES = {
     },
     "etcd-pyutl": {
         "/var/lib/etcd-py": "The data directory of etcd-py.service.",
-        "/usr/share/doc/etcd-py/docs/operations.md": "The guide to backups, restores and imports.",
+        "/usr/share/doc/etcd-py/docs/recovery.md": "The guide to snapshots and restores.",
     },
     "etcd-py-agent": {
         **_AGENT_SETTINGS,

@@ -1,4 +1,4 @@
-"""The commands of the chapter on backups in docs/operations.md, with a running server."""
+"""The commands of docs/backups.md, with a running server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.live import LiveServer, wait_until
 from tests.markdown import blocks, code, read, rows, section
 
 REFUSED = "of another cluster, or of this one before it was restored"
-CHAPTER = section(read("docs/operations.md"), "Backups")
+CHAPTER = section(read("docs/backups.md"), "Backups")
 DOCUMENTED = "/var/backups/etcd-py"
 
 

@@ -1,4 +1,4 @@
-"""Every command of docs/operations.md is run as it is written there, on machines with its addresses.
+"""Every command of the pages for operators is run as it is written there, on machines with its addresses.
 
 Only the placeholders ID and "..." are filled in. There are two sequences of tests: a machine with the
 packages, and a cluster.
@@ -18,7 +18,8 @@ from tests import markdown
 from tests.packages.booted.computer import LIMIT_S, Computer, Make
 from tests.packages.booted.network import Network
 
-DOCUMENT = markdown.read("docs/operations.md")
+PAGES = ("operations", "recovery", "backups", "moving")
+DOCUMENT = "\n".join(markdown.read(f"docs/{page}.md") for page in PAGES)
 ran: set[str] = set()
 SECURED = ("Certificates", "A cluster with TLS and users")
 """Sections whose commands run in `test_secured.py`."""
