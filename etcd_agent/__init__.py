@@ -8,7 +8,7 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table
 from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
 from etcd_agent.hooks.attachment import attached, templates_beside
-from etcd_agent.hooks.specs import HOOK_API, hookimpl
+from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
 from etcd_agent.model import syntax
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import Resource
@@ -18,6 +18,7 @@ from etcd_agent.store.keyspace import View
 
 __all__ = [
     "HOOK_API",
+    "Adapted",
     "AgentError",
     "Applied",
     "CheckError",

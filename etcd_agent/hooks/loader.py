@@ -19,16 +19,16 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NoReturn
 
 import pluggy
 
 from etcd_agent.disk import paths
-from etcd_agent.errors import AgentError, ConfigError, Interrupted
+from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
-from etcd_agent.model.results import Problem
+from etcd_agent.model.results import FileState, Problem, RenderedFile
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 
@@ -184,6 +184,32 @@ class PluginSet:
         found: dict[str, Any] = {}
         self.collect("agent_register_functions", register=found.__setitem__, resource=resource)
         return found
+
+    def adapt(
+        self, resource: Resource, files: Sequence[RenderedFile], disk: Mapping[str, FileState | None]
+    ) -> tuple[tuple[RenderedFile, ...], tuple[str, ...]]:
+        """The files after each plugin's ``agent_adapt``, and the warnings. RenderError if a plugin fails."""
+        contents = {file.dest: file.content for file in files}
+        previous = {dest: state.content for dest, state in disk.items() if state is not None}
+        arguments = {"resource": resource, "files": contents, "previous": previous}
+        warnings: list[str] = []
+        for record, call in self._each("agent_adapt", arguments):
+            try:
+                for answer in self._timed(record, "agent_adapt", call):
+                    for dest, content in answer.files.items():
+                        if dest not in contents or not isinstance(content, bytes):
+                            raise ValueError(f"{dest}: expected bytes for a destination of the resource")
+                        contents[dest] = content
+                    warnings += map(str, answer.warnings)
+            except Exception as error:  # policy of the class: fail closed
+                raise RenderError(
+                    f"plugin {record.name} failed in agent_adapt: {_one_line(error)}"
+                ) from error
+        adapted = (
+            file if contents[file.dest] is file.content else replace(file, content=contents[file.dest])
+            for file in files
+        )
+        return tuple(adapted), tuple(warnings)
 
     def check_settings(self, resource: Resource) -> None:
         """ConfigError for a plugin that is attached but not loaded, or whose settings a plugin refuses."""

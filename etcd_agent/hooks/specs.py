@@ -14,7 +14,8 @@ The effect of an exception in a plugin depends on the class of the hook, which i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import pluggy
@@ -27,6 +28,14 @@ HOOK_API = "1.0"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
+
+
+@dataclass(frozen=True, slots=True)
+class Adapted:
+    """The answer of ``agent_adapt``: new contents by destination, and a line for each part that fails."""
+
+    files: Mapping[str, bytes]
+    warnings: tuple[str, ...] = ()
 
 
 class AgentSpecs:
@@ -50,7 +59,7 @@ class AgentSpecs:
         ``register(name, function)``. The function is called with the resource's keys as first argument,
         an ``etcd_agent.View``, and then with what the template passes. It raises RenderError (or
         ValueError) for a value that must not be used; the resource is then FAILED and its old files stay.
-        It must depend on its arguments alone: no clock, no disk, no network.
+        It must depend only on its arguments and on the installed service: no clock, no network.
         """
 
     @hookspec
@@ -60,6 +69,17 @@ class AgentSpecs:
         Called for each resource; ``resource.settings(NAME)`` is None where the plugin is not attached. A
         refusal is an error of the configuration: at start the agent ends, on a reload the old
         configuration stays.
+        """
+
+    @hookspec
+    def agent_adapt(
+        self, resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    ) -> Adapted | None:
+        """Adapt rendered files to what changes without a key, such as the answers of DNS. *Veto.*
+
+        ``files`` are the contents by destination, after the plugins before this one; ``previous`` are those
+        on disk. Called in every pass and by ``plan``. Warnings do not stop the apply: the status shows them,
+        and the pass is repeated until they are gone.
         """
 
     @hookspec
@@ -84,6 +104,8 @@ class AgentSpecs:
         """Report that the service is not healthy with its new files. *Veto.* Since 1.0.
 
         Called after a reload, up to ``1 + resource.health.retries`` times until every plugin returns None.
+        Also called once before files are replaced, to learn whether the service works with the old ones;
+        ``applied.changed`` is then empty.
         """
 
     @hookspec

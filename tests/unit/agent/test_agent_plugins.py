@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, RenderError
 from etcd_agent.hooks.loader import BLOCKED, BROKEN, LOADED, PluginSet
-from etcd_agent.hooks.specs import AgentSpecs, hookimpl
-from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged
+from etcd_agent.hooks.specs import Adapted, AgentSpecs, hookimpl
+from etcd_agent.model.results import Applied, Event, FileState, Problem, RenderedFile, Snapshot, Staged
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates
 from tests.unit.agent.support import plugin_packages
@@ -212,6 +212,26 @@ def test_agent_check_settings_fails_closed(pair: tuple[PluginSet, Answering]) ->
         ConfigError, match=r"web.toml: plugin raising failed in agent_check_settings: RuntimeError: no"
     ):
         plugins.check_settings(RESOURCE)
+
+
+def test_agent_adapt_passes_the_files_through_each_plugin_and_fails_closed(tmp_path: Path) -> None:
+    class Appending:
+        def __init__(self, dest: str) -> None:
+            self.dest = dest
+
+        @hookimpl
+        def agent_adapt(self, files: dict[str, bytes], previous: dict[str, bytes]) -> Adapted:
+            return Adapted({self.dest: files["/a"] + previous["/a"]}, ("late",))
+
+    def adapted(*dests: str) -> Any:
+        each = [(f"p{number}", Appending(dest)) for number, dest in enumerate(dests)]
+        return PluginSet(PluginsConfig(str(tmp_path)), each).adapt(RESOURCE, files, disk)
+
+    files = (RenderedFile("/a", b"new", 0o600), RenderedFile("/b", b"b"))
+    disk = {"/a": FileState(b" old", 0o600, 0, 0), "/b": None}
+    assert adapted("/a", "/a") == ((RenderedFile("/a", b"new old old", 0o600), files[1]), ("late", "late"))
+    with pytest.raises(RenderError, match=r"plugin p0 failed in agent_adapt: .*/other: expected bytes for a"):
+        adapted("/other")
 
 
 def test_agent_validate_fails_closed(pair: tuple[PluginSet, Answering]) -> None:
