@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
+from etcd_server.machine.auth.store import ROOT
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.startup.bootstrap import BootstrapError
 from etcd_server.storage.directory.identity import Identity
@@ -25,6 +26,8 @@ from etcd_server.storage.raftlog import RaftLog
 log = logging.getLogger("etcd_server")
 
 PAGE_BYTES = 4 * 1024 * 1024
+ANY_AUTH_REVISION = (1 << 63) - 1
+"""Later than any change of root's password, also one among the entries that are not applied yet."""
 
 
 def go_on_alone(
@@ -45,12 +48,7 @@ def go_on_alone(
     hard_state, _, last_index = raft_log.initial()
     term = hard_state.term + 1
     entries = [
-        Entry(
-            index,
-            term,
-            EntryKind.CONF_CHANGE,
-            command_pb2.ConfChange(kind=kind, member=rpc_pb2.Member(ID=number)).SerializeToString(),
-        )
+        Entry(index, term, EntryKind.CONF_CHANGE, _change_by_root(kind, number))
         for index, (kind, number) in enumerate(changes, start=last_index + 1)
     ]
     raft_log.append(HardState(term, identity.member_id, entries[-1].index), entries)
@@ -64,31 +62,34 @@ def go_on_alone(
     return identity
 
 
+def _change_by_root(kind: command_pb2.ConfChange.Kind.ValueType, member_id: int) -> bytes:
+    """While authentication is enabled, only root may change the membership, and this user then exists."""
+    member = rpc_pb2.Member(ID=member_id)
+    change = command_pb2.ConfChange(kind=kind, member=member, user=ROOT, auth_revision=ANY_AUTH_REVISION)
+    return change.SerializeToString()
+
+
 def _membership(own_id: int, raft_log: RaftLog, machine: Machine) -> tuple[set[int], bool]:
     """All other members, including those that unapplied entries may add; and whether
-    this member will be a voter.
+    this member is certainly a voter. An unapplied change may be refused, so it makes nothing certain.
 
     Raises BootstrapError when this member is not part of the cluster.
     """
     kinds = command_pb2.ConfChange
     voting = {member.ID: not member.isLearner for member in machine.members.all()}
-    others = voting.keys() - {own_id}
+    members = set(voting)
     for change in _changes(raft_log, machine.applied_index):
         number = change.member.ID
-        if change.kind in (kinds.ADD_VOTER, kinds.PROMOTE):
-            voting[number] = True
-        elif change.kind == kinds.ADD_LEARNER:
-            voting.setdefault(number, False)
+        if change.kind in (kinds.ADD_VOTER, kinds.ADD_LEARNER):
+            members.add(number)
         elif change.kind == kinds.REMOVE and number == own_id:
-            voting.pop(own_id, None)
-        if number != own_id:
-            others.add(number)
-    if own_id not in voting:
+            members.discard(own_id)
+    if own_id not in members:
         raise BootstrapError(
             f"--force-new-cluster: member {own_id:x} is no member of the cluster as far as its data go; "
             "recover another one"
         )
-    return others, voting[own_id]
+    return members - {own_id}, voting.get(own_id, False)
 
 
 def _changes(raft_log: RaftLog, applied_index: int) -> Iterator[command_pb2.ConfChange]:
