@@ -6,6 +6,7 @@ for `--force-new-cluster`, that includes entries that are not known to be commit
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -18,7 +19,7 @@ from etcd_server.raft.messages import Entry
 from etcd_server.storage import raftlog
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.files import abandon
-from etcd_server.storage.encryption import is_encrypted, open_file
+from etcd_server.storage.encryption import DataKey, check_key, is_encrypted, open_file, use_key
 from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.snapshots import snapshot
@@ -26,15 +27,23 @@ from etcd_server.storage.snapshots import snapshot
 _PAGE_BYTES = 4 << 20
 
 
-def copy_state(data_dir: Path, path: str) -> None:
-    """Write all that the member has acknowledged until now to a new state.db. Raises StorageError."""
-    state_path, log_path = data_dir / "state.db", data_dir / "raft.db"
+def copy_state(data_dir: Path, path: str, key: DataKey | None = None) -> None:
+    """Write all that the member has acknowledged until now to a new state.db, which is not encrypted.
+
+    key: that of the member's data. Raises StorageError.
+    """
+    state_path, log_path = data_dir / "state.db", (data_dir / "raft.db").resolve()
     if not (state_path.exists() and log_path.exists()):
         raise StorageError(f"{data_dir}: expected the data directory of etcd-py, with state.db and raft.db")
-    if is_encrypted(str(state_path)):
-        raise StorageError(f"{data_dir}: the data are encrypted, the copy would not be: use `snapshot save`")
+    if key is None and is_encrypted(str(state_path)):
+        raise StorageError(
+            f"{data_dir}: the data are encrypted, the copy would not be: "
+            "to make it all the same, add --data-key-file FILE --decrypt"
+        )
+    check_key(str(data_dir), (str(log_path), str(state_path)), key)
+    use_key([os.path.dirname(state_path)], key)
     with translated(str(log_path)):
-        log = open_file(str(log_path), apsw.SQLITE_OPEN_READWRITE, key=None)
+        log = open_file(str(log_path), apsw.SQLITE_OPEN_READWRITE, key=key)
         try:
             raftlog.keep_journal(log)
             # The log is read as it is now, before the state: a running member may cut it meanwhile.
