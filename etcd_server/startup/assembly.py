@@ -44,6 +44,7 @@ from etcd_server.startup.archive import open_archive
 from etcd_server.startup.audit import open_audit
 from etcd_server.startup.identify import identify
 from etcd_server.startup.metrics import build_collector, observe
+from etcd_server.startup.root_password import request_reset
 from etcd_server.startup.token_keys import signed_tokens
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
@@ -163,6 +164,7 @@ def run(config: Config) -> int:
             tell_removed(config, identity)
             return 0
         engine = build_engine(config, identity, raft_log, machine, transport.guard, tokens)
+        request_reset(directory.path, engine.root_password)
         links = build_links(engine, transport, remotes)
         measured = Measurements()
         observer = observe(engine, measured, config)

@@ -106,6 +106,10 @@ class AuthStore:
         found = self._tables.user(user)
         return "" if found is None else found.password_hash
 
+    def has_no_password(self, user: str) -> bool:
+        """Whether a user was added with --no-password, and so can never have one. Raises UserNotFound."""
+        return self._existing_user(user).no_password
+
     # --- reading ------------------------------------------------------------------------------------------
 
     def users(self) -> list[str]:

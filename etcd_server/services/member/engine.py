@@ -45,6 +45,7 @@ from etcd_server.services.member.apply_delay import ApplyDelay
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.publication import Publication
+from etcd_server.services.member.root_password import RootPassword
 from etcd_server.services.member.snapshots import Snapshots
 from etcd_server.services.member.streams import Streams
 from etcd_server.services.member.upkeep import Upkeep
@@ -196,6 +197,7 @@ class Engine:
         self.coroutines.close_stream = self._streams.close
         self._leader_duties = LeaderDuties(self.core)
         self._publication = Publication(self.core)
+        self.root_password = RootPassword(self.core)
         self._seen_term = machine.applied_term
         self._initial_ticks = settings.initial_ticks
         self._started_s = inf
@@ -438,10 +440,11 @@ class Engine:
             self._propose_own_changes()
 
     def _propose_own_changes(self) -> None:
-        """Propose the member's name and URLs, and the changes that a leader makes."""
+        """Propose the member's name and URLs, a new password of root, and a leader's changes."""
         if self.core.is_leader:
             self._leader_duties.propose()
         self._publication.propose()
+        self.root_password.propose()
 
     def _refuse(self, call_id: int, error: errors.EtcdError) -> None:
         effects = self.core.turn.effects
