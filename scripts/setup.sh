@@ -119,6 +119,9 @@ fingerprint() {
 
 install() { .venv/bin/python -m pip install --quiet --disable-pip-version-check "$@"; }
 
+# Where PYTHONDONTWRITEBYTECODE is set, each start of a program would compile its modules, which doubles its time.
+compile() { .venv/bin/python -m compileall -qq etcd_server etcd_client etcd_agent plugins || true; }
+
 install_missing
 # Only the tests cannot do without the console.
 console/build.sh || case $purpose in test | packages) exit 1 ;; *) say "setup: continuing without the console" ;; esac
@@ -129,7 +132,7 @@ wanted=$(fingerprint)
 made=$(cat .venv/.etcd-py-setup 2>/dev/null || true)
 tests=
 case "$purpose $made" in test* | packages* | *" $wanted tests") tests=' tests' ;; esac
-if [ "$made" = "$wanted$tests" ] && [ -x .venv/bin/etcd-py ]; then exit 0; fi
+if [ "$made" = "$wanted$tests" ] && [ -x .venv/bin/etcd-py ]; then compile; exit 0; fi
 [ -x .venv/bin/python ] || "$(python_path)" -m venv .venv
 say "setup: installing Python packages and building the Rust crates (a few minutes the first time)"
 locks=packaging/rpm
@@ -145,5 +148,6 @@ esac
 for command in etcd-py etcd-py-agent etcd-pyctl etcd-pyutl; do
     [ -x ".venv/bin/$command" ] || { say "setup: .venv/bin/$command was not installed"; exit 1; }
 done
+compile
 printf '%s\n' "$wanted$tests" >.venv/.etcd-py-setup
 say "setup: done"
