@@ -10,27 +10,33 @@ covers all data before it, too (etcd: server/storage/wal/decoder.go).
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
+import string
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from struct import Struct
 from typing import TypeVar
 
+import bcrypt
 from google.protobuf.message import DecodeError, Message
 from google_crc32c import extend
 
-from etcd_server.api.proto import command_pb2, wal_pb2
+from etcd_server.api.proto import command_pb2, rpc_pb2, wal_pb2
+from etcd_server.interchange import buckets
 from etcd_server.machine.apply import Machine
+from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.database import StateDatabase
-from etcd_server.storage.errors import DamagedFile, DiskFailed
+from etcd_server.storage.errors import DamagedFile, DiskFailed, StorageError
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 
 _Message = TypeVar("_Message", bound=Message)
 _NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.wal")
 _LENGTH = Struct("<Q")
 _SECTOR_BYTES = 512
-_ENTRY, _CHECKSUM = 2, 4
+_METADATA, _ENTRY, _CHECKSUM = 1, 2, 4
 """Types of records."""
 _NORMAL = 0
 """Type of an entry with a request; the others change the membership."""
@@ -39,6 +45,32 @@ _AUTH = (
     *("enable", "disable", "user_add", "user_delete", "user_change_password", "user_grant_role"),
     *("user_revoke_role", "role_add", "role_delete", "role_grant_permission", "role_revoke_permission"),
 )
+_LETTERS_AND_DIGITS = (string.ascii_uppercase + string.ascii_lowercase + string.digits).encode()
+_BCRYPT_DIGITS = bytes.maketrans(_LETTERS_AND_DIGITS + b"+/", b"./" + _LETTERS_AND_DIGITS)
+"""From the digits of base64 to those of bcrypt."""
+_BCRYPT_BYTES = 72
+"""bcrypt ignores the rest of a password."""
+
+
+def is_log(folder: Path) -> bool:
+    """Whether this is a directory with a log of etcd. Raises DiskFailed."""
+    return folder.is_dir() and any(map(_NAME.fullmatch, _names(folder)))
+
+
+def check_belongs(folder: Path, database: BoltFile) -> None:
+    """Raises StorageError if the log in `folder` is that of a member that the database does not know."""
+    path = folder / min(filter(_NAME.fullmatch, _names(folder)))
+    metadata = next((each.data for each in _records(path, 0, True) if each.type == _METADATA), b"")
+    # The first field of both messages is the ID of a member.
+    member_id = f"{_parsed(rpc_pb2.Member, metadata, path).ID:x}"
+    known = {
+        name for bucket in (buckets.MEMBERS, buckets.MEMBERS_REMOVED) for name, _ in database.items(bucket)
+    }
+    if known and member_id.encode() not in known:
+        raise StorageError(
+            f"{folder}: the log of member {member_id}, which {database.path} does not know; expected the "
+            "--wal-dir of the same etcd"
+        )
 
 
 def entries_after(folder: Path, index: int) -> list[wal_pb2.Entry]:
@@ -119,26 +151,23 @@ def _parsed(kind: type[_Message], data: bytes, path: Path) -> _Message:
         raise DamagedFile(f"{path}: the log is damaged: a record cannot be read") from error
 
 
-def replay(state_path: str, entries: Iterable[wal_pb2.Entry]) -> tuple[int, int, int]:
-    """Apply entries of etcd to a state.db that nothing else uses.
+def changes_after(folder: Path, index: int) -> list[command_pb2.Command]:
+    """The entries behind `index` that can change data, as commands. Raises DamagedFile, DiskFailed."""
+    return [command for entry in entries_after(folder, index) for command in _commands(_request(entry))]
 
-    Returns its new applied index, its revision, and the number of keys. Raises StorageError.
-    """
+
+def replay(state_path: str, changes: Iterable[command_pb2.Command]) -> None:
+    """Apply changes of etcd to a state.db that nothing else uses. Raises StorageError."""
     database = StateDatabase.open(state_path, STATE_SCHEMA, STATE_SCHEMA_VERSION)
     try:
         machine = Machine(database)
-        for entry in entries:
-            commands: list[command_pb2.Command] = []
-            request = _request(entry)
+        for command in changes:
             # etcd refuses a request if users or roles were changed after it was checked.
-            if not machine.auth.enabled or request.header.auth_revision >= machine.auth.revision:
-                commands = _commands(request)
-            machine.apply(machine.applied_index + 1, 1, commands)
-            machine.take_changes()
-            machine.take_lease_changes()
+            if not machine.auth.enabled or command.auth_revision >= machine.auth.revision:
+                machine.apply(machine.applied_index + 1, 1, [command])
+                machine.take_changes()
+                machine.take_lease_changes()
         machine.commit()
-        keys = database.connection.execute("SELECT count(*) FROM current").get
-        return machine.applied_index, machine.revision, keys
     finally:
         database.close()
 
@@ -165,6 +194,19 @@ def _commands(request: wal_pb2.Request) -> list[command_pb2.Command]:
             return [command]
     for name in _AUTH:
         if request.HasField(f"auth_{name}"):  # type: ignore[arg-type]
-            getattr(command.auth, name).CopyFrom(getattr(request, f"auth_{name}"))
+            change = getattr(command.auth, name)
+            change.CopyFrom(getattr(request, f"auth_{name}"))
+            if getattr(change, "password", "") and not change.hashedPassword:
+                change.hashedPassword, change.password = _hashed(change.password, header.ID), ""
             return [command]
     return []
+
+
+def _hashed(password: str, request_id: int) -> str:
+    """The field `hashedPassword` for a password, which etcd 3.4 logs as text.
+
+    The salt follows from the request's unique ID, so that all hosts import the same state from one log.
+    """
+    salt = base64.b64encode(hashlib.sha256(b"%d" % request_id).digest()[:16]).translate(_BCRYPT_DIGITS, b"=")
+    hashed = bcrypt.hashpw(password.encode()[:_BCRYPT_BYTES], b"$2a$10$" + salt)
+    return base64.b64encode(hashed).decode()

@@ -57,6 +57,11 @@ class Members:
     def is_removed(self, number: int) -> bool:
         return number in self._removed
 
+    @property
+    def has_removed(self) -> bool:
+        """Whether a member was ever removed."""
+        return bool(self._removed)
+
     def update_attributes(self, attributes: command_pb2.MemberAttributes) -> None:
         """Set a member's name and client URLs. Raises MemberNotFound."""
         member = self._existing(attributes.member_id)

@@ -19,10 +19,12 @@ from etcd_server.config.settings import Config
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import HardState
 from etcd_server.startup import bootstrap, joining, recovery
+from etcd_server.startup.contradictions import check_flags
 from etcd_server.startup.initial_check import check_initially
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
+from etcd_server.storage.directory.origin import Origin, read_origin, write_origin
 from etcd_server.storage.errors import DamagedFile, DiskFailed, damaged
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.transport.grpc import Transport
@@ -40,6 +42,10 @@ def identify(
     """
     attend = partial(transport.answer_probes, refuses=joining.is_probe)
     identity = known(directory.path, raft_log)
+    is_new = identity is None
+    if identity is not None:
+        is_restored = read_origin(directory.path).restored_revision > 0
+        check_flags(config, identity.member_id, machine.members, is_restored=is_restored)
     remotes: tuple[rpc_pb2.Member, ...] = ()
     if config.force_new_cluster:
         identity = recovery.go_on_alone(directory.path, identity, raft_log, machine)
@@ -52,6 +58,8 @@ def identify(
         joining.refuse_second_beginning(config, identity, attend=attend)
         if raft_log.last_index() == 0:
             raft_log.append(HardState(term=1, vote=0, commit=len(first.entries)), first.entries)
+    if is_new:
+        write_origin(directory.path, Origin.new(identity.member_id))
     settle(directory.path, raft_log, identity)
     if config.initial_corrupt_check:
         check_initially(config, identity, machine, attend)

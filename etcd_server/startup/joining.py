@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import Config
 from etcd_server.config.tls import TlsFiles
+from etcd_server.machine.members import cluster_id
 from etcd_server.runtime.tls.certificates import outgoing_files
 from etcd_server.startup.bootstrap import BootstrapError, check_members, parse_initial_cluster
 from etcd_server.storage.directory.identity import Identity
@@ -42,6 +43,7 @@ members; otherwise first members that are started together would wait for each o
 ATTENDED_S = 0.02
 _TLS_REASON = re.compile(r"\[SSL: \w+\] (.*?) \(_ssl")
 LARGEST_ANSWER_BYTES = 1024 * 1024
+_RESTORE_IT = "if the cluster was restored or imported, do the same for this member, from the same source"
 
 
 class FetchFailed(Exception):
@@ -76,15 +78,15 @@ def fetch_members(
     """The cluster of the member at `peer_url`, from its page /members. Raises FetchFailed."""
     told, body = fetch_page(f"{peer_url}/members", limit_s, headers, tls)
     try:
-        cluster_id = int(told.get("X-Etcd-Cluster-Id", ""), 16)
-        if not 0 < cluster_id < 1 << 64:
+        remote_id = int(told.get("X-Etcd-Cluster-Id", ""), 16)
+        if not 0 < remote_id < 1 << 64:
             raise ValueError("no ID of a cluster")
         members = tuple(map(_member, json.loads(body)))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise FetchFailed("the answer is not a list of members") from None
     if not members:
         raise FetchFailed("it does not know the members yet")
-    return Remote(cluster_id, members)
+    return Remote(remote_id, members)
 
 
 def fetch_page(
@@ -176,8 +178,9 @@ def join(config: Config, identity: Identity | None = None, fetch: Fetch | None =
         _check_identity(config, identity, Identity(own.ID, remote.cluster_id))
     elif own.name:
         raise BootstrapError(
-            f'member {own.ID:x} has been started before, as "{own.name}", and its data are not in '
-            f"{config.data_dir}: bring them back, or remove the member from the cluster and add it again"
+            f'member {own.ID:x} has been started before, as "{own.name}", or is a first member, and its data '
+            f"are not in {config.data_dir}: bring them back, or remove the member from the cluster and add "
+            f"it again{'' if own.clientURLs else f'; {_RESTORE_IT}'}"
         )
     return Joining(Identity(own.ID, remote.cluster_id), remote.members)
 
@@ -189,13 +192,14 @@ def refuse_second_beginning(
     attend: Callable[[float], None] | None = None,
 ) -> None:
     """Refuse to start a first member without data if its peers know that it was started before (etcd:
-    isMemberBootstrapped). Raises BootstrapError.
+    isMemberBootstrapped), or if they expect it in a cluster that has data. Raises BootstrapError.
 
     fetch: by default as `fetch_members`, but it fails at once if the peer itself starts for the first time.
 
     attend: called repeatedly, with a time limit in s, until all peers have responded or timed out.
     """
-    peer_urls = _peer_urls(config, parse_initial_cluster(config.initial_cluster))
+    named = parse_initial_cluster(config.initial_cluster)
+    peer_urls = _peer_urls(config, named)
     fetch = fetch or partial(fetch_members, headers={PROBE_HEADER: "1"}, tls=config.peer_tls)
     for found in _probe_all(peer_urls, fetch, attend):
         for member in found.members:
@@ -205,6 +209,15 @@ def refuse_second_beginning(
                     f"{config.data_dir}: bring them back, or remove the member from the cluster, add it "
                     "again and start it with --initial-cluster-state existing"
                 )
+        # The ID of a new cluster follows from its members, until they change.
+        is_new = found.cluster_id in (identity.cluster_id, cluster_id(each.ID for each in found.members))
+        if not is_new and any(set(each.peerURLs) == set(named[config.name]) for each in found.members):
+            raise BootstrapError(
+                f"cluster ID mismatch: {config.data_dir} is empty, so it would begin cluster "
+                f"{identity.cluster_id:x} at revision 1, but its peers have the data of cluster "
+                f"{found.cluster_id:x} ({_listed(found.members)}): {_RESTORE_IT}; if the member was added, "
+                "start it with --initial-cluster-state existing"
+            )
 
 
 def _peer_urls(config: Config, named: Mapping[str, Iterable[str]]) -> list[str]:
@@ -266,7 +279,7 @@ def _check_identity(config: Config, identity: Identity, found: Identity) -> None
     if identity.cluster_id != found.cluster_id:
         raise BootstrapError(
             f"cluster ID mismatch: {config.data_dir} belongs to cluster {identity.cluster_id:x}, the peers "
-            f"of --initial-cluster to {found.cluster_id:x}"
+            f"of --initial-cluster to {found.cluster_id:x}; to join them, the directory must be emptied"
         )
     if identity.member_id != found.member_id:
         raise BootstrapError(

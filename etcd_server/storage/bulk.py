@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -58,6 +58,7 @@ def new_state(path: str) -> Iterator[apsw.Connection]:
             # An incomplete file is useless, so it need not survive a crash.
             connection.pragma("journal_mode", "OFF")
             connection.pragma("temp_store", "FILE")
+            _sort_in(os.path.dirname(os.path.abspath(path)))
             connection.execute("ATTACH ? AS work", (work_path,))
             connection.execute("PRAGMA work.journal_mode = OFF")
             connection.execute("BEGIN")
@@ -68,6 +69,7 @@ def new_state(path: str) -> Iterator[apsw.Connection]:
             connection.close()
         finally:
             abandon(connection)
+            _sort_in("")
             if os.path.exists(work_path):
                 os.unlink(work_path)
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -75,6 +77,13 @@ def new_state(path: str) -> Iterator[apsw.Connection]:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _sort_in(folder: str) -> None:
+    """Where SQLite puts the files for sorting, in the whole process; "": the system's folder, which may be
+    small or read-only, and is no place for the keys."""
+    with closing(apsw.Connection(":memory:")) as connection:
+        connection.pragma("temp_store_directory", folder)
 
 
 def load_keys(connection: apsw.Connection, changes: Iterable[Change], compacted: int) -> None:

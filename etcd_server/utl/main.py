@@ -125,7 +125,8 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
 
     Run it for each member of the new cluster, with the same snapshot, --initial-cluster and
     --initial-cluster-token. Then start the members. Keys with their revisions and history, leases, users and
-    roles are taken over. The cluster gets a new ID, so the members of the old one cannot mix with it.
+    roles are taken over. The cluster gets a new ID, which depends on the data: members of the old cluster,
+    and members that were restored from other data, cannot mix with it.
 
     \b
     Example:
@@ -145,18 +146,24 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
 
 @commands.command(name="import")
 @click.argument("source", type=click.Path())
+@click.option("--source-wal-dir", default="", help="the --wal-dir of the etcd, if it has one")
 @member_options
-def take_over(source: str, **member: Any) -> None:
+def take_over(source: str, source_wal_dir: str, **member: Any) -> None:
     """Make the data directory of a new member from the data of an etcd that is stopped.
 
     SOURCE is the data directory of the etcd or its folder "member". A crashed etcd may have changes that are
-    only in its log; they are taken over, too. The rest is as for `snapshot restore`. A database file alone is
-    accepted as well.
+    only in its log; they are taken over, too. A database file alone is accepted as well. For a cluster,
+    import a copy of ONE directory on all hosts. The rest is as for `snapshot restore`.
 
     \b
-    Example:
-      etcd-pyutl import /var/lib/etcd --data-dir /var/lib/etcd-py
+    Example, for the first of three members:
+      etcd-pyutl import /backup/default.etcd --data-dir /var/lib/etcd-py --name m1 \\
+          --initial-cluster m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380 \\
+          --initial-advertise-peer-urls http://10.0.0.1:2380
     """
+    from etcd_server.interchange.wal import check_belongs, is_log
+    from etcd_server.storage.bolt.reader import BoltFile
+
     path, log_folder = Path(source), None
     if path.is_dir():
         found = [each for each in (path / "member/snap/db", path / "snap/db") if each.is_file()]
@@ -166,6 +173,22 @@ def take_over(source: str, **member: Any) -> None:
             )
         path = found[0]
         log_folder = path.parents[1] / "wal"
+    if not source_wal_dir and member["wal_dir"] and is_log(Path(member["wal_dir"])):
+        # The flag was copied from etcd's command line. The new log cannot be there, so it means the old one.
+        source_wal_dir, member["wal_dir"] = member["wal_dir"], ""
+        note = "is the log of the etcd, and is only read; start etcd-py without this --wal-dir"
+        click.echo(f"{source_wal_dir} {note}", err=True)
+    if source_wal_dir:
+        log_folder = Path(source_wal_dir)
+        if not is_log(log_folder):
+            raise click.ClickException(f"{log_folder}: not the --wal-dir of an etcd: it has no *.wal files")
+        with BoltFile(path) as opened:
+            check_belongs(log_folder, opened)
+    elif log_folder is not None and not is_log(log_folder):
+        raise click.ClickException(
+            f"{log_folder}: the log of the etcd is not here; if it has --wal-dir, give that as "
+            f"--source-wal-dir; if the log is lost, import {path}, which after a crash lacks the last changes"
+        )
     click.echo(make_member(path, log_folder, **member))
 
 

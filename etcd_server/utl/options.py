@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,6 +17,7 @@ from etcd_server.utl.output import FORMATS
 
 if TYPE_CHECKING:
     from etcd_server.config.settings import Config
+    from etcd_server.startup.restore import Restored
 
 
 LOCK_TIMEOUT_S = 10.0
@@ -124,6 +129,35 @@ def make_member(
     config = config_of(member)
     with BoltFile(file) as opened, waiting("writing the data directory"):
         made = restore(Source(opened), config, bump_revision, log_folder)
+    return _described(config, made)
+
+
+@contextmanager
+def new_member(member: dict[str, Any]) -> Iterator[str]:
+    """The path for a temporary state.db, of which a member with these options is made at the end.
+
+    It is in a private folder of the new data directory. That is not left behind if the block fails.
+    """
+    from etcd_client.ctl.progress import waiting
+    from etcd_server.startup.restore import new_directory
+
+    flags = dict(member)
+    bump_revision = flags.pop("bump_revision")
+    check_bump(bump_revision, flags.pop("mark_compacted"))
+    config = config_of(flags)
+    is_new = not os.path.lexists(config.data_dir)
+    with ExitStack() as undoing:
+        with new_directory(config) as directory:
+            if is_new:
+                undoing.callback(shutil.rmtree, config.data_dir, ignore_errors=True)
+            yield directory.work_state_path
+            with waiting("writing the data directory"):
+                made = directory.fill_from_work_state(bump_revision)
+        undoing.pop_all()
+    click.echo(_described(config, made))
+
+
+def _described(config: Config, made: Restored) -> str:
     loaded = made.loaded
     return (
         f"{config.data_dir}: {made.identity}, revision {loaded.revision}, {loaded.keys} keys, "

@@ -3,7 +3,8 @@
 Each member opens one link to every other member and sends on it; it receives on the links that the others
 open. A link begins with a handshake that names the cluster, the sender and the receiver. Unknown and removed
 members, and handshakes for another member or cluster, are rejected with etcd's texts and statuses
-(server/etcdserver/api/rafthttp/http.go). Links follow the membership.
+(server/etcdserver/api/rafthttp/http.go). So are members with the same IDs and another history (`origins.py`).
+Links follow the membership.
 
 The wire moves the bytes and raft decides what is sent; this module keeps the books between the two.
 Invariant: a message is accepted only on a link of the member that it names as its sender.
@@ -12,9 +13,10 @@ Invariant: a message is accepted only on a link of the member that it names as i
 from __future__ import annotations
 
 import logging
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple, Protocol
 
 from etcd_server.api.proto import rpc_pb2
@@ -26,6 +28,7 @@ from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.metrics.histograms import ROUND_TRIP_BUCKETS_S, Histogram
 from etcd_server.transport.metrics.tables import LinkMetrics
 from etcd_server.transport.peer import frames as peer_frames
+from etcd_server.transport.peer.origins import Introduction, Origins
 from etcd_server.transport.peer.traffic import Latency, Traffic
 
 log = logging.getLogger("etcd_server")
@@ -43,6 +46,8 @@ any host can send handshakes with ever new member IDs."""
 GONE = 410
 """The status for a removed member, which ends for good when it receives it."""
 
+_STATUS = re.compile(r"status (\d{3}):")
+
 Headers = Sequence[tuple[str, str]]
 
 
@@ -51,6 +56,9 @@ class Rejection(NamedTuple):
 
     status: int
     text: str
+
+
+OTHER_CLUSTER = Rejection(412, "cluster ID mismatch")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +70,7 @@ class Handshake:
     target_id: int
     version: str
     lowest_version: str = LOWEST_PEER_VERSION
+    introduction: Introduction | None = None
 
     def to_headers(self) -> list[tuple[str, str]]:
         return [
@@ -70,6 +79,7 @@ class Handshake:
             (TARGET_ID, f"{self.target_id:x}"),
             (SERVER_VERSION, self.version),
             (LOWEST_VERSION, self.lowest_version),
+            *(self.introduction.to_headers() if self.introduction else ()),
         ]
 
     @classmethod
@@ -99,6 +109,7 @@ class Handshake:
             number(TARGET_ID),
             version(SERVER_VERSION, ""),
             version(LOWEST_VERSION, LOWEST_PEER_VERSION),
+            Introduction.from_headers(found),
         )
 
 
@@ -114,7 +125,7 @@ def check(handshake: Handshake, own: Handshake, *, is_known: bool, is_removed: b
     if version is None or lowest is None or version < own_lowest or own_version < lowest:
         return Rejection(412, "incompatible version")
     if handshake.cluster_id != own.cluster_id:
-        return Rejection(412, "cluster ID mismatch")
+        return OTHER_CLUSTER
     if is_removed:
         return Rejection(GONE, "removed member")
     if not is_known:
@@ -146,6 +157,10 @@ class Link:
     member_id: int
     urls: tuple[str, ...]
     is_up: bool = False
+    handshake: Handshake | None = None
+    """That with which the wire opens the link."""
+    has_failed: bool = False
+    """It was lost or refused since the handshake was set."""
     losses: int = 0
     round_trips: Histogram = field(default_factory=lambda: Histogram(ROUND_TRIP_BUCKETS_S))
     latency: Latency = field(default_factory=Latency)
@@ -163,12 +178,19 @@ class Links:
     """All links of one member, outgoing and incoming."""
 
     def __init__(
-        self, port: Port, own: Handshake, machine: Machine, remotes: Iterable[rpc_pb2.Member] = ()
+        self,
+        port: Port,
+        own: Handshake,
+        machine: Machine,
+        remotes: Iterable[rpc_pb2.Member] = (),
+        origins: Origins | None = None,
     ) -> None:
         """own: describes this member; its target_id is not used.
 
         remotes: the members of the cluster that this one joins, used until it knows them from the log.
+        origins: None: members are judged by their IDs alone.
         """
+        self._origins = origins
         self._port = port
         self._own = own
         self._machine = machine
@@ -211,12 +233,19 @@ class Links:
             elif link.urls == urls:
                 continue
             link.urls = urls
-            handshake = Handshake(self._own.cluster_id, self._own.member_id, member_id, self._own.version)
-            self._port.open_link(link.number, list(urls), handshake.to_headers())
+            self._open(link)
         for link_id, member_id in list(self._incoming.items()):
             if not self._is_known(member_id):
                 del self._incoming[link_id]
                 self._port.refuse_link(link_id, *self._rejection(member_id))
+
+    def _handshake(self, link: Link) -> Handshake:
+        introduction = self._origins.introduction() if self._origins else None
+        return replace(self._own, target_id=link.member_id, introduction=introduction)
+
+    def _open(self, link: Link) -> None:
+        link.handshake, link.has_failed = self._handshake(link), False
+        self._port.open_link(link.number, list(link.urls), link.handshake.to_headers())
 
     def _close(self, link: Link) -> None:
         del self._links[link.member_id], self._by_number[link.number]
@@ -264,8 +293,10 @@ class Links:
             link.is_up = False
             link.losses += 1
             self._connected.append((link.member_id, False))
+        link.has_failed = True
         peer = {"peer-id": f"{link.member_id:x}", "error": reason}
-        if f"status {GONE}:" in reason:
+        # Only the first status counts: the text after it has the names of members.
+        if (status := _STATUS.search(reason)) and int(status[1]) == GONE:
             self.is_removed = True
         link.log.write(logging.WARNING, "peer became inactive (message send to peer failed)", peer)
 
@@ -300,6 +331,8 @@ class Links:
             self._rejected.pop(member_id, None)
             self._incoming[link_id] = member_id
             self._port.accept_link(link_id)
+            if self._origins and handshake.introduction:
+                self._origins.accepted(link_id, handshake.introduction)
             batch.versions += ((member_id, handshake.version),)
             return
         self._port.refuse_link(link_id, *rejection)
@@ -321,12 +354,20 @@ class Links:
 
     def check(self, handshake: Handshake) -> Rejection | None:
         """Why the sender of a handshake may not send to this member, or None."""
-        return check(
+        rejection = check(
             handshake,
             self._own,
             is_known=self._is_known(handshake.member_id),
             is_removed=self._machine.members.is_removed(handshake.member_id),
         )
+        origins, other = self._origins, handshake.introduction
+        if origins and rejection == OTHER_CLUSTER:
+            return Rejection(
+                412, f"{OTHER_CLUSTER.text}: {origins.other_cluster(handshake.member_id, other)}"
+            )
+        if origins and other and rejection is None and (text := origins.other_history(other)):
+            return Rejection(412, text)
+        return rejection
 
     def frame(self, link_id: int, frame: bytes, batch: Batch) -> None:
         """Read a frame of another member and add its messages to the batch."""
@@ -379,6 +420,8 @@ class Links:
     def take_news(self, batch: Batch) -> None:
         """Add to a complete batch which members were connected or lost since the last one."""
         self._handled, self._received = self._received, []
+        if self._origins:
+            self._origins.keep_marks(self._incoming)
         if self._connected:
             batch.connected += tuple(self._connected)
             self._connected = []
@@ -394,9 +437,13 @@ class Links:
         return sum(link.is_up for link in self._links.values())
 
     def observe(self) -> None:
-        """Record the round trips; call it about as often as the links are pinged."""
+        """Record the round trips, and renew the handshakes of links that are down; call it about as often as
+        the links are pinged."""
         statistics = self._port.link_statistics()
         for link in self._links.values():
+            # Once for each failure, because it interrupts an attempt to connect.
+            if link.has_failed and not link.is_up and link.handshake != self._handshake(link):
+                self._open(link)
             round_trip_s = statistics[link.number][5] if link.number in statistics else None
             if round_trip_s is not None:
                 link.round_trips.observe(round_trip_s)

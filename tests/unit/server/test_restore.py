@@ -95,9 +95,10 @@ def test_all_first_members_get_the_same_state(tmp_path: Path) -> None:
         )
         with BoltFile(path) as file:
             made = restore(Source(file), config)
-        assert made.identity == first_entries(config).identity
-        members[name] = rows(tmp_path / name, "SELECT id, name FROM members")
-    assert members["a"] == members["b"] and len(members["a"]) == 2
+        assert made.identity.member_id == first_entries(config).member_id
+        assert made.identity.cluster_id != first_entries(config).cluster_id
+        members[name] = made.identity.cluster_id, *rows(tmp_path / name, "SELECT id, name FROM members")
+    assert members["a"] == members["b"] and len(members["a"]) == 3
 
 
 def test_what_is_refused_leaves_no_member(tmp_path: Path) -> None:
