@@ -18,6 +18,7 @@ from etcd_server.utl.backup import backup
 from etcd_server.utl.directory import defrag, migrate
 from etcd_server.utl.options import check_bump, common_options, make_member, member_options, output_format
 from etcd_server.utl.output import Figure, Unsupported, write
+from etcd_server.utl.root_password import reset_root_password
 from etcd_server.utl.sql import sql
 
 PROGRAM, LINK = "etcd-pyutl", "etcdutl"
@@ -52,7 +53,7 @@ def commands() -> None:
     """
 
 
-for command in (backup, defrag, migrate, sql):
+for command in (backup, defrag, migrate, reset_root_password, sql):
     commands.add_command(command)
 
 
