@@ -112,6 +112,8 @@ class BaseClient(Scope, Generic[W]):
             random=self.random,
             tokens=tokens,
             find=srv.targets if srv else None,
+            # A program's own transport may know only the calls of the API.
+            diagnoses=transport is None or getattr(transport, "has_pages", False),
         )
         self._lock = threading.Lock()
         self._is_closed = False

@@ -29,7 +29,8 @@
 
 `text` is the server's text where a server answered, else a description of what happened. `code` is the
 gRPC status number of the answer, None when there was no answer. Mapping: google.rpc.Code and etcd's
-api/v3rpc/rpctypes/error.go.
+api/v3rpc/rpctypes/error.go. `diagnosis` is empty, or says that the cluster has no leader, which members are
+missing, and what to do; `str(error)` includes it.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
 class EtcdError(Exception):
     """Base of all errors of this library. One line: what happened, and at which endpoint."""
 
+    diagnosis = ""
+
     def __init__(self, text: str, *, code: int | None = None, endpoint: str | None = None) -> None:
         super().__init__(text)
         self.text = text
@@ -50,7 +53,8 @@ class EtcdError(Exception):
         self.endpoint = endpoint
 
     def __str__(self) -> str:
-        return f"{self.text} ({self.endpoint})" if self.endpoint else self.text
+        text = f"{self.text} ({self.endpoint})" if self.endpoint else self.text
+        return f"{text}; {self.diagnosis}" if self.diagnosis else text
 
 
 class InputError(ValueError):

@@ -164,11 +164,17 @@ class BaseWatch(Scope):
                 raise
             self._token_refused = True
             trouble = error
+        # A range without changes, and a token that is renewed at once, are no events for the log.
+        is_quiet = self.connected and isinstance(trouble.__cause__, IdleTimeout)
+        is_usual = is_quiet or not isinstance(trouble, NotNow | ServerError)
         with self._lock:
             self._close_stream()
         if self.cancelled:
             return None
-        self._note(trouble)
+        # The first failure is followed by the next endpoint at once.
+        if self.last_error is not None and isinstance(trouble, NotNow):
+            await self._session.explain(trouble)
+        self._note(trouble, logging.DEBUG if is_usual else logging.INFO)
         if not isinstance(trouble, NotNow | ServerError):
             return None
         await self._session.rotate_async(self._endpoint)
@@ -185,9 +191,11 @@ class BaseWatch(Scope):
         if stream is not None:
             stream.response.close()
 
-    def _note(self, trouble: EtcdError) -> None:
+    def _note(self, trouble: EtcdError, level: int) -> None:
+        if trouble.diagnosis and not (self.last_error and self.last_error.diagnosis):
+            logger.warning("the watch waits: %s", trouble.diagnosis)
         self.last_error = trouble
-        logger.info("watch: %s; resuming at revision %s", trouble, self.next_revision or "now")
+        logger.log(level, "watch: %s; resuming at revision %s", trouble, self.next_revision or "now")
 
     async def _open(self) -> None:
         self._endpoint, self._opened_at_s = "", self._session.clock()

@@ -59,6 +59,11 @@ class Tokens:
         self._token: str | None = None
         self._told = False
 
+    @property
+    def current(self) -> str:
+        """The last token, without a request for one."""
+        return self._token or ""
+
     async def get(self, ask: Ask, timeout_s: float) -> str:
         """The token; obtained first if there is none yet. Raises the errors of the call."""
         token = self._token

@@ -6,12 +6,13 @@ A GET, and any request that was certainly not received, is sent to the next endp
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from etcd_client.connection.runtime import finish
 from etcd_client.connection.session import Session, no_answer
 from etcd_client.connection.transport import Response, TransportError
-from etcd_client.errors import Unavailable, Unreachable
+from etcd_client.errors import OutcomeUnknown, Unavailable, Unreachable
 from etcd_client.types import Json
 
 _ELECTING = (500, 503)
@@ -20,13 +21,17 @@ _ELECTING = (500, 503)
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """An answer. index: that of the v2 keys when it was given; 0 if the page has none."""
+    """An answer. index: that of the v2 keys when it was given; 0 if the page has none.
+
+    diagnosis: as that of an error, if the status is one of a member without a leader.
+    """
 
     endpoint: str
     status: int
     content: bytes
     index: int = 0
     cluster_id: int = 0
+    diagnosis: str = ""
 
     def document(self) -> Any:
         """The JSON of the answer; None if it has none."""
@@ -47,7 +52,13 @@ class Pages:
 
         Raises Unreachable, Unavailable, and OutcomeUnknown for a change that may have been made or not.
         """
-        return self.read(*self.open(method, target, body, endpoint=endpoint), method)
+        return self.explained(self.read(*self.open(method, target, body, endpoint=endpoint), method))
+
+    def explained(self, page: Page) -> Page:
+        """The page with its diagnosis."""
+        if page.status not in _ELECTING:
+            return page
+        return replace(page, diagnosis=self.session.diagnosis(page.endpoint))
 
     def open(
         self,
@@ -59,6 +70,15 @@ class Pages:
         idle_timeout_s: float | None = None,
     ) -> tuple[str, Response]:
         """The endpoint, and its answer before its body has been read. Raises as `fetch`."""
+        try:
+            return self._open(method, target, body, endpoint, idle_timeout_s)
+        except (Unreachable, Unavailable, OutcomeUnknown) as error:
+            finish(self.session.explain(error, only_there=bool(endpoint)))
+            raise
+
+    def _open(
+        self, method: str, target: str, body: Json | None, endpoint: str | None, idle_timeout_s: float | None
+    ) -> tuple[str, Response]:
         failed = 0
         while True:
             asked = endpoint or self.session.preferred()

@@ -13,7 +13,9 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from random import Random
 from typing import Any, TypeVar
@@ -53,6 +55,9 @@ logger = logging.getLogger(__name__)
 # An answer larger than this in an error message would hide the message.
 _EXCERPT_BYTES = 200
 _MIN_ATTEMPT_S = 0.05
+_SHORTEST_PROBE_S, _LONGEST_PROBE_S = 0.2, 1.0
+"""The wait for a page that may explain a failure: a fifth of the time of a call, within these limits."""
+_DIAGNOSIS_VALID_S = 2.0
 # etcd's words for a client certificate with a common name (server/embed/serve.go).
 _REFUSED_NAME = "CommonName of client sending a request against gateway"
 
@@ -110,7 +115,8 @@ class Backoff:
 class BaseSession:
     """The endpoints of one cluster and the calls to them, as coroutines (see runtime.py).
 
-    find: finds the endpoints by DNS, if they are not given.
+    find: finds the endpoints by DNS, if they are not given. diagnoses: after a failure, pages of the members
+    are requested to find its cause.
     """
 
     def __init__(
@@ -124,6 +130,7 @@ class BaseSession:
         random: Random,
         tokens: Tokens | None = None,
         find: Find | None = None,
+        diagnoses: bool = False,
         clock: Callable[[], float] = time.monotonic,
         wait: Callable[[float], object] | None = None,
     ) -> None:
@@ -139,6 +146,9 @@ class BaseSession:
         self.clock = clock
         self._closing = runtime.flag()
         self._wait = wait
+        self._diagnoses = diagnoses
+        self._probe_s = max(_SHORTEST_PROBE_S, min(timeout_s / 5, _LONGEST_PROBE_S))
+        self._diagnosed: dict[str, tuple[float, str]] = {}
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -203,7 +213,57 @@ class BaseSession:
         Raises the errors of etcd_client.errors: an answer of one endpoint rather than that another one is not
         there.
         """
-        deadline = self.clock() + (self.timeout_s if timeout_s is None else timeout_s)
+        limit_s = self.timeout_s if timeout_s is None else timeout_s
+        try:
+            return await self._repeated(path, body, repeatable, endpoint, stream, self.clock() + limit_s)
+        except (Unreachable, Unavailable, OutcomeUnknown) as error:
+            # A caller that sets a limit of its own, such as the rest of a lease, has no time beyond it.
+            if timeout_s is None or timeout_s > self.timeout_s:
+                await self.explain(error, only_there=bool(endpoint))
+            raise
+
+    async def explain(self, error: EtcdError, *, only_there: bool = False) -> None:
+        """Sets the error's `diagnosis` if a member has no leader. only_there: ask no other endpoint."""
+        there = [error.endpoint] if error.endpoint and not isinstance(error, Unreachable) else []
+        others = [] if only_there else [each for each in self.endpoints if each != error.endpoint]
+        end_s = self.clock() + 2 * self._probe_s
+        for endpoint in (*there, *others):
+            if error.diagnosis or self.clock() >= end_s:
+                return
+            error.diagnosis = await self.diagnosis_async(endpoint)
+
+    async def diagnosis_async(self, endpoint: str) -> str:
+        """Why this member has no leader, and what to do; empty if it has one, or does not say it."""
+        if not self._diagnoses or self.closed:
+            return ""
+        found_s, text = self._diagnosed.get(endpoint, (-inf, ""))
+        if self.clock() - found_s >= _DIAGNOSIS_VALID_S:
+            from etcd_client.connection.quorum import diagnose
+
+            text = await diagnose(partial(self._probe, endpoint))
+            self._diagnosed[endpoint] = (self.clock(), text)
+        return text
+
+    async def _probe(self, endpoint: str, path: str, body: Json | None) -> bytes:
+        """See `quorum.Fetch`."""
+        request = Request(
+            url=endpoint + path,
+            body=b"" if body is None else _encoded(body),
+            connect_timeout_s=self._probe_s,
+            read_timeout_s=self._probe_s,
+            headers=header_of(self._tokens.current if self._tokens else ""),
+            method="GET" if body is None else "POST",
+        )
+        try:
+            with closing(await self._transport.send(request)) as response:
+                return await response.read() if response.status == 200 else b""
+        except TransportError:
+            return b""
+
+    async def _repeated(
+        self, path: str, body: Json, repeatable: bool, endpoint: str | None, stream: bool, deadline: float
+    ) -> Json:
+        """The attempts of one call, until `deadline` on the session's clock."""
         backoff = Backoff(self.random, max_s=1.0)
         last: EtcdError | None = None
         while True:
@@ -351,6 +411,7 @@ class Session(BaseSession):
 
     call = blocking(BaseSession.call_async)
     close = blocking(BaseSession.close_async)
+    diagnosis = blocking(BaseSession.diagnosis_async)
     in_order = blocking(BaseSession.in_order_async)
     preferred = blocking(BaseSession.preferred_async)
     rotate = blocking(BaseSession.rotate_async)
@@ -452,6 +513,8 @@ def _error_answer(status: int, content: bytes, endpoint: str, *, repeatable: boo
         text = str(document.get("message") or document.get("error") or f"HTTP status {status}")
         return from_status(int(document["code"]), text, endpoint=endpoint, repeatable=repeatable)
     words = content[:_EXCERPT_BYTES].decode("utf-8", "replace").strip() or "no text"
+    if status == 413 and isinstance(document, dict):
+        words = str(document.get("message", words))
     if _REFUSED_NAME in words:
         text = (
             "with authentication on, the JSON gateway refuses client certificates that have a common name: "

@@ -20,6 +20,12 @@ FAILED, CONNECTION, INPUT, FEATURE, ENDED, ARGUMENTS, INTERRUPTED = 1, 2, 3, 4, 
 UTILITY = "etcd-pyutl"
 ON_FILES = frozenset({"backup", "hashkv", "import", "sql", "snapshot restore", "snapshot status"})
 """Commands that are passed on to UTILITY, which is a part of the server."""
+_ONLY_V2 = frozenset({"exec-watch", "ls", "mk", "mkdir", "rm", "rmdir", "setdir", "update", "updatedir"})
+_OPTIONS_OF_V2 = frozenset(
+    {"-C", "-D", "-o", "-u", "--ca-file", "--cert-file", "--endpoint", "--key-file", "--output", "--peers",
+     "--timeout", "--total-timeout", "--username"}
+)  # fmt: skip
+"""Those with a value, which looks like a command to v3."""
 _TRUE, _FALSE = {"1", "t", "T", "true", "True", "TRUE"}, {"0", "f", "F", "false", "False", "FALSE"}
 
 
@@ -143,7 +149,10 @@ class Program(click.Group):
                 if " ".join([*path, word]) in ON_FILES:
                     _become_utility(args)
                 words = " ".join([program, *path])
-                raise Failure(f'unknown command "{word}" for "{words}"; see {words} --help')
+                advice = f"see {words} --help"
+                if not path and (word in _ONLY_V2 or _OPTIONS_OF_V2.intersection(options)):
+                    advice = "this is a command line of the v2 API: set ETCDCTL_API=2"
+                raise Failure(f'unknown command "{word}" for "{words}"; {advice}')
             path.append(name)
             command = command.commands[name]
         return [*path, *_plain([*options, *rest], command)] if path else args

@@ -33,8 +33,15 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
 )
 
 
+def reason(error: EtcdError) -> str:
+    """The error without its endpoint, for a line that names it already."""
+    return f"{error.text}; {error.diagnosis}" if error.diagnosis else error.text
+
+
 def told(error: EtcdError) -> str:
     """The error and the next step, in one line."""
+    if error.diagnosis and not isinstance(error, errors.OutcomeUnknown):
+        return str(error)
     for kind, text, hint in _HINTS:
         if isinstance(error, kind) and text in error.text:
             return f"{error}; {hint}" if hint else str(error)

@@ -42,6 +42,9 @@ class Protocols:
     options: those of `connection.grpc.Options`. keep: connections of plain JSON stay open.
     """
 
+    has_pages = True
+    """It also carries requests for `/metrics` and other pages."""
+
     def __init__(self, tls: Tls, options: tuple[float, float, int, int], *, keep: bool) -> None:
         self._tls = tls
         self._context = LiveContext(tls)
@@ -101,6 +104,8 @@ class Protocols:
         try:
             return self._whole(request)
         except IdleTimeout as error:
+            if request.url.endswith(_READ):
+                raise  # The server has accepted the read; it may lack a leader.
             raise ConnectFailed(str(error)) from error
         except ConnectionLost as error:
             raise OtherProtocol(str(error)) from error

@@ -117,7 +117,7 @@ class KeysV2:
             return event_of(self._pages.fetch(method, target(key), form))
         idle_timeout_s = _FOREVER_S if waits else None
         opened = self._pages.open(method, target(key, form), idle_timeout_s=idle_timeout_s)
-        return event_of(self._pages.read(*opened, method))
+        return event_of(self._pages.explained(self._pages.read(*opened, method)))
 
     def tree(self, key: str, *, quorum: bool = True) -> Event:
         """A file, or a directory with all that is below it; an empty directory if there is none."""
@@ -172,4 +172,6 @@ def _refusal(page: Page, document: Mapping[str, Any]) -> Refused:
         kind = NotPermitted
     elif code == ELECTION or (code == _RAFT and any(text in cause for text in _PASSING)):
         kind = RefusedNow
-    return kind(code, document.get("message", ""), cause, document.get("index", 0), page.cluster_id)
+    error = kind(code, document.get("message", ""), cause, document.get("index", 0), page.cluster_id)
+    error.diagnosis = page.diagnosis
+    return error

@@ -58,7 +58,8 @@ def test_leases(server: Server) -> None:
     for path, unknown in (("/leases", b"\x08\x05"), ("/leases/internal", internal(5))):
         assert post(server, path, unknown) == (404, TEXT, b"lease not found\n")
         assert post(server, path, b"\xff") == (400, TEXT, b"error unmarshalling request\n")
-        assert post(server, path, b"x" * 70_000) == (413, TEXT, b"request body too large\n")
+        too_large = b"request body too large: the limit is 65536 bytes\n"
+        assert post(server, path, b"x" * 70_000) == (413, TEXT, too_large)
         assert requests.get(f"{server.peer_url}{path}", timeout=LIMIT_S).status_code == 405
 
 

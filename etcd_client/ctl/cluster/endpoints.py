@@ -9,12 +9,13 @@ from typing import Any, TypeVar
 import click
 
 from etcd_client.admin.gateway import Message, call
+from etcd_client.client import Client
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.formats import show
 from etcd_client.ctl.formats.go import duration
-from etcd_client.ctl.hints import told
+from etcd_client.ctl.hints import reason, told
 from etcd_client.ctl.settings import Settings, with_settings
-from etcd_client.errors import EtcdError, PermissionDenied
+from etcd_client.errors import EtcdError, PermissionDenied, Unavailable
 from etcd_client.ops import range_body
 
 T = TypeVar("T")
@@ -39,7 +40,7 @@ def chosen(settings: Settings, cluster: bool) -> tuple[str, ...]:
         return settings.listed()
     with settings.client() as client:
         try:
-            found = call(client, "MemberList", {"linearizable": True})
+            found = _member_list(client)
         except EtcdError as error:
             text = "failed to fetch endpoints from etcd cluster member list"
             raise Failure(f"{text}: {told(error)}") from None
@@ -47,6 +48,16 @@ def chosen(settings: Settings, cluster: bool) -> tuple[str, ...]:
     if not urls:
         raise Failure("the members have not published their client URLs yet; try again")
     return urls
+
+
+def _member_list(client: Client) -> Message:
+    """Without a leader it is the list of one member: these commands are then needed to find the others."""
+    try:
+        return call(client, "MemberList", {"linearizable": True})
+    except Unavailable as error:
+        if not error.diagnosis:
+            raise
+    return call(client, "MemberList", {"linearizable": False})
 
 
 def ask(settings: Settings, endpoint: str, method: str, body: dict[str, Any] | None = None) -> Message:
@@ -77,7 +88,7 @@ def _asked(settings: Settings, endpoints: Sequence[str], method: str, what: str,
     rows, complete = [], True
     for endpoint, found in zip(endpoints, all_at_once(answer, endpoints), strict=True):
         if isinstance(found, EtcdError):
-            click.echo(f"Failed to get the {what} of endpoint {endpoint} ({found.text})", err=True)
+            click.echo(f"Failed to get the {what} of endpoint {endpoint} ({reason(found)})", err=True)
             complete = False
         else:
             rows.append((endpoint, found))
@@ -148,7 +159,7 @@ def _health(settings: Settings, endpoint: str) -> dict[str, Any]:
     except PermissionDenied:
         error = ""
     except EtcdError as problem:
-        error = problem.text
+        error = reason(problem)
     took = duration(time.monotonic() - began_s)
     if not error:
         try:

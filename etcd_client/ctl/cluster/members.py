@@ -133,8 +133,9 @@ def move_leader(settings: Settings, *, target: int) -> None:
             done = ask(settings, endpoint, "MoveLeader", {"targetID": str(target)})
             show(settings, "MoveLeader", done, leader=leader, target=target)
             return
-    text = f"no leader endpoint given at {', '.join(endpoints)}; give the endpoints of all members"
-    raise Failure(text, ARGUMENTS)
+    with settings.client() as client:
+        advice = client._session.diagnosis(client.endpoints[0]) or "give the endpoints of all members"
+    raise Failure(f"no leader endpoint given at {', '.join(endpoints)}; {advice}", ARGUMENTS)
 
 
 def _listed(urls: str) -> list[str]:

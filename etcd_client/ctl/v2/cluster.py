@@ -57,7 +57,7 @@ def cluster_health_v3(settings: Settings, *, forever: bool) -> None:
 
 
 def _health(client: Client, forever: bool) -> None:
-    """Print the health of each member. Ends the program with etcdctl's status if none is healthy."""
+    """Print the health of each member. Ends the program with etcdctl's status unless all are healthy."""
     pages = client.pages()
     try:
         members = _members(pages.fetch("GET", MEMBERS))
@@ -66,9 +66,13 @@ def _health(client: Client, forever: bool) -> None:
         raise Failure(f" {error}", REFUSED) from None
     while True:
         healthy = [_is_healthy(client, member) for member in members]
-        click.echo("cluster is healthy" if any(healthy) else "cluster is unhealthy")
+        click.echo(
+            f"cluster is {'healthy' if all(healthy) else 'degraded' if any(healthy) else 'unavailable'}"
+        )
+        if not any(healthy) and (diagnosis := pages.session.diagnosis(pages.session.preferred())):
+            click.echo(diagnosis, err=True)
         if not forever:
-            if not any(healthy):
+            if not all(healthy):
                 sys.exit(UNHEALTHY)
             return
         click.echo("\nnext check after 10 second...\n")

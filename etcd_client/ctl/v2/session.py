@@ -72,7 +72,8 @@ def expected(page: Page, *statuses: int) -> Page:
 def reason_of(page: Page) -> str:
     """Why a request was refused."""
     said = page.document()
-    return (isinstance(said, dict) and said.get("message")) or f"unexpected status code {page.status}"
+    reason = (isinstance(said, dict) and said.get("message")) or f"unexpected status code {page.status}"
+    return f"{reason}; {page.diagnosis}" if page.diagnosis else reason
 
 
 def end_with(text: str) -> NoReturn:

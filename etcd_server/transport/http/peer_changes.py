@@ -78,7 +78,7 @@ class PeerChanges:
         if is_of_other_cluster(request, self._cluster[1]):
             return OTHER_CLUSTER
         if len(request.body) > LARGEST_BODY_BYTES:
-            return error_text(413, "request body too large")
+            return error_text(413, f"request body too large: the limit is {LARGEST_BODY_BYTES} bytes")
         try:
             return message.FromString(request.body)
         except DecodeError:

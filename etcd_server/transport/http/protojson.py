@@ -82,7 +82,7 @@ def values(text: bytes) -> Iterator[object]:
     try:
         body = text.decode()
     except UnicodeDecodeError as error:
-        raise WrongJson(f"byte {error.start} is not UTF-8") from None
+        raise WrongJson(f"byte {error.start} is not UTF-8{curly_quotes(text)}") from None
     position, number = _after_space(body, 0), 0
     while position < len(body):
         number += 1
@@ -91,7 +91,8 @@ def values(text: bytes) -> Iterator[object]:
         try:
             value, position = _DECODER.raw_decode(body, position)
         except json.JSONDecodeError as error:
-            raise WrongJson(f"not JSON at line {error.lineno}, column {error.colno}: {error.msg}") from None
+            place = f"line {error.lineno}, column {error.colno}"
+            raise WrongJson(f"not JSON at {place}: {error.msg}{curly_quotes(text)}") from None
         except RecursionError:
             raise WrongJson("nested too deeply") from None
         except WrongJson:
@@ -100,6 +101,19 @@ def values(text: bytes) -> Iterator[object]:
             raise WrongJson("a number has too many digits") from None
         yield value
         position = _after_space(body, position)
+
+
+def curly_quotes(body: bytes) -> str:
+    """The end of the error for a body that is not JSON: empty unless it has typographic quotes.
+
+    They are searched everywhere, because the parser stops far behind one that stands for the end of a string.
+    """
+    try:
+        text = body.decode()
+    except UnicodeDecodeError:
+        text = body.decode("cp1252", "replace")  # as a console of Windows sends them
+    found = _CURLY_QUOTE.search(text)
+    return f'; it has curly quotes ({found[0]}): expected straight ones (")' if found else ""
 
 
 def is_unicode(text: str) -> bool:
@@ -137,6 +151,7 @@ _PIECE = 200
 
 # --- JSON to messages ---------------------------------------------------------------------------------------
 
+_CURLY_QUOTE = re.compile("[\u2018-\u201f]")
 _SPACE = re.compile(r"[ \t\r\n]*")
 _INTEGER = re.compile(r"\s*(-?[0-9]{1,20})\s*", re.ASCII)
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")

@@ -17,7 +17,7 @@ from etcd_server.api.errors import HTTP_STATUS, Code
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.revision_times import Records, TimeUnknown
 from etcd_server.transport.answers import JSON, HttpAnswer
-from etcd_server.transport.http.protojson import dump
+from etcd_server.transport.http.protojson import curly_quotes, dump
 
 MOST_REVISIONS = 10_000
 """In one request."""
@@ -37,7 +37,7 @@ def answer(body: bytes, read: Callable[[], Records]) -> HttpAnswer:
         return _error(Code.NOT_FOUND, str(error))
     except StorageError as error:
         return _error(Code.INTERNAL, str(error))
-    return _error(Code.INVALID_ARGUMENT, _EXPECTED)
+    return _error(Code.INVALID_ARGUMENT, _EXPECTED + curly_quotes(body))
 
 
 def _document(body: bytes) -> Any:

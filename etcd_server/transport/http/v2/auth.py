@@ -19,6 +19,7 @@ from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import JSON, HttpAnswer, Request, error_text
 from etcd_server.transport.exchanges import Exchange
+from etcd_server.transport.http.protojson import WrongJson, curly_quotes, values
 from etcd_server.transport.http.v2.guard import NO_CREDENTIALS, Entrance, GuardV2, is_root
 from etcd_server.transport.http.v2.keys import is_refused_user, redirect
 from etcd_server.transport.http.v2.members import CLUSTER_ID_HEADER
@@ -50,6 +51,17 @@ def refused(status: int, reason: str) -> HttpAnswer:
     return HttpAnswer(status, [JSON], encoded({"message": reason}).encode())
 
 
+def _curly_quotes(body: bytes) -> str:
+    """As `curly_quotes`; empty for valid JSON, whose texts may have them."""
+    problem = curly_quotes(body)
+    try:
+        if problem:
+            next(values(body.decode("utf-8", "replace").encode()))
+    except WrongJson:
+        return problem
+    return ""
+
+
 class AuthV2:
     """The handler of /v2/auth of one member."""
 
@@ -66,6 +78,9 @@ class AuthV2:
         document = request.body.decode("utf-8", "replace") if request.method == "PUT" else ""
 
         def proceed(batch: Batch, caller: Caller) -> None:
+            if document and name != ENABLE and (problem := _curly_quotes(request.body)):
+                exchange.respond(refused(400, f"Invalid JSON in request body{problem}"))
+                return
             wanted = V2AuthRequest(name=name, document=document)
             exchange.relay(batch, _RPCS[request.method], wanted, self.answer, caller)
 

@@ -21,7 +21,7 @@ from etcd_server.api import errors, urls
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.transport.answers import JSON, TEXT, HttpAnswer, Request, error_text, header_of
-from etcd_server.transport.http.protojson import dump, is_unicode
+from etcd_server.transport.http.protojson import curly_quotes, dump, is_unicode
 
 MEMBERS = "/v2/members"
 CLUSTER_ID_HEADER = "X-Etcd-Cluster-Id"
@@ -162,13 +162,13 @@ def _document(body: bytes) -> Any:
     try:
         return json.loads(body)
     except UnicodeDecodeError:
-        raise ValueError("the body is not UTF-8") from None
+        raise ValueError(f"the body is not UTF-8{curly_quotes(body)}") from None
     except RecursionError:
         raise ValueError("exceeded max depth") from None
     except json.JSONDecodeError as error:
-        if error.pos >= len(body.decode().rstrip()):
-            raise ValueError("unexpected end of JSON input") from None
-        raise ValueError(f"invalid JSON: {error}") from None
+        if error.pos >= len(error.doc.rstrip()):
+            raise ValueError(f"unexpected end of JSON input{curly_quotes(body)}") from None
+        raise ValueError(f"invalid JSON: {error}{curly_quotes(body)}") from None
 
 
 def _texts(document: Any) -> list[str]:
