@@ -13,12 +13,13 @@ for. The user root and the role root are never removed, nor is that role taken f
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_client.admin.permissions import KINDS, OPEN_END, ROOT, AccessError, Permission, Span
+from etcd_client.textfiles import TextError
+from etcd_client.textfiles.toml_text import parse_toml
 from etcd_client.types import prefix_range_end
 
 
@@ -97,9 +98,11 @@ def _of_users(now: Access, wanted: Access) -> tuple[list[Change], list[Change]]:
 def parse(text: str) -> Access:
     """Raises AccessError."""
     try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise AccessError(f"expected TOML: {error}") from None
+        document = parse_toml(text)
+    except TextError as error:
+        raise AccessError(
+            f"expected TOML: line {error.line}: {error.reason.removeprefix('not TOML: ')}"
+        ) from None
     _known(document, ("users", "roles"), "")
     roles = {name: _role(name, table) for name, table in _tables(document, "roles")}
     users = {name: _user(name, table) for name, table in _tables(document, "users")}

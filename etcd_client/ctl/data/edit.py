@@ -13,6 +13,7 @@ from etcd_client import compare, ops
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.textfiles import MARK
 from etcd_client.types import KeyValue
 
 
@@ -73,7 +74,15 @@ def edit(settings: Settings, *, key: str, begun: Path | None) -> None:
 
 
 def edited(old: str, content: bytes) -> bytes:
-    """The new value. Editors end the last line; a value without a line feed at its end stays without one."""
+    """The new value, without what editors add to it.
+
+    That is a byte order mark, CRLF in place of each line feed, and an end of the last line. A value that had
+    one of them keeps it.
+    """
+    if not old.startswith(MARK):
+        content = content.removeprefix(MARK.encode())
+    if "\r" not in old and content.count(b"\n") == content.count(b"\r\n"):
+        content = content.replace(b"\r\n", b"\n")
     is_line = content.endswith(b"\n") and (old or content.count(b"\n") == 1)
     return content[:-1] if is_line and not old.endswith("\n") else content
 

@@ -1,7 +1,8 @@
 """Keys in files: YAML, JSON, and lines NAME=value. Pure functions between text and keys.
 
 A YAML or JSON file is one mapping from keys to values. Values are text: 8080 and 1.10 stay as they are
-written. Bytes that are no text are `!!binary` in YAML and `{"base64": "..."}` in JSON.
+written. Bytes that are no text are `!!binary` in YAML. In JSON they are `{"base64": "..."}` as a value, and
+`\\udcXX` within a key. What a writer here returns, its parser reads as the same bytes, without a warning.
 """
 
 from __future__ import annotations
@@ -10,93 +11,186 @@ import json
 import re
 import shlex
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
+from etcd_client import textfiles
 from etcd_client.errors import InputError
+from etcd_client.textfiles import TextError, is_in_curly_quotes, look_alike
+
+Warn = Callable[[TextError], object]
+_Pair = tuple[str | bytes, str | bytes, int]
+"""A key, its value, and its line if that is known."""
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-# A word, or a comment: as in a shell, # within a word is a part of it. shlex would end the word there.
-_WORD_OR_COMMENT = re.compile(r"""((?!\#)(?:\\[\s\S]|'[^']*'|"(?:\\[\s\S]|[^"\\])*"|[^\s'"\\])+)|#.*""")
+_PART = re.compile(r"""\\[\s\S]|'[^']*'|"(?:\\[\s\S]|[^"\\])*+"|[^ \t\r\n'"\\]+""")
+# As in a shell, # within a word is a part of it.
+_TOKEN = re.compile(rf"(?P<space>[ \t\r\n]+|\\\r?\n|#[^\r\n]*)|(?P<word>(?:{_PART.pattern})++)|(?P<open>.)")
+_ESCAPE = re.compile(r'\\(?:\n|([$`"\\]))')
+_SURROGATE = re.compile("[\udc80-\udcff]")
 
 
-def parse_yaml(text: str) -> dict[bytes, bytes]:
-    """Raises InputError with the line."""
-    import yaml
+def _ignore(_: TextError) -> None:
+    """For callers that show no warnings."""
 
+
+@contextmanager
+def _as_input_error() -> Iterator[None]:
     try:
-        root = yaml.compose(text, Loader=yaml.SafeLoader)
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark
-        raise InputError(f"line {mark.line + 1 if mark else 1}: {error.problem}") from None
-    except yaml.YAMLError as error:
-        raise InputError(" ".join(str(error).split())) from None
-    if root is None:
+        yield
+    except TextError as error:
+        raise InputError(str(error)) from None
+
+
+@_as_input_error()
+def parse_yaml(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
+    """Raises InputError with the line."""
+    from etcd_client.textfiles.yaml_text import TAG, compose_yaml  # imported here: YAML is slow to load
+
+    root, slips = compose_yaml(text)
+    for slip in slips:
+        if slip.loses_text:
+            raise slip.error
+        warn(slip.error)
+    if root is None or (root.value == "" and root.tag == f"{TAG}null"):
         return {}
-    if not isinstance(root, yaml.MappingNode):
-        raise InputError("expected a mapping from keys to values")
-    pairs = []
-    for key, value in root.value:
-        line = key.start_mark.line + 1
-        if not isinstance(key, yaml.ScalarNode) or not isinstance(value, yaml.ScalarNode):
-            raise InputError(f"line {line}: expected a key and its value as text")
-        binary = value.tag == "tag:yaml.org,2002:binary"
-        pairs.append((key.value, b64decode(value.value) if binary else value.value))
-    return _unique(pairs)
+
+    def scalar(node: Any) -> str | bytes:
+        line = node.start_mark.line + 1
+        if node.id != "scalar":
+            raise TextError("expected a key and its value as text; put [ and { in 'single quotes'", line)
+        return _from_base64(node.value, line) if node.tag == f"{TAG}binary" else str(node.value)
+
+    mapping: Any = root
+    if mapping.id != "mapping":
+        reason = "expected a mapping from keys to values: lines KEY: VALUE, with a space after the colon"
+        raise TextError(
+            reason + _cause(text.split("\n")[mapping.start_mark.line]), mapping.start_mark.line + 1
+        )
+    return _unique((scalar(key), scalar(value), key.start_mark.line + 1) for key, value in mapping.value)
 
 
-def parse_json(text: str) -> dict[bytes, bytes]:
+@_as_input_error()
+def parse_json(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
     """Raises InputError."""
 
     def value(key: str, found: Any) -> str | bytes:
         if isinstance(found, bool):
             return str(found).lower()
         if isinstance(found, tuple) and len(found) == 1 and found[0][0] == "base64":
-            return b64decode(str(found[0][1]))
+            try:
+                return _from_base64(found[0][1], 0)
+            except TextError as error:
+                raise TextError(f"{_shown(key)}: {error}") from None
         if not isinstance(found, str):
-            raise InputError(f'{key}: expected text, or {{"base64": "..."}}')
+            raise TextError(f'{_shown(key)}: expected text, or {{"base64": "..."}}')
         return found
 
-    try:
-        pairs = json.loads(text, object_pairs_hook=tuple, parse_int=str, parse_float=str)
-    except json.JSONDecodeError as error:
-        raise InputError(f"line {error.lineno}: {error.msg}") from None
+    pairs = textfiles.parse_json(text, object_pairs_hook=tuple, parse_int=str, parse_float=str)
     if not isinstance(pairs, tuple):
-        raise InputError("expected an object with keys and values")
-    return _unique([(key, value(key, found)) for key, found in pairs])
+        raise TextError("expected an object with keys and values")
+    return _unique((key, value(key, found), 0) for key, found in pairs)
 
 
-def parse_env(text: str) -> dict[bytes, bytes]:
-    """Lines NAME=value with a shell's quotes. Raises InputError."""
+@_as_input_error()
+def parse_env(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
+    """Lines NAME=value with a shell's quotes; nothing is expanded. Raises InputError with the line."""
+    pairs: list[_Pair] = []
+    line = 1
+    has_only_crlf = text.count("\n") == text.count("\r\n")
+    for token in _TOKEN.finditer(text):
+        if token["open"]:
+            what = "quotation for the quote in this line" if token[0] != "\\" else "character after \\"
+            raise TextError(f"No closing {what}{_cause(text.split(chr(10))[line - 1])}", line)
+        if token["word"] and token[0] != "export":
+            name, equals, value = _unquoted(token[0], line).partition("=")
+            if not equals or not _NAME.fullmatch(name):
+                reason = "expected NAME=value, without spaces around = and with quotes around other spaces"
+                raise TextError(reason + _cause(text.split("\n")[line - 1]), line)
+            if doubt := _doubt(token[0].partition("=")[2], has_only_crlf):
+                warn(TextError(f"{name}: {doubt}", line))
+            pairs.append((name, value, line))
+        line += token[0].count("\n")
+    return _unique(pairs)
+
+
+def _unquoted(word: str, line: int) -> str:
+    """What a shell makes of a word. Raises TextError if its quotes can only have met by accident."""
+    parts = _PART.findall(word)
+    found = []
+    for number, part in enumerate(parts):
+        if part[0] in "'\"" and "\n" in part:
+            before, after = parts[number - 1] if number else "=", "".join(parts[number + 1 : number + 2])
+            if before[-1].isalnum() or after[:1].isalnum():  # A=it's, and B=it's on a later line
+                raise TextError("the quote in this line is closed only within a later line", line)
+        if part[0] == '"':
+            found.append(_ESCAPE.sub(lambda escape: escape[1] or "", part[1:-1]))
+        else:
+            found.append(part[1:-1] if part[0] == "'" else part[1:].strip("\n") if part[0] == "\\" else part)
+    return "".join(found)
+
+
+def _doubt(written: str, has_only_crlf: bool) -> str | None:
+    """What may not be meant in a value, as it is written after the equals sign."""
+    if is_in_curly_quotes(written):
+        return f"the curly quotes are a part of the value; {textfiles.STRAIGHT_QUOTES}"
+    if edge := next(filter(textfiles.is_invisible, written[:1] + written[-1:]), None):
+        return f"the value begins or ends with {look_alike(edge)}"
+    if any(part[0] == "\\" and part[1].isalnum() for part in _PART.findall(written)):
+        return "a backslash outside of quotes is dropped; if it is text, put the value in 'single quotes'"
+    if has_only_crlf and "\r\n" in written:
+        return "the lines of the value end with CRLF, as those of the file do"
+    return None
+
+
+def _cause(line: str) -> str:
+    found = look_alike(line)
+    return f"; the line has {found}" if found else ""
+
+
+def _from_base64(text: Any, line: int) -> bytes:
     try:
-        without_comments = _WORD_OR_COMMENT.sub(lambda found: found[1] or "", text)
-        words = [word for word in shlex.split(without_comments) if word != "export"]
-    except ValueError as error:
-        raise InputError(str(error)) from None
-    pairs = [word.partition("=") for word in words]
-    wrong = [name for name, equals, _ in pairs if not equals or not _NAME.fullmatch(name)]
-    if wrong:
-        raise InputError(f"expected NAME=value, with quotes around spaces, not {wrong[0]!r}")
-    return _unique([(name, value) for name, _, value in pairs])
+        return b64decode("".join(text.split()), validate=True)
+    except (ValueError, AttributeError):
+        raise TextError("expected base64", line) from None
 
 
-def _unique(pairs: Iterable[tuple[str, str | bytes]]) -> dict[bytes, bytes]:
+def _unique(pairs: Iterable[_Pair]) -> dict[bytes, bytes]:
     found: dict[bytes, bytes] = {}
-    for key, value in pairs:
-        name = key.encode()
+    for key, value, line in pairs:
+        try:
+            name = key.encode("utf-8", "surrogateescape") if isinstance(key, str) else key
+            content = value.encode() if isinstance(value, str) else value
+        except UnicodeEncodeError:
+            raise TextError(
+                f"{_shown(key)}: an escape from \\ud800 to \\udfff is no character", line
+            ) from None
         if name in found:
-            raise InputError(f"{key} is there twice")
-        found[name] = value.encode() if isinstance(value, str) else value
+            raise TextError(f"{_shown(key)} is there twice", line)
+        found[name] = content
     return found
+
+
+def _shown(key: str | bytes) -> str:
+    return key if isinstance(key, str) and key.isprintable() else ascii(key)
 
 
 def yaml_of(keys: Mapping[bytes, bytes]) -> str:
     import yaml
 
-    text: str = yaml.safe_dump(
-        {_name(key): _scalar(value) for key, value in keys.items()}, sort_keys=False, allow_unicode=True
-    )
-    return text if keys else ""
+    class Dumper(yaml.SafeDumper):
+        """Has its own way to write strings."""
+
+    def string(dumper: Any, text: str) -> Any:
+        # Without quotes these would be warned of, or be folded by other readers of YAML.
+        is_doubtful = is_in_curly_quotes(text) or any(map(textfiles.is_invisible, text[:1] + text[-1:]))
+        style = '"' if is_doubtful or re.search("[\x85\u2028\u2029]", text) else None
+        return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
+
+    Dumper.add_representer(str, string)
+    document = {_scalar(key): _scalar(value) for key, value in keys.items()}
+    return yaml.dump(document, Dumper=Dumper, sort_keys=False, allow_unicode=True) if keys else ""
 
 
 def json_of(keys: Mapping[bytes, bytes]) -> str:
@@ -104,30 +198,25 @@ def json_of(keys: Mapping[bytes, bytes]) -> str:
         found = _scalar(value)
         return {"base64": b64encode(found).decode()} if isinstance(found, bytes) else found
 
-    document = {_name(key): plain(value) for key, value in keys.items()}
-    return f"{json.dumps(document, indent=2, ensure_ascii=False)}\n"
+    document = {key.decode("utf-8", "surrogateescape"): plain(value) for key, value in keys.items()}
+    text = json.dumps(document, indent=2, ensure_ascii=False)
+    return _SURROGATE.sub(lambda found: f"\\u{ord(found[0]):04x}", text) + "\n"
 
 
 def env_of(keys: Mapping[bytes, bytes]) -> str:
     """Raises InputError for a key that cannot be the name of a variable, and for bytes that are no text."""
     lines = []
     for key, value in keys.items():
-        name, found = _name(key), _scalar(value)
+        name, found = key.decode("utf-8", "backslashreplace"), _scalar(value)
         if not _NAME.fullmatch(name):
             raise InputError(
-                f"{name!r} cannot be a variable; expected letters, digits and _ after the prefix"
+                f"{name!r} cannot be a variable; expected letters, digits and _ after the prefix, "
+                "or --as yaml"
             )
         if isinstance(found, bytes):
-            raise InputError(f"{name}: the value is not text")
+            raise InputError(f"{name}: the value is not text; --as yaml and --as json can write it")
         lines.append(f"{name}={shlex.quote(found)}\n")
     return "".join(lines)
-
-
-def _name(key: bytes) -> str:
-    try:
-        return key.decode("utf-8")
-    except UnicodeDecodeError:
-        raise InputError(f"the key {key!r} is not text") from None
 
 
 def _scalar(value: bytes) -> str | bytes:
@@ -137,7 +226,7 @@ def _scalar(value: bytes) -> str | bytes:
         return value
 
 
-PARSERS: dict[str, Callable[[str], dict[bytes, bytes]]] = {
+PARSERS: dict[str, Callable[[str, Warn], dict[bytes, bytes]]] = {
     "yaml": parse_yaml,
     "yml": parse_yaml,
     "json": parse_json,

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import NamedTuple
 
 import click
 
-from etcd_client import compare, ops
+from etcd_client import textfiles
 from etcd_client.client import Client
-from etcd_client.copies.mirror import portions
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.completion import complete_key
+from etcd_client.ctl.data.changes import Change, make, plan, stored
 from etcd_client.ctl.data.files import PARSERS, WRITERS
 from etcd_client.ctl.formats import write
 from etcd_client.ctl.formats.table import printable
@@ -22,9 +21,8 @@ from etcd_client.ctl.moments import AT, chosen
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.errors import InputError
-from etcd_client.types import KeyValue, to_bytes
+from etcd_client.types import to_bytes
 
-_PORTION_KEYS = 100
 _COLOURS = {"+": "green", "~": "yellow", "-": "red"}
 
 
@@ -53,23 +51,27 @@ def export(settings: Settings, *, prefix: str, form: str, revision: int, moment:
     write(WRITERS[form]({kv.key[cut:]: kv.value for kv in found.kvs}))
 
 
-class Change(NamedTuple):
-    """`sign`: "+" a new key, "~" another value, "-" a key to delete. `before`: as it was planned."""
-
-    sign: str
-    key: bytes
-    value: bytes
-    before: KeyValue | None
-
-
 @click.command()
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
-@click.option("--prefix", default="", help="Is put before each key of the files.")
+@click.option("--prefix", default="", help="Is put before the keys of each file, unless they have it.")
+@click.option(
+    "--keys", "kind", type=click.Choice(["whole", "relative"]),
+    help="Whether the keys of the files have --prefix already, where that is not clear.",
+)  # fmt: skip
 @click.option("--prune", is_flag=True, help="Delete the keys below --prefix that are in no file.")
 @click.option("--dry-run", is_flag=True, help="Only show the changes.")
 @click.option("--yes", is_flag=True, help="Do not ask before the changes are made.")
 @with_settings
-def apply(settings: Settings, *, path: Path, prefix: str, prune: bool, dry_run: bool, yes: bool) -> None:
+def apply(
+    settings: Settings,
+    *,
+    path: Path,
+    prefix: str,
+    prune: bool,
+    dry_run: bool,
+    yes: bool,
+    kind: str | None = None,
+) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
     Shows the changes first. A key that changes meanwhile is not overwritten: the command then ends, and can
@@ -78,19 +80,24 @@ def apply(settings: Settings, *, path: Path, prefix: str, prune: bool, dry_run: 
     \b
     Examples:
       etcd-pyctl apply app.yaml --dry-run
+      etcd-pyctl apply before.yaml --prefix /app/ --prune
       etcd-pyctl apply app.env --prefix /app/ --prune
     """
     if prune and not prefix:
         raise Failure(
             "--prune needs --prefix: expected the part of the store that the files describe", ARGUMENTS
         )
-    wanted = {to_bytes(prefix) + key: value for key, value in read(path).items()}
-    if prune and not wanted:
+    files = {file: read(file) for file in _files(path)}
+    if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
         raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
     with settings.client() as client:
         with waiting("comparing the keys"):
-            changes = list(plan(_present(client, wanted, prefix if prune else None), wanted))
+            wanted = _wanted(client, files, to_bytes(prefix), kind)
+            present = (
+                {kv.key: kv for kv in client.get_prefix(prefix).kvs} if prune else stored(client, wanted)
+            )
+            changes: list[Change] = list(plan(present, wanted))
         for change in changes:
             click.secho(f"{change.sign} {printable(change.key)}", fg=_COLOURS[change.sign])
         if not changes:
@@ -103,76 +110,76 @@ def apply(settings: Settings, *, path: Path, prefix: str, prune: bool, dry_run: 
                 raise Failure(text, ARGUMENTS)
             click.confirm(f"Make these {len(changes)} changes?", abort=True)
         with waiting(f"making {len(changes)} changes"):
-            _make(client, changes)
+            make(client, changes)
     click.echo(f"{len(changes)} changes made")
 
 
-def read(path: Path) -> dict[bytes, bytes]:
-    """The keys of a file, or of all files of a folder. Raises InputError with the name of the file."""
-    files = [path]
-    if path.is_dir():
-        files = sorted(each for each in path.iterdir() if each.suffix[1:] in PARSERS)
-        if not files:
-            raise InputError(f"{path}: expected files with the suffix {', '.join(PARSERS)}")
+def _files(path: Path) -> list[Path]:
+    if not path.is_dir():
+        return [path]
+    files = sorted(each for each in path.iterdir() if each.suffix[1:] in PARSERS)
+    if not files:
+        raise InputError(f"{path}: expected files with the suffix {', '.join(PARSERS)}")
+    return files
+
+
+def read(file: Path) -> dict[bytes, bytes]:
+    """The keys of a file, as they are written. Raises InputError with the name of the file."""
+    form = file.suffix[1:]
+    if form not in PARSERS:
+        raise InputError(f"{file}: expected the suffix {', '.join(PARSERS)}")
+    try:
+        text = textfiles.decode(file.read_bytes()).lstrip(textfiles.MARK)
+        # Only between the quotes of a shell can a carriage return be a part of a value.
+        text = text if form == "env" else textfiles.with_line_feeds(text)
+        return PARSERS[form](text, lambda doubt: click.echo(f"Warning: {file}: {doubt}", err=True))
+    except OSError as error:
+        raise InputError(f"{file}: {error.strerror}") from None
+    except ValueError as error:
+        raise InputError(f"{file}: {error}") from None
+
+
+def _wanted(
+    client: Client, files: Mapping[Path, Mapping[bytes, bytes]], prefix: bytes, kind: str | None
+) -> dict[bytes, bytes]:
+    """The whole keys of all files. Raises InputError."""
     found: dict[bytes, bytes] = {}
-    for file in files:
-        if file.suffix[1:] not in PARSERS:
-            raise InputError(f"{file}: expected the suffix {', '.join(PARSERS)}")
-        try:
-            keys = PARSERS[file.suffix[1:]](file.read_bytes().decode("utf-8"))
-        except OSError as error:
-            raise InputError(f"{file}: {error.strerror}") from None
-        except ValueError as error:
-            raise InputError(f"{file}: {error}") from None
-        except RecursionError:
-            raise InputError(f"{file}: nested too deeply; expected one mapping") from None
-        twice = found.keys() & keys.keys()
-        if twice:
-            raise InputError(f"{file}: {printable(min(twice))} is in another file, too")
-        found |= keys
+    for file, keys in files.items():
+        # `export` cuts the prefix from the names of variables, and from no other keys.
+        is_relative = kind == "relative" or file.suffix == ".env"
+        is_whole = not is_relative and (kind == "whole" or _are_whole(client, file, keys, prefix))
+        for key, value in keys.items():
+            name = key if is_whole else prefix + key
+            if not name.startswith(prefix):
+                raise InputError(f"{file}: {printable(key)} is not below {printable(prefix)}")
+            if not name:
+                raise InputError(f"{file}: a key is empty")
+            if name in found:
+                raise InputError(f"{file}: {printable(key)} is in another file, too")
+            found[name] = value
     return found
 
 
-def plan(present: Mapping[bytes, KeyValue], wanted: Mapping[bytes, bytes]) -> Iterator[Change]:
-    """What makes `present` equal to `wanted`, in the order of the keys."""
-    for key in sorted(present.keys() | wanted.keys()):
-        before = present.get(key)
-        if key not in wanted:
-            yield Change("-", key, b"", before)
-        elif before is None:
-            yield Change("+", key, wanted[key], None)
-        elif before.value != wanted[key]:
-            yield Change("~", key, wanted[key], before)
-
-
-def _present(client: Client, wanted: Mapping[bytes, bytes], prefix: str | None) -> dict[bytes, KeyValue]:
-    """The keys that the plan compares: all below `prefix`, or the wanted ones."""
-    if prefix is not None:
-        return {kv.key: kv for kv in client.get_prefix(prefix).kvs}
-    found: dict[bytes, KeyValue] = {}
-    names = list(wanted)
-    for start in range(0, len(names), _PORTION_KEYS):
-        done = client.txn(success=[ops.get(key) for key in names[start : start + _PORTION_KEYS]])
-        found |= {kv.key: kv for response in done.responses for kv in getattr(response, "kvs", ())}
-    return found
-
-
-def _make(client: Client, changes: list[Change]) -> None:
-    """Make the changes in portions. Raises Failure if a key is no longer as it was planned."""
-    made = 0
-    operations = [
-        ops.delete(each.key)
-        if each.sign == "-"
-        else ops.put(each.key, each.value, ignore_lease=each.before is not None)
-        for each in changes
-    ]
-    for portion in portions(operations, _PORTION_KEYS):
-        unchanged = [
-            compare.mod_revision(each.key) == (each.before.mod_revision if each.before else 0)
-            for each in changes[made : made + len(portion)]
-        ]
-        done = client.txn(unchanged, portion)
-        if not done.succeeded:
-            text = f"a key has changed since the plan; {made} of {len(changes)} changes were made"
-            raise Failure(f"{text}; run the command again")
-        made += len(portion)
+def _are_whole(client: Client, file: Path, keys: Mapping[bytes, bytes], prefix: bytes) -> bool:
+    """Whether the keys of a file have the prefix, as those of `export` do. Raises InputError if unclear."""
+    inside = [key for key in keys if key.startswith(prefix)]
+    if not prefix or not inside:
+        return False
+    is_mixed = len(inside) < len(keys)
+    # /app/ before /app/db is never meant, but /prod before /products may be. The store then tells which.
+    if not (prefix.startswith(b"/") and prefix.endswith(b"/")):
+        as_whole = bool(stored(client, inside))
+        as_relative = bool(stored(client, [prefix + key for key in inside if prefix + key not in keys]))
+        if not as_whole and (as_relative or is_mixed):
+            return False
+        is_directory = any(key.startswith(prefix + b"/") or key == prefix for key in inside)
+        if as_relative or (prefix.startswith(b"/") and not as_whole and not is_directory):
+            raise InputError(
+                f"{file}: {printable(inside[0])} may or may not have the prefix already; "
+                "give --keys whole for a file of `export`, or --keys relative to put the prefix before it"
+            )
+    if is_mixed:
+        other = next(key for key in keys if not key.startswith(prefix))
+        text = f"{printable(inside[0])} begins with the prefix, but {printable(other)} does not"
+        raise InputError(f"{file}: {text}; write all keys in one way, or give --keys relative")
+    return True

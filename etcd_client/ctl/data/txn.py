@@ -15,6 +15,7 @@ from etcd_client.ctl.formats import write
 from etcd_client.ctl.formats.go import unquoted
 from etcd_client.ctl.output import show_answer
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.textfiles import MARK
 from etcd_client.types import Json, base64_text
 
 T = TypeVar("T")
@@ -75,7 +76,7 @@ def txn(settings: Settings, *, interactive: bool) -> None:
 def _lines() -> Iterator[str]:
     """The lines up to an empty one. Raises Failure if the input ends before it."""
     while True:
-        line = sys.stdin.readline()
+        line = sys.stdin.readline().lstrip(MARK)
         if not line.endswith("\n"):
             raise Failure("EOF: expected three parts, each ended by an empty line", INPUT)
         if not line.strip():

@@ -10,6 +10,7 @@ from etcd_client.admin.access import Access, Change, User, parse
 from etcd_client.admin.permissions import AccessError
 from etcd_client.admin.users import Users
 from etcd_client.ctl.security.users import ask_password
+from etcd_client.textfiles import TextError, read_password, read_text
 
 
 def present(users: Users) -> Access:
@@ -23,7 +24,7 @@ def present(users: Users) -> Access:
 def from_file(path: Path) -> Access:
     """Raises AccessError with the name of the file."""
     try:
-        return parse(path.read_text(encoding="utf-8"))
+        return parse(read_text(path))
     except OSError as error:
         raise AccessError(f"{path}: {error.strerror}") from None
     except ValueError as error:
@@ -60,8 +61,8 @@ def carry_out(users: Users, changes: Iterable[Change], found: Mapping[str, str |
 
 def _read(path: Path, name: str) -> str:
     try:
-        password = path.read_text(encoding="utf-8").rstrip("\n")
-    except (OSError, UnicodeDecodeError) as error:
+        password = read_password(path)
+    except (OSError, TextError) as error:
         raise AccessError(f"users.{name}: password_file {path}: cannot be read: {error}") from None
     if not password:
         raise AccessError(f"users.{name}: password_file {path}: expected a password in the file")

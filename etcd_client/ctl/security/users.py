@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from etcd_client import textfiles
 from etcd_client.admin.gateway import call
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.formats import show, write
@@ -158,7 +159,11 @@ def ask_password(name: str) -> str:
 
 def _from_input() -> str:
     """The first line of standard input. Raises Failure if it is empty."""
-    password = sys.stdin.readline().rstrip("\r\n")
+    line = sys.stdin.readline()
+    try:
+        password = textfiles.text_of(line.encode("utf-8", "surrogateescape")).rstrip("\n")
+    except textfiles.TextError as error:
+        raise Failure(f"the password on standard input: {error.reason}", ARGUMENTS) from None
     if not password:
         raise Failure("expected a password on standard input", ARGUMENTS)
     return password
