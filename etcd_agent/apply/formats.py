@@ -7,7 +7,8 @@ import json
 from collections.abc import Callable, Mapping
 from xml.etree import ElementTree
 
-import toml
+from etcd_client.textfiles import TextError
+from etcd_client.textfiles.toml_text import parse_toml
 
 
 def problem(content: bytes, name: str) -> str | None:
@@ -18,7 +19,9 @@ def problem(content: bytes, name: str) -> str | None:
         return None if name == "none" else f"not UTF-8 at byte {error.start}"
     try:
         _PARSERS[name](text)
-    except Exception as error:  # toml 0.10 raises IndexError and others on some wrong input
+    except TextError as error:
+        return f"not {name}: line {error.line}: {error.reason.removeprefix('not TOML: ')}"
+    except Exception as error:  # each parser has errors of its own
         return f"not {name}: {' '.join(str(error).split())}"
     return None
 
@@ -37,7 +40,7 @@ _PARSERS: Mapping[str, Callable[[str], object]] = {
     "none": lambda text: None,
     "json": json.loads,
     "yaml": _yaml,
-    "toml": toml.loads,
+    "toml": parse_toml,
     "xml": ElementTree.fromstring,
     "ini": _ini,
 }

@@ -28,6 +28,7 @@ from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
+from etcd_client import textfiles
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
@@ -46,6 +47,22 @@ class _PluginLoader(jinja2.PrefixLoader):
     """Compiles a plugin's template under its full name ``PLUGIN:FILE``, which identifies its syntax."""
 
     load = jinja2.BaseLoader.load
+
+
+class _Loader(jinja2.FileSystemLoader):
+    """Names the encoding of a template that is not UTF-8. A byte order mark stays: it is text there."""
+
+    def __init__(self, directory: str) -> None:
+        super().__init__(directory, encoding="latin-1")  # which keeps each byte
+
+    def get_source(
+        self, environment: jinja2.Environment, template: str
+    ) -> tuple[str, str, Callable[[], bool]]:
+        source, path, is_current = super().get_source(environment, template)
+        try:
+            return textfiles.decode(source.encode("latin-1")), path, is_current
+        except textfiles.TextError as error:
+            raise jinja2.TemplateSyntaxError(error.reason, error.line or 1, template, path) from None
 
 
 class Renderer:
@@ -78,9 +95,7 @@ class Renderer:
             return printed(value) if syntax is None else syntax.check(printed(value))
 
         self._environment = Sandbox(
-            loader=jinja2.ChoiceLoader(
-                [_PluginLoader(packaged, delimiter=":"), jinja2.FileSystemLoader(template_dir)]
-            ),
+            loader=jinja2.ChoiceLoader([_PluginLoader(packaged, delimiter=":"), _Loader(template_dir)]),
             undefined=jinja2.StrictUndefined,
             keep_trailing_newline=True,
             trim_blocks=True,

@@ -51,8 +51,12 @@ class _Search:
             return
         self._seen.add(name)
         assert self._environment.loader is not None
-        source, _, _ = self._environment.loader.get_source(self._environment, name)
-        self.parse(name, source, known)
+        try:
+            source, _, _ = self._environment.loader.get_source(self._environment, name)
+        except jinja2.TemplateSyntaxError as error:  # not UTF-8
+            self.found.append(f"{name}:{error.lineno}: {error.message}")
+        else:
+            self.parse(name, source, known)
 
     def parse(self, name: str, source: str, known: set[str]) -> None:
         try:

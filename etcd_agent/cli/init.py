@@ -264,7 +264,7 @@ def _agent_file(place: Place, options: Mapping[str, Any], dns: Mapping[str, str 
             settings[setting] = os.path.abspath(value) if option in _PATHS else value
     if os.path.exists(place.path):
         tables.read_toml(place.path)  # its errors name the line
-        return with_settings(Path(place.path).read_text("utf-8"), settings, place.path)
+        return with_settings(tables.read_text(place.path), settings, place.path)
     if not place.is_packaged:
         settings["state_dir"] = f"{os.path.dirname(place.path)}/state"
     return with_settings(_AGENT_FILE, settings, place.path)

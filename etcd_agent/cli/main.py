@@ -48,6 +48,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
+from etcd_client import textfiles
 
 __all__ = ["CHANGES", "cli", "main"]
 _SLOT_WAIT_S = 1.0
@@ -299,9 +300,9 @@ def _mock(path: str) -> Snapshot:
     if state is None:
         raise ConfigError(f"{path}: there is no such file")
     try:
-        data: Any = json.loads(state.content)
-    except ValueError as error:
-        raise ConfigError(f"{path}: not JSON: {error}") from error
+        data: Any = textfiles.parse_json(textfiles.text_of(state.content, wide=True))
+    except textfiles.TextError as error:
+        raise ConfigError(error.located(path)) from error
     if not isinstance(data, dict) or not all(isinstance(value, str) for value in data.values()):
         raise ConfigError(f"{path}: expected one JSON object whose values are strings")
     return Snapshot(0, 1, {key: Entry(value.encode(), 1) for key, value in data.items()})

@@ -1,7 +1,7 @@
 """Typed access to TOML tables, with errors that name file, line and column and suggest the right key.
 
 A ``Table`` wraps one table of a parsed file. Each ``take`` names a key of the format, so that ``finish`` can
-refuse every other one. The ``toml`` library keeps no positions; ``locate`` finds them again in the text. This
+refuse every other one. The parser keeps no positions; ``locate`` finds them again in the text. This
 module knows TOML but not the agent's settings. It reads only the given file, never the environment.
 """
 
@@ -11,16 +11,15 @@ import difflib
 import ipaddress
 import logging
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import urlsplit
 
-import toml
-
 from etcd_agent.errors import ConfigError
+from etcd_client import textfiles
+from etcd_client.textfiles import toml_text
 
 logger = logging.getLogger(__name__)
 
@@ -81,37 +80,27 @@ def schema_of(convert: Callable[[Any], Any]) -> dict[str, Any]:
     return dict(getattr(convert, "schema", {}))
 
 
-class _Decoder(toml.TomlDecoder):  # type: ignore[type-arg]
-    def get_empty_inline_table(self) -> Any:
-        """The library's own class cannot be pickled, but settings are sent to the process that renders."""
-        return {}
+def read_text(path: str) -> str:
+    """The text of a configuration file. Raises ConfigError: unreadable, not UTF-8."""
+    try:
+        return textfiles.read_text(path)
+    except OSError as error:
+        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
+    except textfiles.TextError as error:
+        raise ConfigError(error.located(path)) from error
 
 
 def read_toml(path: str) -> Table:
     """The root table of the file at ``path``. Raises ConfigError: unreadable, not UTF-8, not TOML."""
-    try:
-        with open(path, encoding="utf-8-sig") as file:
-            text = file.read()
-    except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(
-            f"{path}: not UTF-8 at byte {error.start}; a configuration file is UTF-8 text"
-        ) from error
-    return parse_toml(text, path)
+    return parse_toml(read_text(path), path)
 
 
 def parse_toml(text: str, path: str) -> Table:
     """The root table of ``text``; ``path`` is only for messages. Raises ConfigError."""
-    with suppress(ValueError, RecursionError):
-        return Table(tomllib.loads(text), path=path, text=text)
-    try:  # this parser misreads some valid files, but it accepts what was TOML before version 1.0
-        data = toml.loads(text, decoder=_Decoder())
-    except toml.TomlDecodeError as error:
-        reason = str(error).split(" (line ")[0]
-        raise ConfigError(f"{path}:{error.lineno}:{error.colno}: not TOML: {reason}") from error
-    except Exception as error:  # toml 0.10 lets IndexError, TypeError and others escape on some wrong input
-        raise ConfigError(f"{path}: not TOML: {type(error).__name__} while parsing: {error}") from error
+    try:
+        data = toml_text.parse_toml(text, lambda doubt: logger.warning("%s", doubt.located(path)))
+    except textfiles.TextError as error:
+        raise ConfigError(error.located(path)) from error
     return Table(data, path=path, text=text)
 
 
@@ -123,7 +112,7 @@ def locate(text: str, path: Path) -> tuple[int, int] | None:
     table: tuple[str, ...] = ()
     here = True
     best: tuple[int, tuple[int, int]] | None = None
-    for number, line in enumerate(text.splitlines(), start=1):
+    for number, line in enumerate(text.split("\n"), start=1):
         names: tuple[str, ...] | None = None
         if header := _HEADER.match(line):
             table = _split(header.group(2))

@@ -9,8 +9,7 @@ no effect (etcd ignores it).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from pathlib import Path
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from etcd_server.config.flags import Flag, Kind, find, nearest
@@ -63,19 +62,13 @@ class ConfigFileError(Exception):
     """The file is unusable; the text is one line that names it."""
 
 
-def read_config_file(path: str) -> dict[str, tuple[str, str]]:
+def read_config_file(path: str, warn: Callable[[str], object] = lambda _: None) -> dict[str, tuple[str, str]]:
     """{name of a flag: (the key as written in the file, the value as text)} of all keys that have a value.
 
-    Raises ConfigFileError.
+    `warn` gets a line for each place that may not mean what was intended. Raises ConfigFileError.
     """
-    try:
-        text = Path(path).read_text(encoding="utf-8")
-    except OSError as error:
-        raise ConfigFileError(f"cannot read configuration file {path}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise ConfigFileError(f"configuration file {path} is not UTF-8 text") from error
     found: dict[str, tuple[str, str]] = {}
-    for key, value in _parse(path, text).items():
+    for key, value in _parse(path, warn).items():
         section = _SECTIONS.get(key)
         if section is None:
             _take(path, key, key, value, found)
@@ -89,6 +82,15 @@ def read_config_file(path: str) -> dict[str, tuple[str, str]]:
     return found
 
 
+def is_in_curly_quotes(value: str) -> bool:
+    """For the value of a variable: systemd takes such quotes in an environment file as a part of it."""
+    if value.isascii():
+        return False
+    from etcd_client import textfiles  # imported here, as in `_parse`
+
+    return textfiles.is_in_curly_quotes(value)
+
+
 def _flattened(keys: dict[Any, Any], known: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
     """The keys of a section with their values; those of its known inner sections as "inner.key"."""
     for key, value in keys.items():
@@ -99,19 +101,32 @@ def _flattened(keys: dict[Any, Any], known: Collection[str], prefix: str = "") -
             yield name, value
 
 
-def _parse(path: str, text: str) -> dict[str, Any]:
-    import toml
-    import yaml
+def _parse(path: str, warn: Callable[[str], object]) -> dict[str, Any]:
+    # Imported here: a start without a file needs none of them, and YAML is slow to load.
+    from etcd_client.textfiles import TextError, read_text
 
     try:
-        content = toml.loads(text) if path.endswith(".toml") else yaml.safe_load(text)
-    except toml.TomlDecodeError as error:
-        raise ConfigFileError(f"{path}: line {error.lineno}: {error.msg}") from error
-    except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        where = f": line {mark.line + 1}, column {mark.column + 1}" if mark else ""
-        problem = getattr(error, "problem", None) or "not YAML or JSON"
-        raise ConfigFileError(f"{path}{where}: {problem}") from error
+        text = read_text(path)
+    except OSError as error:
+        raise ConfigFileError(f"cannot read configuration file {path}: {error.strerror}") from error
+    except TextError as error:
+        raise ConfigFileError(f"configuration file {path} is not UTF-8 text: {error}") from error
+    doubts: list[TextError] = []
+    is_toml = path.endswith(".toml")
+    try:
+        if is_toml:
+            from etcd_client.textfiles.toml_text import parse_toml
+
+            content: Any = parse_toml(text, doubts.append)
+        else:
+            from etcd_client.textfiles.yaml_text import parse_yaml
+
+            content = parse_yaml(text, doubts.append)
+    except TextError as error:
+        where = f"line {error.line}, column {error.column}: {error.reason}"
+        raise ConfigFileError(f"{path}: {where if error.column and not is_toml else error}") from error
+    for doubt in doubts:
+        warn(f"{path}: {doubt}")
     if content is None:
         return {}
     if not isinstance(content, dict):

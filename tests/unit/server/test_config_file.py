@@ -176,3 +176,20 @@ def test_an_unreadable_file(tmp_path: Path) -> None:
     (tmp_path / "binary.yml").write_bytes(b"\xff\xfe\x00")
     with pytest.raises(ConfigError, match="is not UTF-8 text"):
         from_file(tmp_path / "binary.yml")
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("etcd.toml", 'name = "a"\n'), ("etcd.yml", "name: a\n"), ("etcd.json", '{"name":\n"a"}')],
+)
+def test_a_file_as_editors_save_it(tmp_path: Path, name: str, text: str) -> None:
+    assert config_of(tmp_path, "\ufeff" + text.replace("\n", "\r\n"), name).name == "a"
+    (tmp_path / name).write_bytes(text.encode("utf-16"))
+    with pytest.raises(ConfigError, match="the file is UTF-16"):
+        from_file(tmp_path / name)
+
+
+def test_a_list_without_its_bracket_is_refused(tmp_path: Path) -> None:
+    assert refusal(tmp_path, 'name = "a"\nlisten-client-urls = ["http://127.0.0.1:23791"\n', "etcd.toml") == (
+        "etcd.toml: line 2: not TOML: the bracket [ is not closed; expected ]"
+    )

@@ -1,0 +1,47 @@
+"""The agent's files as people type and save them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from etcd_agent.apply.formats import problem
+from etcd_agent.errors import ConfigError
+from tests.unit.agent.command import run
+from tests.unit.agent.support import load_config
+
+RESOURCE = '[template]\nsrc = "a"\ndest = "/x/a"\n'
+
+
+def test_a_list_without_its_bracket_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"a.toml:4:8: not TOML: the bracket \[ is not closed"):
+        load_config(tmp_path, {"a": RESOURCE + 'keys = ["/a", "/b"\n'}, {})
+
+
+def test_a_file_of_confd_that_is_not_toml_1_0(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (resource,) = load_config(tmp_path, {"a": RESOURCE + 'keys = ["/a",, "/b,c"]\n'}, {}).resources
+    assert resource.keys == ("/a", "/b,c")
+    assert "a.toml:4:14: not TOML 1.0" in caplog.text
+
+
+def test_the_check_of_the_format_is_toml_1_0() -> None:
+    assert problem(b"weights = [1, 2.5]\n", "toml") is None
+    assert (
+        problem(b"a = 1\nb = [80, 81", "toml") == "not toml: line 2: the bracket [ is not closed; expected ]"
+    )
+    assert problem(b"a = [1,, 2]\n", "toml")
+
+
+@pytest.mark.parametrize("codec", ["utf-8-sig", "utf-16", "gbk"])
+def test_mock_data_and_templates(tmp_path: Path, codec: str) -> None:
+    load_config(tmp_path, {"a": RESOURCE + 'keys = ["/a"]\n'}, {"a": '{{ getv("/a") }}\r\n'})
+    command = ("--config", f"{tmp_path}/agent.toml", "render", "a", "--mock-data", f"{tmp_path}/keys.json")
+    (tmp_path / "keys.json").write_bytes('{\r\n"/a": "\u4e2d"}'.encode(codec))
+    _, output, said = run(*command)
+    assert "keys.json:2: not UTF-8" in said if codec == "gbk" else output == "# /x/a\n\u4e2d\n"
+    if codec != "utf-8-sig":
+        (tmp_path / "keys.json").write_text("{}")
+        (tmp_path / "templates/a").write_bytes("\u4e2d\n".encode(codec))
+        status, _, said = run(*command)
+        assert status and "a:1: " in said and codec.upper() in said
