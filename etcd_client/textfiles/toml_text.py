@@ -46,7 +46,9 @@ def parse_toml(text: str, warn: Callable[[TextError], object] | None = None) -> 
     except ValueError as error:
         found = _explained(text, str(error))
     unbalanced = _unbalanced(text)
-    if unbalanced is None and warn is not None and (data := _before_1_0(text)) is not None:
+    # Without its first quote, the rest of a string with # is a comment.
+    is_balanced = unbalanced is None and not _comment_has_open_quote(text.split("\n")[found.line - 1])
+    if is_balanced and warn is not None and (data := _before_1_0(text)) is not None:
         reason = f"not TOML 1.0, but still accepted: {found.reason}"
         warn(TextError(reason, found.line, found.column))
         return data
@@ -69,6 +71,10 @@ def _explained(text: str, message: str) -> TextError:
 
 def _has_look_alike(text: str, place: TextError) -> str | None:
     return look_alike(text.split("\n")[place.line - 1][place.column - 1 : place.column])
+
+
+def _comment_has_open_quote(line: str) -> bool:
+    return any((token["comment"] or "").count('"') % 2 for token in _TOKEN.finditer(line))
 
 
 def _unbalanced(text: str) -> TextError | None:
