@@ -2,17 +2,20 @@
 
 Every change is made with firewall-cmd, both for the running and for the permanent configuration, and printed.
 A setting that exists already is not changed, so a command can be repeated. Exit status 0: done. 1: firewalld
-is not available, or refused; one line gives the reason. 2: the command line is wrong.
+is not available, or refused, or a setting for more ports keeps one open; one line gives the reason.
+2: the command line is wrong.
 """
 
 from __future__ import annotations
 
 import ipaddress
+import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cache
 
 import click
 
@@ -93,34 +96,120 @@ def zone_of(name: str | None) -> Zone:
     return Zone(name)
 
 
-def element(port: int) -> tuple[str, str]:
-    """firewalld's name of a port: ("service", "etcd-client") or ("port", "4001/tcp")."""
-    return ("service", SERVICES[port]) if port in SERVICES else ("port", f"{port}/tcp")
+def elements(port: int) -> list[tuple[str, str]]:
+    """firewalld's names of a port: ("service", "etcd-client"), ("port", "2379/tcp"). The first is used to
+    open it."""
+    return [*([("service", SERVICES[port])] if port in SERVICES else []), ("port", f"{port}/tcp")]
 
 
-def for_all(port: int) -> Opening:
-    kind, value = element(port)
-    text = f"service {value} ({port}/tcp)" if kind == "service" else f"port {value}"
-    return Opening(kind, value, text)
+def spellings(port: int, source: str = "") -> list[Opening]:
+    """The elements that open this port and no other, to a source or to everybody."""
+    found = []
+    for kind, value in elements(port):
+        text = f"service {value} ({port}/tcp)" if kind == "service" else f"port {value}"
+        if source:
+            what = f'service name="{value}"' if kind == "service" else f'port port="{port}" protocol="tcp"'
+            family = f"ipv{ipaddress.ip_network(source, strict=False).version}"
+            rule = f'rule family="{family}" source address="{source}" {what} accept'
+            found.append(Opening("rich-rule", rule, f"{text} from {source}"))
+        else:
+            found.append(Opening(kind, value, text))
+    return found
 
 
-def for_source(port: int, source: str) -> Opening:
-    kind, value = element(port)
-    what = f'service name="{value}"' if kind == "service" else f'port port="{port}" protocol="tcp"'
-    family = f"ipv{ipaddress.ip_network(source, strict=False).version}"
-    rule = f'rule family="{family}" source address="{source}" {what} accept'
-    return Opening("rich-rule", rule, f"{for_all(port).text} from {source}")
+def source_of(rule: str) -> str:
+    """The address, ipset or MAC address to which a rich rule is limited; empty: none."""
+    found = re.search(r' source (?:address|ipset|mac)="([^"]*)"', rule)
+    return found[1] if found else ""
 
 
-def sources_of(zone: Zone, port: int, *, permanent: bool) -> list[str]:
-    """The sources that rules of this command allow."""
-    rules = zone.rules(permanent=permanent)
-    addresses = [rule.partition('source address="')[2].partition('"')[0] for rule in rules]
-    return [
-        address
-        for address, rule in zip(addresses, rules, strict=True)
-        if address and for_source(port, address).value == rule
-    ]
+def sources_of(zone: Zone, port: int) -> set[str]:
+    """The sources that rules of `spellings` allow, now or for good."""
+    rules = {rule for permanent in (True, False) for rule in zone.rules(permanent=permanent)}
+    sources = {source_of(rule) for rule in rules if re.search(r' source address="[\da-f.:/]+" ', rule)}
+    return {source for source in sources if rules & {each.value for each in spellings(port, source)}}
+
+
+def settings_in(listing: str) -> dict[str, list[str]]:
+    """The lines "name: word word" of --list-all or --info-service."""
+    return {name: words.split() for name, words in re.findall(r"^ +([a-z-]+):(.*)$", listing, re.MULTILINE)}
+
+
+def covers(ports: list[str], port: int) -> bool:
+    """Whether one of "2379/tcp", "2000-3000/tcp" and so on has this port."""
+    spans = filter(None, (re.fullmatch(r"(\d+)(?:-(\d+))?/tcp", each) for each in ports))
+    return any(int(span[1]) <= port <= int(span[2] or span[1]) for span in spans)
+
+
+@cache
+def service_settings(name: str) -> dict[str, list[str]]:
+    return settings_in(firewall_cmd(f"--info-service={name}")[1])
+
+
+def has_port(settings: dict[str, list[str]], port: int) -> bool:
+    """Whether the ports, protocols or included services of a service have this port."""
+    return (
+        covers(settings.get("ports", []), port)
+        or "tcp" in settings.get("protocols", [])
+        or any(has_port(service_settings(name), port) for name in settings.get("includes", []))
+    )
+
+
+def admits(rule: str, port: int) -> bool:
+    """Whether a rich rule accepts connections to this port; one without an element accepts all."""
+    rule = re.sub(r'prefix="[^"]*"', "", rule)
+    if not re.search(r" accept\b", rule):
+        return False
+    if service := re.search(r' service name="([^"]*)"', rule):
+        return service[1] == SERVICES.get(port) or has_port(service_settings(service[1]), port)
+    if ports := re.search(r' port port="([^"]*)" protocol="(\w+)"', rule):
+        return covers([f"{ports[1]}/{ports[2]}"], port)
+    return not re.search(r' (protocol value="(?!tcp")|icmp-type )', rule)
+
+
+def ways_in(zone: Zone, port: int, *, permanent: bool) -> Iterator[tuple[str, str]]:
+    """(source, setting) of all that opens a port in a zone; an empty source is everybody."""
+    yield from (("", each.text) for each in spellings(port) if zone.has(each, permanent=permanent))
+    settings = settings_in(zone.ask("--list-all", permanent=permanent)[1])
+    if settings.get("target") == ["ACCEPT"]:
+        yield "", "the zone's target ACCEPT"
+    if "tcp" in settings.get("protocols", []):
+        yield "", "protocol tcp"
+    yield from (("", f"port {each}") for each in settings.get("ports", []) if covers([each], port))
+    for name in settings.get("services", []):
+        if has_port(service_settings(name), port):
+            yield "", f"service {name}"
+    yield from ((source_of(rule), rule) for rule in zone.rules(permanent=permanent) if admits(rule, port))
+
+
+def close(zone: Zone, port: int, source: str = "", *, is_quiet: bool = False) -> None:
+    """Remove all `spellings`. is_quiet: print nothing if there is none."""
+    usual, *others = spellings(port, source)
+    present = [each for each in (usual, *others) if any(zone.has(each, permanent=p) for p in (True, False))]
+    for opening in present or ([] if is_quiet else [usual]):
+        switch(zone, "remove", opening)
+
+
+def check_closed(zone: Zone, ports: list[int], is_meant: Callable[[str], bool]) -> None:
+    """Raises FirewallError if a port is still open to a source that `is_meant`."""
+    left = {
+        f"{port}/tcp is still open to {source or 'everybody'} by {setting}": None
+        for port in ports
+        for permanent in (False, True)
+        for source, setting in ways_in(zone, port, permanent=permanent)
+        if is_meant(source)
+    }
+    if left:
+        raise FirewallError(f"zone {zone.name}: {'; '.join(left)}; change that with firewall-cmd")
+
+
+def reaches(allowed: str, source: str) -> bool:
+    """Whether what is open to `allowed` is open to a part of `source`. That is unknown for an ipset."""
+    try:
+        one, other = (ipaddress.ip_network(each, strict=False) for each in (allowed, source))
+    except ValueError:
+        return not allowed
+    return one.version == other.version and one.overlaps(other)
 
 
 def switch(zone: Zone, verb: str, opening: Opening) -> None:
@@ -193,7 +282,7 @@ def cli() -> None:
     \b
     Exit status:
       0  done, or nothing to do
-      1  firewalld is not available, or refused
+      1  firewalld is not available, or refused; or a port stays open by another setting
       2  the command line is wrong
     """
 
@@ -214,15 +303,13 @@ def open_ports(
     """Open the ports, to everybody, or the other members' port to some addresses."""
     where = zone_of(zone)
     if client:
-        switch(where, "add", for_all(client_port))
-    if peer and not sources:
-        switch(where, "add", for_all(peer_port))
+        switch(where, "add", spellings(client_port)[0])
+    if peer:
+        for source in sources or [""]:
+            switch(where, "add", spellings(peer_port, source)[0])
     if peer and sources:
-        for source in sources:
-            switch(where, "add", for_source(peer_port, source))
-        everybody = for_all(peer_port)
-        if where.has(everybody, permanent=True) or where.has(everybody, permanent=False):
-            switch(where, "remove", everybody)
+        close(where, peer_port, is_quiet=True)
+        check_closed(where, [peer_port], lambda allowed: not allowed)
 
 
 @cli.command("close")
@@ -234,19 +321,18 @@ def open_ports(
 def close_ports(
     zone: str | None, client_port: int, peer_port: int, client: bool, peer: bool, sources: tuple[str, ...]
 ) -> None:
-    """Close what was opened; with --source only the other members' port to these addresses."""
+    """Close the ports; with --source only the other members' port to these addresses."""
     where = zone_of(zone)
     if sources:
         for source in sources:
-            switch(where, "remove", for_source(peer_port, source))
+            close(where, peer_port, source)
+        check_closed(where, [peer_port], lambda allowed: any(reaches(allowed, each) for each in sources))
         return
-    if client:
-        switch(where, "remove", for_all(client_port))
-    if peer:
-        switch(where, "remove", for_all(peer_port))
-        found = {s for permanent in (True, False) for s in sources_of(where, peer_port, permanent=permanent)}
-        for source in sorted(found):
-            switch(where, "remove", for_source(peer_port, source))
+    ports = [port for port, is_meant in ((client_port, client), (peer_port, peer)) if is_meant]
+    for port in ports:
+        for source in ["", *sorted(sources_of(where, port))]:
+            close(where, port, source)
+    check_closed(where, ports, lambda allowed: True)
 
 
 @cli.command()
@@ -257,16 +343,12 @@ def status(zone: str | None, client_port: int, peer_port: int) -> None:
     for port in (client_port, peer_port):
         states = [_state(where, port, permanent=permanent) for permanent in (False, True)]
         shown = states[0] if states[0] == states[1] else f"{states[0]} now, {states[1]} for good"
-        click.echo(f"zone {where.name}: {for_all(port).text}: {shown}")
+        click.echo(f"zone {where.name}: {spellings(port)[0].text}: {shown}")
 
 
 def _state(zone: Zone, port: int, *, permanent: bool) -> str:
-    if zone.has(for_all(port), permanent=permanent) or zone.has(
-        Opening("port", f"{port}/tcp", ""), permanent=permanent
-    ):
-        return "open"
-    sources = sources_of(zone, port, permanent=permanent)
-    return f"open to {', '.join(sources)}" if sources else "closed"
+    sources = dict.fromkeys(source for source, _ in ways_in(zone, port, permanent=permanent))
+    return "open" if "" in sources else f"open to {', '.join(sources)}" if sources else "closed"
 
 
 def main() -> None:

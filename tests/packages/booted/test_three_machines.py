@@ -172,6 +172,16 @@ def test_close(computers: list[Computer]) -> None:
     assert computers[1].refuses(f"curl -fs --max-time 2 http://{ADDRESSES[2]}:2379/health") is not None
 
 
+def test_close_ports_that_were_opened_by_hand(computers: list[Computer]) -> None:
+    computer = computers[2]
+    computer.shell("firewall-cmd --add-port=2379/tcp && firewall-cmd --permanent --add-port=2380/tcp")
+    assert "port 2379/tcp: closed now\n" in computer.shell("etcd-py-firewall close")
+    assert computer.shell("firewall-cmd --list-ports; firewall-cmd --permanent --list-ports").split() == []
+    computer.shell("firewall-cmd --add-rich-rule='rule port port=2000-3000 protocol=tcp accept'")
+    assert "2379/tcp is still open to everybody by rule" in computer.refuses("etcd-py-firewall close")
+    assert "open now, closed for good" in computer.shell("etcd-py-firewall status")
+
+
 def test_errors_have_a_message(computers: list[Computer]) -> None:
     computer = computers[2]
     assert "firewalld has no such zone" in computer.refuses("etcd-py-firewall status --zone nowhere")
