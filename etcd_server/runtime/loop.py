@@ -18,6 +18,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from types import FrameType
 
 from google._upb import _message
@@ -309,9 +310,9 @@ class Loop:
                 "received signal; shutting down", extra={"signal": (signal.strsignal(number) or "").lower()}
             )
             return False
-        self._systemd.tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
-        self._on_reload()
-        self._systemd.tell("READY=1")
+        # READY=1 also ends the start, which has to wait for a quorum.
+        with self._systemd.reloading() if self._transport.is_serving else nullcontext():
+            self._on_reload()
         return True
 
     def _describe(self) -> str:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import sdnotify
 
@@ -26,6 +29,13 @@ class Systemd:
         if text != self._status:
             self._status = text
             self.tell(f"STATUS={text}")
+
+    @contextmanager
+    def reloading(self) -> Iterator[None]:
+        """Only for a process that has reported READY=1."""
+        self.tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        yield
+        self.tell("READY=1")
 
     def extend_timeout(self, seconds: float) -> None:
         """Allow the start to take this much longer from now on."""
