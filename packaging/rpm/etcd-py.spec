@@ -188,7 +188,10 @@ systemctl daemon-reload >/dev/null 2>&1 || :
 if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py.service >/dev/null 2>&1 || :; fi
 
 %preun
-if [ $1 -eq 0 ]; then systemctl --no-reload disable --now etcd-py.service etcd-py-backup.timer >/dev/null 2>&1 || :; fi
+if [ $1 -eq 0 ]; then
+    systemctl --no-reload disable --now etcd-py.service etcd-py-backup.timer >/dev/null 2>&1 || :
+    systemctl stop etcd-py-backup.service >/dev/null 2>&1 || :
+fi
 
 %postun
 # An upgrade does not restart the member: its administrator does, one member after the other.
@@ -202,7 +205,9 @@ if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py-agent.service >/dev/n
 %preun agent
 if [ $1 -eq 0 ]; then
     systemctl --no-reload disable --now etcd-py-agent.service >/dev/null 2>&1 || :
-    systemctl --no-reload disable --now 'etcd-py-agent@*.service' >/dev/null 2>&1 || :
+    # `disable` takes no pattern, but the template stands for all its instances. `stop` is the other way round.
+    systemctl --no-reload disable etcd-py-agent@.service >/dev/null 2>&1 || :
+    systemctl stop 'etcd-py-agent@*.service' >/dev/null 2>&1 || :
 fi
 
 %postun agent

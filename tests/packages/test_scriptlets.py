@@ -1,0 +1,38 @@
+"""The scriptlets of the RPMs, run on a root directory of their own."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.markdown import ROOT, read
+
+SYSTEMCTL = shutil.which("systemctl")
+OFFLINE = """#!/bin/sh
+case $1 in stop) echo "$2" >>"$TOP/stopped"; exit ;; esac
+for each; do shift; [ "$each" = --now ] || set -- "$@" "$each"; done
+exec {} --root="$TOP" "$@"
+"""
+
+
+@pytest.mark.skipif(SYSTEMCTL is None, reason="there is no systemctl")
+def test_removing_the_agent_ends_its_instances(tmp_path):
+    shutil.copytree(ROOT / "systemd", tmp_path / "usr/lib/systemd/system")
+    (tmp_path / "systemctl").write_text(OFFLINE.format(SYSTEMCTL))
+    (tmp_path / "systemctl").chmod(0o755)
+    script = re.search(r"^%preun agent\n(.*?)^%", read("packaging/rpm/etcd-py.spec"), re.M | re.S)[1]
+
+    def enabled_after(*command):
+        variables = {"TOP": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+        subprocess.run(["sh", "-c", *command], env=variables, check=True, timeout=60, capture_output=True)
+        return [path.name for path in (tmp_path / "etc").rglob("*") if path.is_symlink()]
+
+    assert len(enabled_after("systemctl enable etcd-py-agent.service etcd-py-agent@web.service")) == 2
+    assert len(enabled_after(script, "upgrade", "1")) == 2
+    assert not (tmp_path / "stopped").exists()
+    assert enabled_after(script, "removal", "0") == []
+    assert (tmp_path / "stopped").read_text() == "etcd-py-agent@*.service\n"
