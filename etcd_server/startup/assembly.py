@@ -71,6 +71,7 @@ from etcd_server.transport.http.v2.plain import PlainRequests
 from etcd_server.transport.metrics.collect import Collector
 from etcd_server.transport.metrics.measurements import Measurements
 from etcd_server.transport.peer.links import Handshake, Links
+from etcd_server.transport.peer.origins import Origins
 from etcd_server.transport.peer.snapshots import SnapshotFiles
 from etcd_server.version import CLUSTER_VERSION, ETCD_VERSION, VERSION
 
@@ -165,7 +166,7 @@ def run(config: Config) -> int:
             return 0
         engine = build_engine(config, identity, raft_log, machine, transport.guard, tokens)
         request_reset(directory.path, engine.root_password)
-        links = build_links(engine, transport, remotes)
+        links = build_links(engine, transport, remotes, directory)
         measured = Measurements()
         observer = observe(engine, measured, config)
         snapshot_worker = SnapshotWorker(directory, transport.post, measured.copied)
@@ -456,9 +457,12 @@ def build_front(
     )
 
 
-def build_links(engine: Engine, transport: Transport, remotes: Iterable[rpc_pb2.Member]) -> Links:
+def build_links(
+    engine: Engine, transport: Transport, remotes: Iterable[rpc_pb2.Member], directory: DataDirectory
+) -> Links:
     """The links to the other members, and from them to here."""
-    links = Links(transport, own_handshake(engine), engine.machine, remotes)
+    origins = Origins(engine.settings.member_name, engine.machine, directory.path)
+    links = Links(transport, own_handshake(engine), engine.machine, remotes, origins)
     transport.links = links
     return links
 

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
+import bcrypt
 import grpc
 import pytest
+from click.testing import CliRunner
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.utl.main import commands
 from tests.etcd_programs import Programs, newest_utility, releases
 from tests.integration.test_snapshot_rpc import add_users, content, fill, log_in, save
 from tests.live import STATUS, Calls, LiveServer, wait_until
 from tests.servers import Server
+from tests.unit.server.test_restore import rows
 
 
 def run(*words: object, status: int = 0) -> str:
@@ -91,6 +98,55 @@ def test_a_crashed_etcd_loses_nothing(etcd: Programs, tmp_path: Path) -> None:
     with server, server.calls() as calls:
         log_in(calls, "root", "secret")
         assert content(calls) == expected
+
+
+@pytest.mark.parametrize("etcd", releases(), ids=lambda etcd: etcd.version)
+def test_a_crashed_etcd_with_a_log_directory(etcd: Programs, tmp_path: Path) -> None:
+    """It gives the same cluster as its snapshot, also with a higher revision, and keeps a new password."""
+    log, saved = tmp_path / "log", tmp_path / "saved.db"
+    program, flags = [str(etcd.folder / "etcd")], ("--wal-dir", str(log), "--backend-batch-interval", "1h")
+    with Server(program, tmp_path, flags=flags) as real, Calls(real.address) as calls:
+        calls.put(b"a", b"1")
+        calls.put(b"a", b"2")
+        real.kill()
+        shutil.copytree(real.data_dir, tmp_path / "crashed")
+        shutil.copytree(log, tmp_path / "crashed-log")
+        real.start()
+        etcd.run("etcdctl", "--endpoints", real.url, "snapshot", "save", saved)
+        etcd.run("etcdctl", "--endpoints", real.url, "user", "add", "app:word")
+        real.kill()
+    numbers = itertools.count()
+
+    def imported(*words: object) -> tuple[str, list[Any]]:
+        """The IDs and figures, and the rows of the state that raft and logins depend on."""
+        new = tmp_path / f"new{next(numbers)}"
+        done = CliRunner().invoke(commands, ["import", *map(str, words), "--data-dir", str(new)])
+        assert done.exit_code == 0, done.output
+        found = rows(new, "SELECT applied_index FROM meta; SELECT password_hash FROM users")
+        return done.stdout.partition(": ")[2], found
+
+    crashed = (tmp_path / "crashed", "--source-wal-dir", tmp_path / "crashed-log")
+    for bump in ((), ("--bump-revision", 1000, "--mark-compacted")):
+        assert imported(*crashed, *bump) == imported(saved, *bump)
+    figures, found = imported(real.data_dir, "--source-wal-dir", log)
+    assert "revision 3, 1 keys, 0 leases, 1 users" in figures
+    assert bcrypt.checkpw(b"word", found[1][0].encode())
+    assert imported(real.data_dir, "--wal-dir", log) == (figures, found), "as on etcd's own command line"
+    assert not list(log.glob("raft.db*"))
+
+
+def test_a_log_directory_that_is_missing_or_wrong(tmp_path: Path) -> None:
+    program = [str(releases()[0].folder / "etcd")]
+    one, other = (
+        Server(program, tmp_path, name=name, flags=("--wal-dir", str(tmp_path / name))) for name in "ab"
+    )
+    with one, other:
+        pass
+    words = ("import", one.data_dir, "--data-dir", tmp_path / "new")
+    assert "give that as --source-wal-dir" in run(*words, status=1)
+    assert "no *.wal files" in run(*words, "--source-wal-dir", tmp_path, status=1)
+    assert "the --wal-dir of the same etcd" in run(*words, "--source-wal-dir", tmp_path / "b", status=1)
+    assert not (tmp_path / "new").exists()
 
 
 def test_the_figures_are_those_of_etcdutl(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import Config, load, parse_command_line
+from etcd_server.machine.members import cluster_id
 from etcd_server.startup.bootstrap import BootstrapError
 from etcd_server.startup.joining import (
     FetchFailed,
@@ -93,7 +94,7 @@ def test_a_member_that_lost_its_data_is_refused() -> None:
     started = rpc_pb2.Member(ID=2, name="b", peerURLs=["http://b:1", "http://b:2"])
     text = refusal(config(), peers(A, started))
     assert 'member 2 has been started before, as "b"' in text
-    assert "/data" in text
+    assert "/data" in text and "if the cluster was restored" in text
     # After a crash before the first message of the leader: the data directory exists, so the start
     # is allowed.
     found = join(config(), Identity(2, 0xC), peers(A, started))  # type: ignore[arg-type]
@@ -101,7 +102,8 @@ def test_a_member_that_lost_its_data_is_refused() -> None:
 
 
 def test_the_directory_of_another_member_or_cluster() -> None:
-    assert "cluster ID mismatch" in refusal(config(), peers(A, B), Identity(2, 0xD))
+    text = refusal(config(), peers(A, B), Identity(2, 0xD))
+    assert "cluster ID mismatch" in text and "the directory must be emptied" in text
     assert "member ID mismatch" in refusal(config(), peers(A, B), Identity(3, 0xC))
 
 
@@ -114,6 +116,15 @@ def test_a_first_member_that_has_been_started_before() -> None:
         refuse_second_beginning(given, Identity(2, 0xC), peers(*members))  # type: ignore[arg-type]
     silent = peers(silent=frozenset({"http://a:1"}))
     refuse_second_beginning(given, Identity(2, 0xC), silent)  # type: ignore[arg-type]
+
+
+def test_an_empty_member_does_not_begin_a_cluster_beside_one_with_data() -> None:
+    """The peers were restored, or have added the member. Peers that are new themselves cannot know better."""
+    given, own = config(state="new"), Identity(7, 0xD)
+    with pytest.raises(BootstrapError, match=r"cluster ID mismatch: /data is empty.* restored.* existing"):
+        refuse_second_beginning(given, own, peers(A, B))  # type: ignore[arg-type]
+    refuse_second_beginning(given, own, peers(A))  # type: ignore[arg-type]
+    refuse_second_beginning(given, own, lambda url, limit_s: Remote(cluster_id([1, 2]), (A, B)))
 
 
 def test_a_starting_member_answers_other_starting_members() -> None:
