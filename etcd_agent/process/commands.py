@@ -16,13 +16,14 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import select
 import shlex
 import signal
 import subprocess
 import tempfile
+import threading
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from typing import IO
 
 from etcd_agent.errors import FilesError
 from etcd_agent.model.settings import Command
@@ -41,12 +42,19 @@ _NOT_INHERITED = (
     "LISTEN_FDNAMES",
 )
 _KILL_GRACE_S = 2.0
-_KEPT_OUTPUT_BYTES = 16 * 1024
+_KEPT_END_BYTES = 16 * 1024
+_SHOWN_CHARACTERS = 2000
+_SHOWN_LINE_CHARACTERS = 600
+_GAP = "[...]"
+_COMPLAINT = re.compile(r"emerg|alert|crit|fatal|panic|error|invalid|fail", re.IGNORECASE)
+# A shell exits with this number plus that of the signal that ended its command.
+_SHELL_SIGNALS = 128
+_SIGNALS = {each.value: each.name for each in signal.Signals}
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How a command ended. ``status`` is negative for a signal; ``output`` is the end of its output."""
+    """How a command ended. ``status`` is negative for a signal; a long ``output`` lacks its middle."""
 
     status: int
     output: str
@@ -57,14 +65,65 @@ class Result:
         return self.status == 0 and not self.timed_out
 
     def reason(self, command: Command, timeout_s: float) -> str:
-        """One line: how the command ended, and the last line of its output."""
-        how = (
-            f"ran longer than {timeout_s:g} s and was killed"
-            if self.timed_out
-            else f"exit status {self.status}"
-        )
-        said = [line.strip() for line in self.output.splitlines() if line.strip()]
-        return f"{shown(command)}: {how}" + (f": {said[-1]}" if said else "")
+        """One line: the command, how it ended, and what it printed."""
+        return f"{shown(command)}: {self.ending(timeout_s)}"
+
+    def ending(self, timeout_s: float) -> str:
+        """``reason`` without the command."""
+        how = f"ran longer than {timeout_s:g} s and was killed" if self.timed_out else _status(self.status)
+        said = _excerpt(self.output)
+        return f"{how}: {said}" if said else how
+
+
+def _status(status: int) -> str:
+    if status < 0:
+        return f"ended by {_signal(-status)}"
+    if status - _SHELL_SIGNALS in _SIGNALS:
+        return f"exit status {status}, as of a shell after {_signal(status - _SHELL_SIGNALS)}"
+    return f"exit status {status}"
+
+
+def _signal(number: int) -> str:
+    hint = " (a forbidden system call: see the unit's SystemCallFilter=)" if number == signal.SIGSYS else ""
+    return _SIGNALS.get(number, f"signal {number}") + hint
+
+
+def _excerpt(output: str) -> str:
+    """The lines of an output as one line of limited length.
+
+    Some programs print the cause first, some last, some between many warnings. So of a long output the first
+    and the last line are kept, then lines that look like errors, then those nearest to either end.
+    """
+    lines = [_shortened(line.strip()) for line in output.splitlines() if line.strip()]
+
+    def rank(at: int) -> tuple[bool, bool, int]:
+        from_end = min(at, len(lines) - 1 - at)
+        return from_end > 0, not _COMPLAINT.search(lines[at]), from_end
+
+    kept: set[int] = set()
+    room = _SHOWN_CHARACTERS
+    for at in sorted(range(len(lines)), key=rank):
+        room -= len(lines[at]) + len(" | ")
+        if room < 0:
+            break
+        kept.add(at)
+    return " | ".join(line if at in kept else _GAP for at, line in enumerate(lines) if kept & {at, at - 1})
+
+
+def _shortened(line: str) -> str:
+    half = _SHOWN_LINE_CHARACTERS // 2
+    return line if len(line) <= _SHOWN_LINE_CHARACTERS else f"{line[:half]}{_GAP}{line[-half:]}"
+
+
+def read_output(file: IO[bytes]) -> str:
+    """What a command has written to ``file``; the start and the end of it if it is long."""
+    size = os.fstat(file.fileno()).st_size
+    file.seek(0)
+    if size <= 2 * _KEPT_END_BYTES:
+        return file.read(size).decode("utf-8", "replace")
+    start = file.read(_KEPT_END_BYTES)
+    file.seek(size - _KEPT_END_BYTES)
+    return (start + f"\n{_GAP}\n".encode() + file.read(_KEPT_END_BYTES)).decode("utf-8", "replace")
 
 
 def uses(command: Command, variable: str) -> bool:
@@ -134,31 +193,36 @@ def run(command: Command, *, timeout_s: float, env: Mapping[str, str] | None = N
         except (OSError, ValueError) as error:
             return Result(127, f"cannot be started: {error}")
         with workers.idle():
-            timed_out = not _ends_within(process, timeout_s)
-            status = _kill(process) if timed_out else process.wait()
-        size = os.fstat(output.fileno()).st_size
-        output.seek(max(0, size - _KEPT_OUTPUT_BYTES))
-        return Result(status, output.read().decode("utf-8", "replace"), timed_out)
+            ended = _end_of(process)
+            timed_out = not ended.wait(timeout_s)
+            status = _kill(process, ended) if timed_out else process.wait()
+        return Result(status, read_output(output), timed_out)
 
 
-def _kill(process: subprocess.Popen[bytes]) -> int:
+def _kill(process: subprocess.Popen[bytes], ended: threading.Event) -> int:
     """End the whole process group, children that outlive the leader included: SIGTERM, then SIGKILL."""
     _signal_group(process, signal.SIGTERM)
-    _ends_within(process, _KILL_GRACE_S)
+    ended.wait(_KILL_GRACE_S)
     _signal_group(process, signal.SIGKILL)
     # A process that is blocked in the kernel ends when it returns.
-    return process.wait() if _ends_within(process, _KILL_GRACE_S) else -signal.SIGKILL
+    return process.wait() if ended.wait(_KILL_GRACE_S) else -signal.SIGKILL
 
 
-def _ends_within(process: subprocess.Popen[bytes], limit_s: float) -> bool:
-    """Wait on the process's descriptor. ``Popen.wait`` with a limit polls, and can be up to 50 ms late."""
-    descriptor = os.pidfd_open(process.pid)
-    try:
-        poll = select.poll()
-        poll.register(descriptor, select.POLLIN)
-        return bool(poll.poll(max(0.0, limit_s) * 1000))
-    finally:
-        os.close(descriptor)
+def _end_of(process: subprocess.Popen[bytes]) -> threading.Event:
+    """An event that is set when the process ends. It is not reaped, so its group's number stays taken.
+
+    ``Popen.wait`` with a limit polls, and can be up to 50 ms late. ``pidfd_open`` cannot even be tried: Linux
+    before 5.3 lacks it, and the system call filter of systemd 239 kills the caller.
+    """
+    ended = threading.Event()
+
+    def wait() -> None:
+        with contextlib.suppress(ChildProcessError):  # SIGCHLD is ignored, so the kernel has reaped it
+            os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        ended.set()
+
+    threading.Thread(target=wait, name=f"wait {process.pid}", daemon=True).start()
+    return ended
 
 
 def _signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> None:

@@ -14,10 +14,9 @@ import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_agent import idle
+from etcd_agent import commands, idle
 
 MAX_ANSWER_BYTES = 64 * 1024 * 1024
-_KEPT_ERRORS_BYTES = 16 * 1024
 _KILL_GRACE_S = 2.0
 _NOT_INHERITED = (
     "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES",
@@ -55,14 +54,10 @@ def run(command: Sequence[str], request: bytes, timeout_s: float) -> Ended:
                 status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             _kill(process)
-            return Ended(b"", f"ran longer than {timeout_s:g} s and was killed")
+            killed = commands.Result(-signal.SIGKILL, commands.read_output(errors), timed_out=True)
+            return Ended(b"", killed.ending(timeout_s))
         if status != 0:
-            size = os.fstat(errors.fileno()).st_size
-            errors.seek(max(0, size - _KEPT_ERRORS_BYTES))
-            said = [
-                line.strip() for line in errors.read().decode("utf-8", "replace").splitlines() if line.strip()
-            ]
-            return Ended(b"", f"exit status {status}" + (f": {said[-1]}" if said else ""))
+            return Ended(b"", commands.Result(status, commands.read_output(errors)).ending(timeout_s))
         if os.fstat(output.fileno()).st_size > MAX_ANSWER_BYTES:
             return Ended(b"", f"its answer is longer than {MAX_ANSWER_BYTES} bytes")
         output.seek(0)
