@@ -71,8 +71,10 @@ class BaseFollow(Scope):
             try:
                 return await self._watch._next()
             except (Compacted, ClusterChanged) as error:
-                log = logger.warning if isinstance(error, StoreReplaced) else logger.info
-                log("follow %r: %s; listing again", self._prefix, error)
+                # A compaction is no trouble: it overtakes each range that rarely changes.
+                level = logging.DEBUG if isinstance(error, Compacted) else logging.INFO
+                level = logging.WARNING if isinstance(error, StoreReplaced) else level
+                logger.log(level, "follow %r: %s; listing again", self._prefix, error)
                 self._watch, self._listing_error = None, error
             except EtcdError as error:
                 # A watch that has raised is over; the next call starts with a new listing.

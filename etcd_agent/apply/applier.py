@@ -5,6 +5,7 @@ Shared by ``run``, ``once``, ``plan`` and ``apply``.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
@@ -18,15 +19,24 @@ from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.isolation import Isolated
 from etcd_agent.apply.plan import Plan, awaits_trigger, go_back, make_plan, record_of
-from etcd_agent.apply.redact import Secrets, cleaned, concealed
+from etcd_agent.apply.redact import Secrets, cleaned, concealed, masked
 from etcd_agent.apply.render import Renderer
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content, Manifest, Phase
-from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError, unexpected
+from etcd_agent.errors import (
+    AgentError,
+    CheckError,
+    ConfigError,
+    HealthError,
+    ReloadError,
+    printable,
+    unexpected,
+)
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import (
     DRIFTED,
     HELD,
+    RESUMED,
     ROLLED_BACK,
     UNCHANGED,
     WAITING,
@@ -72,6 +82,7 @@ class ResourceApplier:
         self._accepted: dict[str, int] = {}
         self._lock = threading.Lock()
         self._said: dict[str, tuple[str, int]] = {}
+        self._warned: dict[str, tuple[str, ...]] = {}
         self._sensitive = minimal_ranges(
             top for resource in config.resources if resource.sensitive for top in resource.ranges
         )
@@ -125,10 +136,13 @@ class ResourceApplier:
         self._executor.claim(resource, (file.dest for file in files))
         manifest = self._executor.manifest(resource)
         disk = self._executor.disk({*manifest.owned, *(file.dest for file in files)})
+        with concealed(self._secrets(resource, snapshot)):
+            files, warnings = self._plugins.adapt(resource, files, disk)
+            warnings = tuple(printable(masked(each)) for each in warnings)
         safety = self._config.safety
         if snapshot.cluster_id == self._accepted.get(resource.name):
             safety = replace(safety, accept_cluster=True)
-        return make_plan(
+        plan = make_plan(
             resource,
             snapshot,
             files,
@@ -137,7 +151,9 @@ class ResourceApplier:
             default_owner=(os.geteuid(), os.getegid()),
             safety=safety,
             force=force,
+            leased=self._executor.leased(resource),
         )
+        return replace(plan, warnings=warnings)
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
@@ -167,7 +183,7 @@ class ResourceApplier:
             result = cleaned(self._tried(resource, snapshot, before, noop=noop, defer=defer, force=force))
             if self._gate is not None and not (isinstance(result, PassOutcome) and result.kind == WAITING):
                 self._gate.release(resource, result)
-            self._tell(resource, result, revision, before.current, snapshot, time.monotonic() - started_s)
+            self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
         if isinstance(result, AgentError):
             raise result
         return result
@@ -249,16 +265,19 @@ class ResourceApplier:
         generations = self._executor.generations(resource)
         return [generations.read(number) for number in generations.numbers()]
 
-    def roll_back(self, resource: Resource, number: int | None) -> PassOutcome:
+    def roll_back(
+        self, resource: Resource, number: int | None, snapshot: Snapshot | None = None
+    ) -> PassOutcome:
         """Restore generation ``number`` (None: the previous one), with check, reload and health.
 
-        The present keys are then held until one of them changes. Raises ConfigError for a number that is not
+        The present keys, ``snapshot`` if they are known, are then held until one of them changes.
+        Raises ConfigError for a number that is not
         saved, and the errors of an apply.
         """
-        with concealed(self._secrets(resource, None)):
-            return cleaned(self._go_back(resource, number))
+        with concealed(self._secrets(resource, snapshot)):
+            return cleaned(self._go_back(resource, number, snapshot))
 
-    def _go_back(self, resource: Resource, number: int | None) -> PassOutcome:
+    def _go_back(self, resource: Resource, number: int | None, snapshot: Snapshot | None) -> PassOutcome:
         started_s = time.monotonic()
         self._executor.settle(resource)
         generations = self._executor.generations(resource)
@@ -270,10 +289,15 @@ class ResourceApplier:
         before = self._executor.manifest(resource)
         states = self._executor.own(resource, generation.states)
         disk = self._executor.disk({*before.owned, *states})
+        present = None
+        with contextlib.suppress(AgentError):  # keys that cannot be rendered need not be held
+            present = self.plan(resource, snapshot, force=True).target if snapshot else None
         plan = go_back(resource, generation.content, states, disk, before)
-        outcome = self._executor.roll_back(resource, generation.number, plan)
+        outcome = self._executor.roll_back(resource, generation.number, plan, present)
         took_s = time.monotonic() - started_s
-        self._tell(resource, cleaned(outcome), outcome.revision, before.current, None, took_s)
+        self._tell(
+            resource, cleaned(outcome), outcome.revision, replace(before, target=plan.target), None, took_s
+        )
         return outcome
 
     def _pass(
@@ -286,19 +310,19 @@ class ResourceApplier:
         defer: bool,
         force: bool,
     ) -> PassOutcome:
-        waits = False
-        if snapshot is not None and resource.trigger is not None and not force:
-            waits = awaits_trigger(resource, snapshot, manifest)
-            if waits and defer and manifest.phase is Phase.WRITTEN:
+        if snapshot is None:
+            return self._pass_without_keys(resource, noop=noop, defer=defer)
+        if not force and awaits_trigger(resource, snapshot, manifest):
+            if defer and manifest.phase is Phase.WRITTEN:
                 return PassOutcome(WRITTEN, snapshot.revision)
-        if snapshot is None or waits:
-            settled = None if noop else self._executor.settle(resource, defer=defer)
-            current = self._executor.manifest(resource).current
-            return settled or PassOutcome(UNCHANGED, current.revision, hash=current.hash)
+            outcome = self._pass_without_keys(resource, noop=noop, defer=defer)
+            return self._between_triggers(resource, snapshot, outcome)
         if noop:
             plan = self.plan(resource, snapshot)
             detail = f"{len(plan.actions)} changes, not applied"
-            return PassOutcome("planned", plan.target.revision, plan.changed, detail, drift=plan.drift)
+            outcome = PassOutcome("planned", plan.target.revision, plan.changed, detail, drift=plan.drift)
+            return replace(outcome, awaits="" if plan.empty else "noop", warnings=plan.warnings)
+        self._executor.note_leased(resource, snapshot)
         if manifest.phase is Phase.WRITTEN:
             return self._pass_written(resource, snapshot, defer=defer, force=force)
         owed: AgentError | None = None
@@ -306,7 +330,7 @@ class ResourceApplier:
         try:
             settled = self._executor.settle(resource)
         except (ReloadError, HealthError, CheckError) as error:
-            owed = error  # newer keys may fix it, so continue with them
+            owed = error  # the old files may be the cause, so continue with the keys
         if settled is not None and settled.kind == WAITING:
             return settled
         plan = self.plan(resource, snapshot, force=force)
@@ -314,8 +338,21 @@ class ResourceApplier:
             raise owed
         outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
         if settled is not None and outcome.kind in (UNCHANGED, HELD):
-            return settled
-        return _reported(resource, outcome)
+            outcome = replace(settled, held=outcome.error)
+        return _reported(plan, outcome)
+
+    def _pass_without_keys(self, resource: Resource, *, noop: bool, defer: bool) -> PassOutcome:
+        """Only pending work is done."""
+        settled = None if noop else self._executor.settle(resource, defer=defer)
+        manifest = self._executor.manifest(resource)
+        return settled or PassOutcome(UNCHANGED, manifest.current.revision, hash=manifest.current.hash)
+
+    def _between_triggers(self, resource: Resource, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
+        """Nothing is rendered until the next trigger, but the outcome says if keys or files have changed."""
+        manifest = self._executor.manifest(resource)
+        differs = _revisions(snapshot) != manifest.current.keys
+        drift = self._drifted(manifest) if resource.drift != "ignore" else ()
+        return replace(outcome, awaits=f"trigger {resource.trigger}" if differs else "", drift=drift)
 
     def _pass_written(
         self, resource: Resource, snapshot: Snapshot, *, defer: bool, force: bool
@@ -327,20 +364,24 @@ class ResourceApplier:
             plan = self.plan(resource, snapshot, force=force)
             outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
             if outcome.kind != HELD:
-                return outcome
+                return _reported(plan, outcome)
             settled = self._executor.settle(resource, defer=defer)
-            return settled or replace(outcome, kind=WRITTEN, error="", detail=outcome.error)
+            if settled is not None:
+                return replace(settled, held=outcome.error)
+            return replace(outcome, kind=WRITTEN, error="", detail=outcome.error)
         except AgentError:
             if not defer and self._executor.manifest(resource).phase is Phase.WRITTEN:
                 self._executor.settle(resource)
             raise
 
-    def _drifted(self, manifest: Manifest) -> bool:
-        for dest, record in manifest.current.files.items():
-            state = self._executor.disk([dest])[dest]
-            if state is None or record_of(state, record.template) != record:
-                return True
-        return False
+    def _drifted(self, manifest: Manifest) -> tuple[str, ...]:
+        """The files that are not as they were last applied."""
+        return tuple(
+            dest
+            for dest, record in manifest.current.files.items()
+            if (state := self._executor.disk([dest])[dest]) is None
+            or record_of(state, record.template) != record
+        )
 
     # Reporting a pass.
 
@@ -349,7 +390,7 @@ class ResourceApplier:
         resource: Resource,
         result: PassOutcome | AgentError,
         revision: int,
-        before: Content,
+        before: Manifest,
         snapshot: Snapshot | None,
         took_s: float,
     ) -> None:
@@ -360,7 +401,8 @@ class ResourceApplier:
         else:
             detail = result.error or result.detail
             event = Event(result.kind, resource.name, result.revision, result.changed, detail, took_s)
-        event = replace(event, repeated=self._repeated(event))
+            self._warn(resource, result)
+        event = replace(event, repeated=self._repeated(event, snapshot))
         self._plugins.notify("agent_event", event=event)
         if (
             self._audit is not None
@@ -369,25 +411,38 @@ class ResourceApplier:
         ):
             after = self._executor.manifest(resource)
             tried = after.target or after.current
-            if event.kind == "failed" and snapshot is not None:
-                keys = {key: entry.mod_revision for key, entry in snapshot.entries.items()}
-                tried = replace(before, revision=snapshot.revision, keys=keys)
+            if event.kind == ROLLED_BACK and before.target and before.target.revision == event.revision:
+                tried = before.target
+            elif event.kind in ("failed", ROLLED_BACK):
+                keys = _revisions(snapshot) if snapshot else before.current.keys
+                tried = replace(before.current, revision=event.revision or tried.revision, keys=keys)
             self._audit.write(
                 {
                     "time": round(time.time(), 3),
                     "host": self._config.host_id,
                     "resource": resource.name,
                     "result": event.kind,
-                    **changes(resource, before, tried),
+                    **changes(resource, before.current, tried),
                     "changed": list(event.changed),
                     "error": event.detail if event.kind in ("failed", ROLLED_BACK) else "",
                     "duration_s": round(took_s, 3),
                 }
             )
 
-    def _repeated(self, event: Event) -> int:
+    def _warn(self, resource: Resource, outcome: PassOutcome) -> None:
+        """Log the warnings that the previous pass did not have."""
+        for warning in outcome.warnings:
+            if warning not in self._warned.get(resource.name, ()):
+                logger.warning("%s: %s", resource.name, warning)
+        self._warned[resource.name] = outcome.warnings
+
+    def _repeated(self, event: Event, snapshot: Snapshot | None) -> int:
         """Counts consecutive repeats of an event, to suppress repeated log lines."""
         text = f"{event.kind}: {event.changed}: {event.detail}"
+        if event.kind in ("failed", ROLLED_BACK):
+            # The same failure with the same keys, although the output has another time or process ID.
+            keys = (snapshot.data_revision, len(snapshot.entries)) if snapshot else ()
+            text = f"{keys} {re.sub('[0-9]+', '', text)}"
         with self._lock:
             last, count = self._said.get(event.resource, ("", -1))
             same = text == last and event.kind in ("failed", WAITING, DRIFTED, ROLLED_BACK)
@@ -408,15 +463,19 @@ def _render(
     return renderer.render(resource, snapshot, plugins.functions(resource))
 
 
-def _reported(resource: Resource, outcome: PassOutcome) -> PassOutcome:
-    """With ``drift = "report"``, files that were changed externally are an outcome of their own."""
-    if outcome.kind == UNCHANGED and outcome.drift and resource.drift == "report":
-        return replace(
-            outcome,
-            kind=DRIFTED,
-            changed=outcome.drift,
-            detail=f"changed externally: {', '.join(outcome.drift)}",
-        )
+def _revisions(snapshot: Snapshot) -> dict[str, int]:
+    return {key: entry.mod_revision for key, entry in snapshot.entries.items()}
+
+
+def _reported(plan: Plan, outcome: PassOutcome) -> PassOutcome:
+    """The outcome with the plan's warnings, and with the files that stay as they were changed externally.
+
+    If nothing else has happened, these files are an outcome of their own.
+    """
+    drift = tuple(sorted(set(plan.drift).difference(plan.changed)))
+    outcome = replace(outcome, drift=drift, warnings=plan.warnings)
+    if outcome.kind == UNCHANGED and drift:
+        return replace(outcome, kind=DRIFTED, changed=drift, detail=f"changed externally: {', '.join(drift)}")
     return outcome
 
 
@@ -430,4 +489,4 @@ def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iter
 
 def exit_status(outcome: PassOutcome) -> int:
     """The exit status of ``once`` for an outcome: 0, or 5 if the old files were restored."""
-    return 5 if outcome.kind in (ROLLED_BACK, HELD) else 0
+    return 5 if outcome.kind in (ROLLED_BACK, HELD) or (outcome.kind == RESUMED and outcome.held) else 0

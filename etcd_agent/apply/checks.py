@@ -1,8 +1,8 @@
 """Staging, and all checks of staged files: their format, the plugins' vetoes, the check command.
 
 Staged files are in a directory of the agent, each under its own name; no destination is touched. A preview
-and an apply use the same code. For a sensitive resource, a message only says that a check failed: neither the
-command's output nor the parser's error is quoted.
+and an apply use the same code. For a sensitive resource, a parser's error is not quoted, and in the output of
+the command everything that is in the files is masked.
 """
 
 from __future__ import annotations
@@ -10,13 +10,16 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property
 
 from etcd_agent.apply import formats, overlay
 from etcd_agent.apply.plan import NEW_FILE_MODE, Plan
+from etcd_agent.apply.redact import Secrets
 from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.neighbours import Tree, among_neighbours
 from etcd_agent.errors import CheckError, FilesError
 from etcd_agent.hooks.builtin import environment
 from etcd_agent.hooks.loader import PluginSet
@@ -98,10 +101,25 @@ class Checker:
             if commands.uses(command, "src") or commands.uses(command, "dest")
             else staged.files[:1]
         )
-        for file in each:
-            variables = {**environment(resource, revision, file.dest), "AGENT_SRC": file.path}
-            with commands.expanded(command, {"src": file.path, "dest": file.dest}) as expanded:
-                self._run(resource, expanded, variables)
+        with self._tree(command, staged) as tree:
+            for file in each:
+                path = tree.paths[file.dest] if tree else file.path
+                variables = {**environment(resource, revision, file.dest), "AGENT_SRC": path}
+                with commands.expanded(command, {"src": path, "dest": file.dest}) as expanded:
+                    self._run(resource, staged, expanded, variables, tree)
+
+    @contextmanager
+    def _tree(self, command: Command, staged: Staged) -> Iterator[Tree | None]:
+        """The staged files among their neighbours; None if the command does not name them, or if they are
+        the destinations themselves.
+        """
+        is_named = commands.uses(command, "src") or "AGENT_SRC" in "".join(command)
+        if not is_named or all(file.path == file.dest for file in staged.files):
+            yield None
+            return
+        files = {file.dest: file.path for file in staged.files}
+        with among_neighbours(f"{os.path.dirname(staged.directory)}/overlay", files, staged.removed) as tree:
+            yield tree
 
     def _check_overlay(self, resource: Resource, staged: Staged, revision: int) -> None:
         command = resource.check.cmd
@@ -113,7 +131,7 @@ class Checker:
             files = {file.dest: self._wanted(file) for file in staged.files}
             prefix = overlay.build(layers, files, staged.removed)
             argv = ("/bin/sh", "-c", command) if isinstance(command, str) else command
-            self._run(resource, (*prefix, *argv), environment(resource, revision))
+            self._run(resource, staged, (*prefix, *argv), environment(resource, revision))
         finally:
             self._files.remove_directory(layers)
 
@@ -125,11 +143,23 @@ class Checker:
             return FileState(content, NEW_FILE_MODE, os.geteuid(), os.getegid())
         return replace(before, content=content)
 
-    def _run(self, resource: Resource, command: Command, variables: Mapping[str, str]) -> None:
+    def _run(
+        self,
+        resource: Resource,
+        staged: Staged,
+        command: Command,
+        variables: Mapping[str, str],
+        tree: Tree | None = None,
+    ) -> None:
         self._files.step("before command", "check")
         result = commands.run(command, timeout_s=resource.check.timeout_s, env=variables)
-        if not result.ok:
-            shown = resource.check.cmd if resource.check.cmd is not None else command
-            if resource.sensitive:
-                result = replace(result, output="")  # a check may quote the line that it refuses
-            raise CheckError(f"check: {result.reason(shown, resource.check.timeout_s)}")
+        if result.ok:
+            return
+        output = tree.translate(result.output) if tree else result.output
+        if resource.sensitive:  # a check may quote the line that it refuses, whatever the template made it of
+            contents = (self.content(file.path) for file in staged.files)
+            output = Secrets(lambda: contents, lambda: (file.dest for file in staged.files)).masked(output)
+        reason = replace(result, output=output).reason(
+            resource.check.cmd or command, resource.check.timeout_s
+        )
+        raise CheckError(f"check: {reason}")

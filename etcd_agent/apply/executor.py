@@ -3,7 +3,8 @@
 The order (docs/agent.md, "How a change is applied"): stage, veto hooks, format, check command; the fleet's
 permission; save the present files as a generation; write the manifest (SWAPPING, reload pending); swap file
 by file; manifest RELOADING (or WRITTEN, if the reload is delayed); reload; health, for the bake time;
-manifest IDLE. A failed reload or health check restores the generation, checks it again and reloads with it.
+manifest IDLE. A failed reload or health check restores the generation, checks it again and reloads with it;
+``model/blame.py`` then decides whether the new content is held or tried again.
 ``settle`` completes what the manifest lists as unfinished, after a crash, a failure or a delay, without a
 request to the store.
 
@@ -12,6 +13,8 @@ One thread at a time works on a resource; different resources are independent.
 
 from __future__ import annotations
 
+import contextlib
+import json
 import logging
 import os
 import time
@@ -31,6 +34,7 @@ from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase, changed_keys
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.errors import AgentError, BusyError, FilesError, HealthError, ReloadError
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.blame import After, Before, Verdict, judge
 from etcd_agent.model.results import (
     APPLIED,
     HELD,
@@ -65,6 +69,7 @@ class Executor:
     ``sync_only``: only write files, without checks and reloads. A reload that was pending before stays
     pending; files written in this mode need none. ``keep_stage``: keep the last staged files, unless they are
     sensitive. ``resources``: all resources of the configuration, which must not write each other's files.
+    ``on_swap`` is called with the name of a resource before its files are replaced.
     """
 
     def __init__(
@@ -82,6 +87,7 @@ class Executor:
         sync_only: bool = False,
         keep_stage: bool = False,
         resources: Iterable[Resource] = (),
+        on_swap: Callable[[str], None] = lambda name: None,
     ) -> None:
         self._state_dir = state_dir
         self._plugins = plugins
@@ -95,6 +101,11 @@ class Executor:
         self._gate = gate
         self._locks = locks
         self._reloads = reloads or Reloads()
+        self._on_swap = on_swap
+        # The evidence for blame, by resource. Losing it at a restart costs one more attempt.
+        self._before: dict[str, Before] = {}
+        self._recovered: set[str] = set()
+        self._suspects: dict[str, Bad] = {}
         # The last manifest of each resource with its text, so that an unchanged file is not parsed again.
         self._parsed: dict[str, tuple[bytes, Manifest]] = {}
         self._owners = Owners(resources, lambda resource: self._stored(resource).owned)
@@ -144,6 +155,22 @@ class Executor:
         """The files on disk. FilesError for one that cannot be read."""
         return {dest: self._files.read(dest) for dest in destinations}
 
+    def leased(self, resource: Resource) -> frozenset[str]:
+        """The keys of the resource that had a lease when they were last seen."""
+        state = self._files.read(self._path(resource, "leased"))
+        with contextlib.suppress(ValueError, TypeError):  # damaged: all keys count for the guard
+            return frozenset(json.loads(state.content) if state else ())
+        return frozenset()
+
+    def note_leased(self, resource: Resource, snapshot: Snapshot) -> None:
+        """Record the keys with a lease. One that has expired stays recorded until that has been applied."""
+        known, applied = self.leased(resource), self.manifest(resource).current.keys
+        leased = {key for key, entry in snapshot.entries.items() if entry.leased}
+        leased.update(key for key in known if key in applied and key not in snapshot.entries)
+        if leased != known:
+            self._files.make_directory(self._path(resource, ""))
+            self._files.write_private(self._path(resource, "leased"), json.dumps(sorted(leased)).encode())
+
     def generations(self, resource: Resource) -> Generations:
         return Generations(self._files, self._path(resource, "generations"))
 
@@ -165,7 +192,13 @@ class Executor:
         already as wanted.
         """
         manifest = self.manifest(resource)
+        has_recovered = resource.name in self._recovered
+        self._recovered.discard(resource.name)
         if not plan.actions and not force:
+            if manifest.phase is Phase.IDLE and manifest.changed and not manifest.reload_pending:
+                # The keys have returned to the restored files, which the service has not read.
+                manifest = replace(manifest, reload_pending=True)
+                self._save(resource, manifest)
             is_pending = manifest.phase is not Phase.IDLE or manifest.reload_pending
             settled = self.settle(resource, defer=defer) if is_pending else None
             if settled is None:
@@ -184,14 +217,19 @@ class Executor:
         refusal = self._ask(resource, plan.target.revision)
         if refusal is not None:
             return refusal
-        manifest = self._swap(resource, plan, manifest)
-        if defer:
-            manifest = replace(manifest, phase=Phase.WRITTEN)
+        if manifest.bad is not None and (manifest.bad.is_by_hand or manifest.refuses(plan.target)):
+            manifest = replace(manifest, bad=None)
+        with self._reloads.in_turn(resource) if resource.name in self._suspects else contextlib.nullcontext():
+            if manifest.phase is not Phase.WRITTEN:
+                is_well = not manifest.reload_pending and self._is_healthy(resource, manifest.current)
+                failures = self._reloads.failures_of_others(resource)
+                self._before[resource.name] = Before(is_well, has_recovered, failures)
+            manifest = self._swap(resource, plan, manifest)
+            manifest = replace(manifest, phase=Phase.WRITTEN if defer else Phase.RELOADING)
             self._save(resource, manifest)
-            return PassOutcome(WRITTEN, plan.target.revision, plan.changed, hash=plan.target.hash)
-        manifest = replace(manifest, phase=Phase.RELOADING)
-        self._save(resource, manifest)
-        return self._bring_into_force(resource, manifest, APPLIED)
+            if defer:
+                return PassOutcome(WRITTEN, plan.target.revision, plan.changed, hash=plan.target.hash)
+            return self._bring_into_force(resource, manifest, APPLIED)
 
     def settle(self, resource: Resource, *, defer: bool = False) -> PassOutcome | None:
         """Finish the work left by a crash, a failure or a delay; None if there is none. Needs no store.
@@ -210,22 +248,21 @@ class Executor:
             case Phase.RESTORING:
                 return self._restore(resource, manifest)
             case Phase.IDLE if manifest.reload_pending and not self._sync_only:
-                return self._reload_current(resource, manifest)
+                outcome = self._reload_current(resource, manifest)
+                self._recovered.add(resource.name)
+                return outcome
             case Phase.IDLE:
                 self._tidy(resource)
         return None
 
-    def roll_back(self, resource: Resource, number: int, plan: Plan) -> PassOutcome:
-        """Restore generation ``number`` as ``plan`` says, and hold the present content.
+    def roll_back(self, resource: Resource, number: int, plan: Plan, present: Content | None) -> PassOutcome:
+        """Restore generation ``number`` as ``plan`` says, and hold the content of the present keys.
 
-        The present keys are not applied again until one of them changes. No work may be pending.
+        They are not applied again until one of them changes. ``present`` None: they are not known, and those
+        of the last attempt are held. No work may be pending.
         """
         manifest = self.manifest(resource)
-        bad = manifest.bad or Bad(
-            manifest.current.data_revision,
-            manifest.current.hash,
-            f"rolled back to generation {number} by hand",
-        )
+        bad = Bad.by_hand(present or manifest.bad or manifest.current, number)
         if plan.actions:
             self.check(resource, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
             if self._locks is not None:
@@ -252,6 +289,7 @@ class Executor:
 
     def _swap(self, resource: Resource, plan: Plan, before: Manifest) -> Manifest:
         """Replace the old files by the new ones. All new files are written before the first rename."""
+        self._on_swap(resource.name)
         generation = self._save_generation(resource, before, plan)
         manifest = replace(
             before,
@@ -269,7 +307,7 @@ class Executor:
             states = {action.dest: action.after for action in plan.actions}
             self._files.sync_above(self._replace(resource, plan.target, states))
         except FilesError:
-            self._save(resource, replace(manifest, phase=Phase.RESTORING, bad=None))
+            self._save(resource, replace(manifest, phase=Phase.RESTORING))
             self._restore_files(resource, manifest)
             # No new file was loaded by a reload, so the reload is pending exactly if it was before.
             idle = replace(before, phase=Phase.IDLE, target=None, removed=(), generation=generation)
@@ -329,7 +367,7 @@ class Executor:
                 logger.warning(
                     "%s: interrupted while files were swapped; restoring the old ones", resource.name
                 )
-                return self._restore(resource, self._restoring(resource, manifest, None))
+                return self._restore(resource, self._restoring(resource, manifest))
             wanted[dest] = FileState(state.content, record.mode, record.uid, record.gid)
         logger.info("%s: interrupted while files were swapped; completing", resource.name)
         self._complete(resource, manifest.target, {**wanted, **dict.fromkeys(manifest.removed)})
@@ -373,18 +411,22 @@ class Executor:
         except (ReloadError, HealthError) as error:
             if not resource.rollback.enabled or isinstance(error, BusyError):
                 raise
-            bad = Bad(target.data_revision, target.hash, masked(str(error)))
-            return self._restore(resource, self._restoring(resource, manifest, bad))
+            self._reloads.note_failure(resource)
+            return self._restore(resource, self._restoring(resource, manifest), error)
         changed = manifest.changed
-        # Refused content stays refused while these keys are older (an operator has restored them).
-        bad_still = (
-            manifest.bad if manifest.bad and manifest.bad.data_revision >= target.data_revision else None
+        self._suspects.pop(resource.name, None)
+        # An operator's rollback holds the keys; any other apply has ended that before its swap.
+        bad = (
+            manifest.bad
+            if manifest.bad and manifest.bad.is_by_hand and not manifest.refuses(target)
+            else None
         )
-        if bad_still and manifest.refuses(target):
-            bad_still = None
-        self._finish(resource, replace(manifest, current=target, bad=bad_still, applied_at=self._clock()))
+        self._finish(resource, replace(manifest, current=target, bad=bad, applied_at=self._clock()))
         reloaded = not self._sync_only
-        return PassOutcome(kind, target.revision, changed, detail, reloaded=reloaded, hash=target.hash)
+        held = bad.error if bad else ""
+        return PassOutcome(
+            kind, target.revision, changed, detail, reloaded=reloaded, hash=target.hash, held=held
+        )
 
     def _reload(self, resource: Resource, manifest: Manifest, content: Content, *, rollback: bool) -> str:
         """Reload with the files of ``content`` and check health, also for the bake time."""
@@ -428,6 +470,13 @@ class Executor:
                 return
         raise HealthError("unhealthy: " + "; ".join(map(str, found)))
 
+    def _is_healthy(self, resource: Resource, content: Content) -> bool:
+        """One health test of the service as it is, as evidence for the verdict on a failure."""
+        if self._sync_only or not resource.rollback.enabled:
+            return False
+        applied = Applied(content.revision, tuple(content.files), (), resources=(resource.name,))
+        return not self._plugins.veto("agent_health", resource=resource, applied=applied)
+
     def _bake(self, resource: Resource, applied: Applied) -> None:
         """Check health for ``rollout.bake`` before other hosts may follow."""
         rest_s = resource.rollout.bake_s
@@ -437,31 +486,71 @@ class Executor:
             rest_s -= pause_s
             self._await_health(resource, applied)
 
-    def _restoring(self, resource: Resource, manifest: Manifest, bad: Bad | None) -> Manifest:
-        """``bad`` None: the new content did not cause the failure and will be tried again."""
-        manifest = replace(manifest, phase=Phase.RESTORING, bad=bad, reload_pending=True)
+    def _restoring(self, resource: Resource, manifest: Manifest) -> Manifest:
+        manifest = replace(manifest, phase=Phase.RESTORING, reload_pending=True)
         self._save(resource, manifest)
         return manifest
 
-    def _restore(self, resource: Resource, manifest: Manifest) -> PassOutcome:
-        """From RESTORING to IDLE with the old files. If their reload fails, it stays pending."""
+    def _restore(
+        self, resource: Resource, manifest: Manifest, cause: AgentError | None = None
+    ) -> PassOutcome:
+        """From RESTORING to IDLE with the old files. If their reload fails, it stays pending.
+
+        ``cause``: the failure of the new files; None after a kill, when they are simply tried again.
+        """
         self._restore_files(resource, manifest)
-        revision = manifest.target.revision if manifest.target else manifest.current.revision
-        error = manifest.bad.error if manifest.bad else "interrupted while files were swapped"
+        target, changed = manifest.target or manifest.current, manifest.changed
+        error = str(cause or "interrupted while files were swapped")
         manifest = replace(manifest, phase=Phase.IDLE, target=None, removed=(), reload_pending=True)
         self._save(resource, manifest)
-        changed = manifest.changed
+        bad = Bad(target.data_revision, target.hash, masked(error))
+        works: bool | None = None
         if resource.rollback.reload:
             try:
                 self._reload_current(resource, manifest)
+                works = True
             except AgentError as again:
-                logger.error("%s: the old files are restored, but: %s", resource.name, again)
-                error = f"{error}; with the old files: {again}"
+                works = False
+                error = f"{error}; with the old files: {'the same' if str(again) == error else again}"
         else:
-            self._finish(resource, manifest)
+            self._save(resource, replace(manifest, reload_pending=False))
+            self._tidy(resource)
+        if manifest.bad is not None and manifest.bad.is_by_hand:
+            verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
+        else:
+            verdict = self._blame(resource, bad, cause, works)
         return PassOutcome(
-            ROLLED_BACK, revision, changed, error=error, reloaded=True, hash=manifest.current.hash
+            ROLLED_BACK,
+            target.revision,
+            changed,
+            error=error,
+            reloaded=True,
+            hash=manifest.current.hash,
+            retry=verdict is not Verdict.CONTENT,
+            blameless=verdict is Verdict.SERVICE,
         )
+
+    def _blame(self, resource: Resource, bad: Bad, cause: AgentError | None, works: bool | None) -> Verdict:
+        """Judge the content ``bad`` after its rollback, and record it if it is to be held."""
+        manifest = self.manifest(resource)
+        before = self._before.pop(resource.name, Before())
+        is_sick = isinstance(cause, HealthError) or (
+            before.is_well and not works and not self._is_healthy(resource, manifest.current)
+        )
+        after = After(works, is_sick, self._reloads.failures_of_others(resource))
+        content = replace(bad, error="")
+        is_suspect = self._suspects.get(resource.name) == content
+        verdict = judge(before, after, is_suspect=is_suspect) if cause else Verdict.SERVICE
+        if verdict is Verdict.CONTENT:
+            self._suspects.pop(resource.name, None)
+            self._save(resource, replace(manifest, bad=bad))
+            return verdict
+        if verdict is Verdict.SUSPECT:
+            self._suspects[resource.name] = content
+        # Each attempt saves the same old files again, which would push out the earlier generations.
+        self._save(resource, replace(manifest, generation=manifest.generation - 1))
+        self.generations(resource).remove(manifest.generation)
+        return verdict
 
     def _restore_files(self, resource: Resource, manifest: Manifest) -> None:
         states = self.generations(resource).read(manifest.generation).states
@@ -531,6 +620,7 @@ class Executor:
         self._files.remove_directory(self._path(resource, "overlay"))
         self._files.discard(self._manifest_path(resource))
         self._files.discard(self._path(resource, "checks"))
+        self._files.discard(self._path(resource, "leased"))
         kept = 0 if resource.sensitive and not self._safety.sensitive_backups else self._safety.backups
         self.generations(resource).keep(kept)
 

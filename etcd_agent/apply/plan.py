@@ -28,7 +28,8 @@ class Plan:
     """``files`` are all files that the resource will own, changed or not; ``target`` records them.
 
     ``drift`` names the files whose content should be the same as last written, but was changed outside the
-    agent. Their actions are omitted unless the resource's ``drift`` is "repair".
+    agent. Their actions are omitted unless the resource's ``drift`` is "repair". ``warnings`` are what
+    plugins had to leave out of the files.
     """
 
     resource: str
@@ -37,6 +38,7 @@ class Plan:
     actions: tuple[Action, ...]
     reload_pending: bool
     drift: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     @property
     def removed(self) -> tuple[str, ...]:
@@ -62,18 +64,19 @@ def make_plan(
     default_owner: tuple[int, int] = (0, 0),
     safety: Safety = Safety(),  # noqa: B008 (frozen)
     force: bool = False,
+    leased: Collection[str] = (),
 ) -> Plan:
     """The plan that changes the files on disk to ``files``.
 
     ``disk`` must contain every destination of ``files`` and of the manifest (None: no file). Raises
     GuardError if a guard refuses the change; ``force`` skips the guards about content. ``default_owner`` is
-    the uid and gid of new files whose template names none.
+    the uid and gid of new files whose template names none. ``leased``: the applied keys that can expire.
     """
     if resource.ranges and not safety.accept_cluster:
         guard_cluster(snapshot, manifest)
         guard_revision(snapshot, manifest)
     if not force:
-        guard_removed(snapshot, manifest, safety.max_removed_ratio)
+        guard_removed(snapshot, manifest, safety.max_removed_ratio, leased)
     standing = (manifest.target or manifest.current).files
     actions: list[Action] = []
     records: dict[str, FileRecord] = {}
@@ -177,20 +180,32 @@ def guard_cluster(snapshot: Snapshot, manifest: Manifest) -> None:
         )
 
 
-def guard_removed(snapshot: Snapshot, manifest: Manifest, max_ratio: float) -> None:
-    """Refuse if more than ``max_ratio`` of the keys, and more than three, are gone at once:
-    probably data loss.
+def guard_removed(
+    snapshot: Snapshot, manifest: Manifest, max_ratio: float, leased: Collection[str] = ()
+) -> None:
+    """Refuse if the number of keys falls by more than ``max_ratio``, and by more than three, at once:
+    probably data loss. Keys with a lease are meant to vanish, and do not count.
     """
-    if reason := vanished(manifest.current.keys, snapshot, max_ratio):
+    lasting = [key for key in manifest.current.keys if key not in leased]
+    if reason := vanished(lasting, snapshot, max_ratio):
         raise GuardError(f"{reason}; if that is meant: etcd-py-agent apply --force {manifest.resource}")
 
 
 def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> str:
-    """Why ``guard_removed`` refuses the snapshot after the keys ``known``; "" if it does not."""
+    """Why ``guard_removed`` refuses the snapshot after the keys ``known``; "" if it does not.
+
+    Each new key makes up for one that is gone, so servers may be replaced by others.
+    """
     gone = sum(key not in snapshot.entries for key in known)
-    if gone <= max(_FEW_KEYS, max_ratio * len(known)):
+    if gone <= _FEW_KEYS:
         return ""
-    return f"{gone} of {len(known)} keys vanished at once (safety.max_removed_ratio = {max_ratio:g})"
+    before = set(known)
+    new = sum(key not in before and not entry.leased for key, entry in snapshot.entries.items())
+    if gone - new <= max(_FEW_KEYS, max_ratio * len(known)):
+        return ""
+    replaced_by = f", and only {new} came" if new else ""
+    setting = f"safety.max_removed_ratio = {max_ratio:g}"
+    return f"{gone} of {len(known)} keys vanished at once{replaced_by} ({setting})"
 
 
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:

@@ -15,6 +15,7 @@ import contextlib
 import json
 import shlex
 import threading
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
@@ -62,6 +63,24 @@ class Reloads:
         self._expected: dict[str, str] = {}  # names of resources, and of their reloads
         self._services: dict[str, threading.Lock] = {}
         self._coming: dict[tuple[str, str | None, bool], _Round] = {}
+        self._failures: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by target and resource
+
+    def note_failure(self, resource: Resource) -> None:
+        """The reload or the health test has failed with new files of the resource."""
+        with self._lock:
+            for name in targets(resource):
+                self._failures[name][resource.name] += 1
+
+    def failures_of_others(self, resource: Resource) -> int:
+        """How often new files of other resources have failed with the same service."""
+        with self._lock:
+            counts = [self._failures[name] for name in targets(resource)]
+            return sum(each.total() - each[resource.name] for each in counts)
+
+    def in_turn(self, resource: Resource) -> contextlib.AbstractContextManager[None]:
+        """A context for one resource of a service at a time: those that failed together are retried apart."""
+        self.dismiss(resource)  # a named reload must not wait for a pass that waits for it
+        return self._held(tuple(f"turn of {name}" for name in targets(resource)))
 
     def expect(self, resource: Resource) -> None:
         """A pass starts: the resource's named reload waits until it calls ``run``, or for ``dismiss``."""

@@ -126,6 +126,8 @@ def _note(report: Mapping[str, Any]) -> str:
         notes.append("reload pending")
     if isinstance(report.get("drift"), list | tuple) and report["drift"]:
         notes.append(f"changed externally: {', '.join(map(str, report['drift']))}")
+    if isinstance(report.get("warnings"), list):
+        notes += map(str, report["warnings"])
     return "; ".join(note for note in notes if note)
 
 

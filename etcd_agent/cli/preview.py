@@ -108,6 +108,8 @@ def _lines(preview: Preview) -> Iterator[str]:
         yield f"# {name}: a reload is pending"
     for dest in made.drift:
         yield f"# {dest}: changed externally since it was written (drift = {preview.resource.drift})"
+    for warning in made.warnings:
+        yield f"# {name}: warning: {warning}"
     if preview.held:
         yield f"# {name}: held, because exactly this was rolled back: {preview.held}"
 
@@ -190,6 +192,7 @@ def _document(preview: Preview) -> dict[str, Any]:
         "held": preview.held or None,
         "reload_pending": made is not None and made.reload_pending,
         "drift": made.drift if made else (),
+        "warnings": made.warnings if made else (),
         "files": files,
     }
 

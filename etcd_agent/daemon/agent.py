@@ -67,7 +67,14 @@ class _Wake:
     name: str
 
 
-Message = Finished | _Wake | Order | GroupListed | GroupChanged | GroupFailed | signal.Signals
+@dataclass(frozen=True, slots=True)
+class _Swapping:
+    """A pass is about to replace files of the resource."""
+
+    name: str
+
+
+Message = Finished | _Wake | _Swapping | Order | GroupListed | GroupChanged | GroupFailed | signal.Signals
 
 
 class Agent:
@@ -123,6 +130,7 @@ class Agent:
             locks=self._locks,
             reloads=self._reloads,
             sleep=self._sleep,
+            on_swap=lambda name: self._inbox.put(_Swapping(name)),
         )
 
     def _sleep(self, seconds: float) -> None:
@@ -258,6 +266,8 @@ class Agent:
                 self._finish(message, now)
             case _Wake(name):
                 self._scheduler.wake(name)
+            case _Swapping(name):
+                self._scheduler.swapping(name)
             case Order():
                 self._accept(message)
             case signal.SIGHUP:
@@ -270,6 +280,8 @@ class Agent:
         resource, result = message.resource, message.result
         self._reloads.dismiss(resource)
         self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
+        if message.went_back and resource in self._config.resources:
+            self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
         self._metrics.passed(resource.name, result, message.duration_s)
         if isinstance(result, GuardError):
             self._watch_groups.relist(resource)
@@ -399,6 +411,7 @@ class Agent:
         now = time.monotonic()
         self._services.report_offered()
         if self._watch_groups.check_troubles(now):
+            self._scheduler.set_unseen(self._watch_groups.unseen, now)
             self._file.touch()
         if self._file.due_in_s(now) <= 0:
             status = self.status()

@@ -36,6 +36,7 @@ def make_applier(
     locks: DestinationLocks | None = None,
     reloads: Reloads | None = None,
     sleep: Callable[[float], None] = time.sleep,
+    on_swap: Callable[[str], None] = lambda name: None,
 ) -> ResourceApplier:
     """The applier for the resources of a configuration.
 
@@ -52,6 +53,7 @@ def make_applier(
         locks=locks or DestinationLocks(f"{config.runtime_dir}/destinations.lock"),
         reloads=reloads,
         resources=config.resources,
+        on_swap=on_swap,
     )
     audit = Audit(f"{config.state_dir}/audit.jsonl")
     return ResourceApplier(config, plugins, executor, gate=gate, audit=audit, limits=config.render)
@@ -64,13 +66,16 @@ def applier_of(config: AgentConfig, gate: Gate | None = None) -> ResourceApplier
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """A pass has ended. ``pending``: a reload is still due; ``complete``: it had the store's keys."""
+    """A pass has ended. ``pending``: a reload is still due; ``complete``: it had the store's keys;
+    ``went_back``: it was an operator's rollback.
+    """
 
     resource: Resource
     result: PassOutcome | AgentError
     pending: bool
     complete: bool
     duration_s: float
+    went_back: bool = False
 
 
 def run(
@@ -91,9 +96,13 @@ def run(
     snapshot: Snapshot | None = None
     pending = True
     result: PassOutcome | AgentError
+    goes_back = order is not None and order.kind == "rollback"
     try:
-        if order is not None and order.kind == "rollback":
-            result = applier.roll_back(resource, order.number)
+        if order is not None and goes_back:
+            present = None
+            with contextlib.suppress(AgentError):  # a rollback needs no store
+                present = read()
+            result = applier.roll_back(resource, order.number, present)
         else:
             snapshot = read()
             force = order is not None and order.force
@@ -109,7 +118,7 @@ def run(
         logger.exception("%s: unexpected", resource.name)
         result = AgentError(f"{type(error).__name__}: {error} (a bug of the agent; see its log)")
     took_s = time.monotonic() - started_s
-    report(Finished(resource, result, pending, snapshot is not None, took_s))
+    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back))
     if order is not None:
         order.answer.put(answer_of(result))
 
@@ -124,7 +133,7 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
     if isinstance(result, AgentError):
         return {"error": str(result), "exit_status": result.exit_status}
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
-    detail = result.error or result.detail
+    detail = "; ".join(filter(None, (result.error or result.detail, *result.warnings)))
     return {"message": f"{message}: {detail}" if detail else message, "exit_status": exit_status(result)}
 
 
@@ -134,4 +143,4 @@ def limit_s(resource: Resource) -> float:
     check_s = resource.check.timeout_s * max(1, len(resource.templates))
     health_s = (1 + health.retries) * (2 * health.timeout_s + health.interval_s)
     bake_s = resource.rollout.bake_s + health_s if resource.rollout.group else 0.0
-    return 2 * (check_s + resource.reload.timeout_s + health_s) + bake_s
+    return 2 * (check_s + resource.reload.timeout_s + health_s + 2 * health.timeout_s) + bake_s

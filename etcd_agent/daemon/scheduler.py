@@ -6,6 +6,9 @@ never dropped: after its settling time (``wait``, not before the first apply) it
 reload is delayed, by ``min_interval`` after the previous one and by ``splay`` against other hosts; it then
 covers all files written so far. A resource that ``requires`` others waits until those have no work left. A
 heap of due times makes an idle agent cheap.
+
+A resource is APPLIED only if its last pass found files and service in agreement with the keys, and no key can
+have changed since that pass started.
 """
 
 from __future__ import annotations
@@ -20,7 +23,6 @@ from etcd_agent.model.results import (
     DRIFTED,
     HELD,
     ROLLED_BACK,
-    UNCHANGED,
     WAITING,
     WRITTEN,
     PassOutcome,
@@ -57,6 +59,9 @@ class Pacer:
     waits_for_slot: bool = False
     passed_at: float | None = None
     settled_once: bool = False
+    in_force: bool = False
+    """The last pass with the keys has left nothing to do, so resources that require this one may follow."""
+    warned: int = 0
 
     def changed(self, now: float) -> None:
         """A key of the resource may have changed."""
@@ -99,18 +104,23 @@ class Pacer:
         self.reload_waits = outcome.kind == WRITTEN or (outcome.kind == WAITING and not self.waits_for_slot)
         if outcome.reloaded:
             self.reloaded_at = now
+        self.warned = self.warned + 1 if outcome.warnings else 0
+        if outcome.warnings:  # their cause may end without a change of a key, as when a name resolves again
+            self.retry_at = now + backoff_s(self.retry, self.warned, self.random)
 
-    def failed(self, now: float, *, pending: bool = False) -> None:
+    def failed(self, now: float, *, pending: bool = False, rolled_back: bool = False) -> None:
         """Retry with backoff; with ``hold``, or after ``attempts`` failures, wait for a change instead.
 
         ``pending``: a reload is pending. If it was too early for it, it stays due at its time.
+        ``rolled_back``: the pass has ended without an error, so ``exit`` does not end the agent.
         """
         self.failures += 1
         self.settled_once = True
         self.passed_at = now
         self.waits_for_slot = False
         self.reload_waits = self.reload_waits and pending and self.reload_at() > now
-        if self.on_error == "retry" and not 0 < self.retry.attempts <= self.failures:
+        retries = self.on_error == "retry" or (rolled_back and self.on_error == "exit")
+        if retries and not 0 < self.retry.attempts <= self.failures:
             self.retry_at = now + backoff_s(self.retry, self.failures, self.random)
 
     def due_at(self) -> float:
@@ -188,6 +198,7 @@ class Scheduler:
         self._running: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
         self._blocked: set[str] = set()
+        self._unseen: frozenset[str] = frozenset()
         self.settling: set[str] = set()
         self.statuses: dict[str, ResourceStatus] = {}
 
@@ -223,6 +234,20 @@ class Scheduler:
         self._push(resource.name)
         state = self.statuses[resource.name].state
         self._note(pacer, now, State.PENDING if state is State.APPLIED else state)
+
+    def set_unseen(self, names: frozenset[str], now: float) -> None:
+        """The keys of these resources cannot be followed at present, so they are not known to be APPLIED."""
+        back, self._unseen = self._unseen - names, names
+        for name, pacer in self._pacers.items():
+            if name in names:
+                self._put(self.statuses[name])
+            elif name in back:
+                self.changed(pacer.resource, now)
+
+    def swapping(self, name: str) -> None:
+        """The running pass replaces files, perhaps without a change of a key: by an order, or after drift."""
+        if name in self.statuses and self.statuses[name].state in (State.APPLIED, State.DRIFTED):
+            self._put(replace(self.statuses[name], state=State.APPLYING))
 
     def wake(self, name: str) -> None:
         """The slot that the resource waited for is available."""
@@ -299,21 +324,21 @@ class Scheduler:
         status = replace(status, passes=status.passes + complete, reload_pending=pending)
         if isinstance(result, AgentError):
             pacer.failed(now, pending=pending)
+            pacer.in_force = False
             status = replace(status, state=State.FAILED, error=str(result))
         else:
             failures = pacer.failures
             pacer.succeeded(now, result, complete=complete)
             if result.reloaded and resource.reload.name and resource.reload.min_interval_s:
                 self._share_reload(resource.reload.name, now)
-            if resource.name in self.settling and result.kind == UNCHANGED:
-                pass  # no work was pending, and the keys have not been checked yet
-            elif complete or result.revision:
-                status = self._after(status, result, pacer)
-            else:  # the store is unreachable and nothing was ever applied
-                status = replace(status, state=State.UNKNOWN, waiting="", due_at=0.0)
-            if pending and not pacer.reload_waits and not pacer.waits_for_slot:
+            status = self._after(status, result, pacer, complete=complete)
+            is_open = result.kind in (ROLLED_BACK, HELD, WAITING, WRITTEN) or bool(result.held)
+            pacer.in_force = complete and not is_open
+            if (pending or result.retry) and not pacer.reload_waits and not pacer.waits_for_slot:
                 pacer.failures = failures
-                pacer.failed(now)
+                pacer.failed(now, rolled_back=True)
+        if resource.name in self.settling and pacer.first_change_at is None:
+            pacer.changed(now)  # the pass has taken the place of one with the keys
         self._put(status)
         self._push(resource.name)
         waits, _ = pacer.waiting()
@@ -329,26 +354,37 @@ class Scheduler:
                 pacer.reloaded_at = now
                 self._push(name)
 
-    def _after(self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer) -> ResourceStatus:
+    def _after(
+        self, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
+    ) -> ResourceStatus:
         if outcome.kind in (ROLLED_BACK, HELD):
             return replace(status, state=State.ROLLED_BACK, error=outcome.error, hash=outcome.hash)
-        changes = status.changes + bool(outcome.changed)
+        changes = status.changes + (bool(outcome.changed) and outcome.kind != DRIFTED)
         if outcome.kind == WAITING:
             state = State.WAITING_SLOT if pacer.waits_for_slot else State.PENDING
             return replace(status, state=state, waiting=outcome.detail, due_at=0.0)
         if outcome.kind == WRITTEN:
             return replace(status, state=State.PENDING, error="", changes=changes)
-        if not outcome.revision:  # a pass without keys, on a host that has never applied any
-            return replace(status, state=State.PENDING, error="")
+        if outcome.held:
+            state = State.ROLLED_BACK
+        elif not complete or not outcome.revision:
+            state = State.UNKNOWN  # the files have not been compared with the keys
+        elif outcome.awaits:
+            state = State.PENDING
+        elif outcome.drift or outcome.kind == DRIFTED:
+            state = State.DRIFTED
+        else:
+            state = State.APPLIED if pacer.first_change_at is None else State.PENDING
         return replace(
             status,
-            state=State.DRIFTED if outcome.kind == DRIFTED else State.APPLIED,
+            state=state,
             revision=outcome.revision,
-            error="",
-            changes=changes - (outcome.kind == DRIFTED and bool(outcome.changed)),
+            error=outcome.held,
+            changes=changes,
             hash=outcome.hash,
-            drift=outcome.drift if outcome.kind == DRIFTED else (),
-            waiting="",
+            drift=outcome.drift,
+            warnings=outcome.warnings,
+            waiting=outcome.awaits,
             due_at=0.0,
         )
 
@@ -360,7 +396,7 @@ class Scheduler:
             name
             for name in pacer.resource.requires
             if name in self._running or name not in self._pacers or not self._pacers[name].idle
-            or self.statuses[name].state not in (State.APPLIED, State.DRIFTED)
+            or not self._pacers[name].in_force
         ]  # fmt: skip
 
     def _unblock(self, name: str) -> None:
@@ -386,6 +422,8 @@ class Scheduler:
 
     def _put(self, status: ResourceStatus) -> None:
         before = self.statuses[status.name]
+        if status.state is State.APPLIED and status.name in self._unseen:
+            status = replace(status, state=State.UNKNOWN)
         if status.state is not before.state:
             status = replace(status, since=self._clock())
         if status != before:
@@ -405,6 +443,6 @@ class Scheduler:
         return any(
             required in self.statuses
             and (self.statuses[required].passes > 0 or self._cannot(required))
-            and self.statuses[required].state not in (State.APPLIED, State.DRIFTED)
+            and not self._pacers[required].in_force
             for required in self._pacers[name].resource.requires
         )

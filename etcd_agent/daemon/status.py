@@ -102,8 +102,9 @@ def read_status(state_dir: str) -> AgentStatus:
 
 def _parse(document: Mapping[str, Any]) -> AgentStatus:
     resources = tuple(
-        ResourceStatus(**{**each, "state": State(each["state"]), "drift": tuple(each["drift"])})
+        ResourceStatus(**{**each, "state": State(each["state"]), **lists})
         for each in document["resources"]
+        for lists in [{name: tuple(each.get(name, ())) for name in ("drift", "warnings")}]
     )
     return AgentStatus(**{**document, "resources": resources, "nodes": tuple(document["nodes"])})
 
@@ -126,6 +127,8 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
         yield f"{each.name:10s} {each.state} at revision {each.revision}{pending}, {lasted}"
         for dest in each.drift:
             yield f"           changed externally: {dest}"
+        for warning in each.warnings:
+            yield f"           warning: {warning}"
         if each.error:
             yield f"           {each.error}"
 

@@ -222,7 +222,8 @@ class Supervisor:
         if before is not None:
             if snapshot.cluster_id != before.cluster_id and not safety.accept_cluster:
                 raise GuardError(f"another cluster answers: {snapshot.cluster_id:x}")
-            if reason := vanished(before.entries, snapshot, safety.max_removed_ratio):
+            lasting = [key for key, entry in before.entries.items() if not entry.leased]
+            if reason := vanished(lasting, snapshot, safety.max_removed_ratio):
                 raise GuardError(reason)
         prefixes = [self._config.prefix + prefix for prefix in options.prefixes]
         found = variables(snapshot.entries, prefixes, upcase=options.upcase, allowed=options.allowed)

@@ -366,8 +366,9 @@ class FileSystem:
     def remove_directory(self, path: str) -> None:
         """Remove a directory of the agent with its contents. A missing one is not an error."""
         try:
-            for directory, _, names in os.walk(path, topdown=False):
-                for name in names:
+            for directory, folders, names in os.walk(path, topdown=False):
+                # The real folders among them are gone by now; the others are links to folders.
+                for name in (*names, *folders):
                     self._unlink(os.path.join(directory, name))
                 self.step("rmdir", directory)
                 os.rmdir(directory)

@@ -24,6 +24,7 @@ from typing import Any
 
 FORMAT = 2
 READABLE = (1, FORMAT)
+_BY_HAND = "rolled back to generation "
 
 
 class Phase(enum.StrEnum):
@@ -56,6 +57,15 @@ class Bad:
     hash: str
     error: str
 
+    @classmethod
+    def by_hand(cls, content: Bad | Content, generation: int) -> Bad:
+        """An operator goes back from ``content`` to ``generation``."""
+        return cls(content.data_revision, content.hash, f"{_BY_HAND}{generation} by hand")
+
+    @property
+    def is_by_hand(self) -> bool:
+        return self.error.startswith(_BY_HAND)
+
 
 @dataclass(frozen=True, slots=True)
 class Content:
@@ -86,7 +96,8 @@ class Manifest:
     ``target`` is the content that SWAPPING, WRITTEN and RELOADING apply, None when idle. ``removed`` and
     ``changed`` are the destinations that the present apply removes and changes. ``generation`` is the number
     of the newest saved generation, which a rollback restores; 0 means none. IDLE with ``reload_pending``
-    means that ``current`` is on disk but the service may not have read it.
+    means that ``current`` is on disk but the service may not have read it. IDLE with ``changed`` alone
+    means the same after a rollback that was not allowed to reload.
     """
 
     resource: str

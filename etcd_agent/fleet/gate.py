@@ -4,7 +4,8 @@
 that succeeds only if the slot is still free and the group has not been halted since. A slot belongs to the
 host: several of its resources may change under one. Its lease is kept alive while a pass uses it, and it is
 released after the last one. If a pass rolled back, the failure is recorded before the slot is released, so
-that the next host knows of it.
+that the next host knows of it. A host that is not sure of the cause tries again, even during the halt that
+its failure caused, and withdraws the failure if it succeeds.
 
 A pass that gets no slot ends. While one is waiting, a thread follows the group and the canaries' reports,
 takes a slot when one is free, and only then wakes the pass. So a free slot does not make the whole fleet
@@ -20,6 +21,7 @@ import time
 import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from etcd_agent.errors import AgentError, ConfigError, HealthError, ReloadError, StoreError
 from etcd_agent.fleet import rules
@@ -27,7 +29,7 @@ from etcd_agent.fleet.changes import Change, ChangeReader
 from etcd_agent.fleet.group_follower import RETRY, GroupFollower
 from etcd_agent.fleet.report import SENSITIVE, check_prefixes, host_key, parse, resource_key
 from etcd_agent.fleet.rules import Canary, Failure, Halt, Obstacle, Paths, Situation, Slot, Take, Wait
-from etcd_agent.model.results import ROLLED_BACK, Gate, PassOutcome
+from etcd_agent.model.results import APPLIED, RESUMED, ROLLED_BACK, Gate, PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import with_remedy
@@ -117,7 +119,8 @@ class FleetGate:
         self._lock = threading.RLock()
         self._holds: list[_Hold] = []
         self._waiting: dict[str, tuple[Change, Obstacle]] = {}
-        self._unrecorded: list[tuple[Failure, Resource]] = []
+        self._unrecorded: list[Callable[[], None]] = []
+        self._doubts: dict[str, Failure] = {}  # this host's recorded failures with ``retries``, by resource
         self._look = threading.Event()
         self._closed = threading.Event()
         self._worker: threading.Thread | None = None
@@ -173,8 +176,12 @@ class FleetGate:
         rollout = change.resource.rollout
         hold = self._usable_hold(rollout.max_concurrent)
         situation, halt_revision = self._situation(change)
+        self._doubts.pop(change.resource.name, None)
+        for each in situation.failures:
+            if each.host == self._host and each.retries:
+                self._doubts[each.resource] = each
         decision = rules.decide(
-            situation,
+            rules.without_own_doubt(situation, self._host),
             max_concurrent=rollout.max_concurrent,
             max_failures=rollout.max_failures,
             first=zlib.crc32(self._host.encode()) % rollout.max_concurrent,
@@ -300,7 +307,10 @@ class FleetGate:
 
     def _note_failure(self, change: Change, outcome: PassOutcome | AgentError) -> None:
         if isinstance(outcome, PassOutcome):
-            error = outcome.error if outcome.kind == ROLLED_BACK else None
+            doubt = self._doubts.pop(change.resource.name, None)
+            if doubt is not None and outcome.kind in (APPLIED, RESUMED):
+                self._unrecorded.append(partial(self._withdraw, doubt, change.resource))
+            error = outcome.error if outcome.kind == ROLLED_BACK and not outcome.blameless else None
         else:
             # After any other error, a busy service included, the old files are still in force.
             error = str(outcome) if type(outcome) in (ReloadError, HealthError) else None
@@ -309,16 +319,16 @@ class FleetGate:
         text = " ".join(error.split())[: rules.MAX_ERROR]
         if any(template.sensitive for template in change.resource.templates):
             text = SENSITIVE
-        failure = Failure(
-            self._host, change.resource.name, change.revision, change.name, text, round(self._clock(), 3)
-        )
-        self._unrecorded.append((failure, change.resource))
+        retries = not isinstance(outcome, PassOutcome) or outcome.retry
+        at = round(self._clock(), 3)
+        failure = Failure(self._host, change.resource.name, change.revision, change.name, text, at, retries)
+        self._unrecorded.append(partial(self._record, failure, change.resource))
 
     def _finish(self) -> bool:
         """Record rollbacks, then release unused slots. Returns whether all of it is done."""
         try:
             while self._unrecorded:
-                self._record(*self._unrecorded[0])
+                self._unrecorded[0]()
                 del self._unrecorded[0]
         except EtcdError as error:
             logger.warning("rollout: %s; the slot is kept until the rollback is recorded", error)
@@ -365,6 +375,24 @@ class FleetGate:
         condition = compare.mod_revision(paths.halt) == seen
         self._client.txn([condition], [ops.put(paths.halt, rules.dump(halt))])
         logger.error("group %s is %s", paths.group, halt.reason)
+
+    def _withdraw(self, failure: Failure, resource: Resource) -> None:
+        """Delete a failure of this host, and end the halt unless the other failures are enough for it."""
+        paths = self._paths
+        own = ops.delete(paths.failure(failure.resource, failure.host))
+        done = self._client.txn(
+            success=[own, ops.get_prefix(paths.failures_of(failure.resource)), ops.get(paths.halt)]
+        )
+        others, halts = (each.kvs for each in done.responses if isinstance(each, RangeResult))
+        left = rules.failures_of((rules.parse_failure(kv.value) for kv in others), failure.change)
+        if len(left) > resource.rollout.max_failures:
+            return
+        for kv in halts:
+            if rules.is_halted_by(rules.parse_halt(kv.value), failure):
+                self._client.txn(
+                    [compare.mod_revision(paths.halt) == kv.mod_revision], [ops.delete(paths.halt)]
+                )
+                logger.info("group %s: %s is applied after all, resuming", paths.group, failure.resource)
 
     def _drop(self, hold: _Hold) -> None:
         """Release a slot. If the store cannot be reached, the lease expires."""

@@ -40,6 +40,7 @@ REVISION_S = 60.0
 MAX_ERROR = 500
 SENSITIVE = "see the agent's log on the host: this resource is sensitive"
 _OPERATIONS = 100
+_MOST_WARNINGS = 5
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 
 Document = Mapping[str, Any]
@@ -56,6 +57,7 @@ def resource_key(prefix: str, host: str, resource: str) -> str:
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
     """The report of a resource."""
     error = " ".join(status.error.split())[:MAX_ERROR]
+    warnings = [each[:MAX_ERROR] for each in status.warnings[:_MOST_WARNINGS]]
     return {
         "state": str(status.state),
         "revision": status.revision,
@@ -64,6 +66,7 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
         "error": SENSITIVE if error and sensitive else error,
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
+        **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),
     }
 
 
@@ -73,7 +76,8 @@ def is_news(written: Document | None, document: Document) -> bool:
     """
     if written is None:
         return True
-    return any(document[name] != written[name] for name in document if name not in ("revision", "since"))
+    names = {*document, *written} - {"revision", "since"}
+    return any(document.get(name) != written.get(name) for name in names)
 
 
 def check_prefixes(config: AgentConfig) -> None:

@@ -2,7 +2,8 @@
 
     <prefix>/<group>/slot/<i>                   the host that changes: {host, resource, revision, since}, with
                                                 a lease that frees the slot of a dead host
-    <prefix>/<group>/failed/<resource>/<host>   a host that rolled back: {revision, change, error, at}
+    <prefix>/<group>/failed/<resource>/<host>   a host that rolled back: {revision, change, error, at,
+                                                retries}
     <prefix>/<group>/halt                       no host may start: {by, host, resource, revision, change,
                                                 ranges, error, at}
 
@@ -16,7 +17,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -72,7 +73,7 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A host that restored its old files."""
+    """A host that restored its old files. ``retries``: it does not hold the change, and may yet apply it."""
 
     host: str
     resource: str
@@ -80,6 +81,7 @@ class Failure:
     change: str
     error: str
     at: float
+    retries: bool = False
 
 
 class By(StrEnum):
@@ -213,6 +215,23 @@ def failures_of(failures: Iterable[Failure], change: str) -> list[Failure]:
     return [failure for failure in failures if failure.change == change]
 
 
+def without_own_doubt(situation: Situation, host: str) -> Situation:
+    """The situation of a host that retries a change: the failures of that change do not stop it.
+
+    Only its next attempt can show that the change was not the cause, and so let the group continue.
+    """
+    own = next((each for each in situation.failures if each.host == host and each.retries), None)
+    if own is None:
+        return situation
+    halt = situation.halt
+    return replace(situation, halt=None if halt and is_halted_by(halt, own) else halt, failures=())
+
+
+def is_halted_by(halt: Halt, failure: Failure) -> bool:
+    """Whether failures of the same change have caused the halt."""
+    return (halt.by, halt.resource, halt.change) == (By.AGENT, failure.resource, failure.change)
+
+
 def limits(rollout: Rollout, host: str) -> tuple[str, ...]:
     """The canaries that this host waits for."""
     return () if host in rollout.canary else rollout.canary
@@ -275,6 +294,7 @@ def parse_failure(value: bytes) -> Failure:
         change=str(document.get("change", "")),
         error=str(document.get("error", "")),
         at=float(_number(document.get("at"))),
+        retries=document.get("retries") is True,
     )
 
 

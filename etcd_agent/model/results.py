@@ -31,10 +31,11 @@ class State(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A key of the store: its value and the revision of its last change."""
+    """A key of the store: its value, the revision of its last change, and whether it can expire."""
 
     value: bytes
     mod_revision: int
+    leased: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,15 +66,19 @@ NO_KEYS = Snapshot(0, 1, {})
 """For a resource without keys, which needs no store. Revision 0 would mean that nothing was applied."""
 
 
-def _columns(entries: Mapping[str, Entry]) -> tuple[list[str], list[bytes], list[int]]:
+def _columns(entries: Mapping[str, Entry]) -> tuple[list[Any], ...]:
     values = entries.values()
-    return list(entries), [entry.value for entry in values], [entry.mod_revision for entry in values]
+    return (
+        list(entries),
+        [entry.value for entry in values],
+        [entry.mod_revision for entry in values],
+        [entry.leased for entry in values],
+    )
 
 
 def _snapshot_of(cluster_id: int, revision: int, *columns: Iterable[Any]) -> Snapshot:
     entries, schemas = (
-        dict(zip(keys, map(Entry, values, revisions), strict=True))
-        for keys, values, revisions in (columns[:3], columns[3:])
+        dict(zip(keys, map(Entry, *fields), strict=True)) for keys, *fields in (columns[:4], columns[4:])
     )
     return Snapshot(cluster_id, revision, entries, schemas)
 
@@ -204,6 +209,11 @@ class PassOutcome:
     """The result of a pass without an exception. ``error`` is why it was rolled back or is held.
 
     ``hash`` identifies the files now on disk, ``drift`` names those that were changed externally.
+    ``warnings`` are what plugins had to leave out of them.
+
+    After a rollback, ``retry``: the content is not held; ``blameless``: no evidence is against it.
+    After a pass that succeeded with files that are not those of the present keys, ``held`` is why these keys
+    are held, or ``awaits`` what they wait for.
     """
 
     kind: str
@@ -214,6 +224,11 @@ class PassOutcome:
     reloaded: bool = False
     hash: str = ""
     drift: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    retry: bool = False
+    blameless: bool = False
+    held: str = ""
+    awaits: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +238,7 @@ class ResourceStatus:
     ``since`` is the time of the last change of ``state``, in seconds since the epoch. ``waiting`` says
     briefly what the next pass waits for ("settling", "slot: 2 of 2 taken"; "" for nothing), and
     ``due_at`` until when (seconds since the epoch, 0 if unknown). ``drift`` names files that were changed
-    outside the agent.
+    outside the agent. ``warnings`` are what plugins had to leave out of the files.
     """
 
     name: str
@@ -238,6 +253,7 @@ class ResourceStatus:
     waiting: str = ""
     due_at: float = 0.0
     drift: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class Gate(Protocol):

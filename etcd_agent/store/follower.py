@@ -34,6 +34,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client.textfiles import TextError, read_password
 from etcd_client.v2.keys import NotPermitted
 
 if TYPE_CHECKING:
@@ -74,9 +75,8 @@ def _srv(config: AgentConfig) -> Srv:
 def _password(path: str) -> str:
     """Read for each token, so that a changed password needs no restart. Raises ValueError."""
     try:
-        with open(path, encoding="utf-8") as file:
-            return file.read().rstrip("\n")
-    except (OSError, UnicodeDecodeError) as error:
+        return read_password(path)
+    except (OSError, TextError) as error:
         raise ValueError(f"password_file {path}: cannot be read: {error}") from error
 
 
@@ -155,7 +155,7 @@ class Store:
         except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
             raise _store_error(error, wanted) from error
         entries = {
-            key_text(kv.key): Entry(kv.value, kv.mod_revision)
+            key_text(kv.key): Entry(kv.value, kv.mod_revision, bool(kv.lease))
             for top, result in zip(wanted, results, strict=True)
             for kv in result.kvs
             if in_subtree(key_text(kv.key), top)
@@ -209,7 +209,7 @@ def changes(batch: WatchBatch) -> Iterator[tuple[str, Entry | None]]:
     """A watch batch in the form that the mirror takes."""
     for event in batch.events:
         kv: KeyValue = event.kv
-        entry = None if event.kind is EventKind.DELETE else Entry(kv.value, kv.mod_revision)
+        entry = None if event.kind is EventKind.DELETE else Entry(kv.value, kv.mod_revision, bool(kv.lease))
         yield key_text(kv.key), entry
 
 
@@ -325,7 +325,8 @@ class Follower(threading.Thread):
             for batch in watch if self._store.replacements == replacements else ():
                 self._on_batch(batch)
         except Compacted as error:
-            logger.info("watch of %s: %s; listing again", self.above or "/", error)
+            # Usual for keys that rarely change, in a store that compacts.
+            logger.debug("watch of %s: %s; listing again", self.above or "/", error)
         except EtcdError as error:
             self._note_denied(error)
             raise _store_error(error, [self.above]) from error

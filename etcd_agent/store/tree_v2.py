@@ -81,8 +81,10 @@ def _events(change: Change) -> Iterator[Event]:
     entry = _entry(node)
     kind = EventKind.DELETE if change.removes or node.is_directory else EventKind.PUT
     key = node.key.encode("utf-8", "surrogateescape")
-    yield Event(kind, KeyValue(key, entry.value, node.created_index, entry.mod_revision, 1))
+    yield Event(
+        kind, KeyValue(key, entry.value, node.created_index, entry.mod_revision, 1, int(entry.leased))
+    )
 
 
 def _entry(node: Node) -> Entry:
-    return Entry(node.value.encode("utf-8", "surrogateescape"), node.modified_index)
+    return Entry(node.value.encode("utf-8", "surrogateescape"), node.modified_index, bool(node.expiration))

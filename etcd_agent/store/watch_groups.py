@@ -69,10 +69,14 @@ GroupEvent = GroupListed | GroupChanged | GroupFailed
 
 @dataclass(slots=True)
 class WatchGroups:
-    """All groups of a configuration. Used by the main loop only; the followers call ``put``."""
+    """All groups of a configuration. Used by the main loop only; the followers call ``put``.
+
+    ``unseen`` names the resources whose keys may have changed unnoticed, because of ``trouble``.
+    """
 
     put: Callable[[GroupEvent], None]
     trouble: str = ""
+    unseen: frozenset[str] = frozenset()
     _groups: list[Group] = field(default_factory=list)
     _resources: tuple[Resource, ...] = ()
     _by_top: dict[str, list[Resource]] = field(default_factory=dict)
@@ -277,16 +281,21 @@ class WatchGroups:
                 group.follower.relist()
 
     def check_troubles(self, now: float) -> bool:
-        """Update ``trouble`` from the followers. Returns whether it has changed."""
-        troubles = [
-            group.refused or group.follower.trouble(now)
+        """Update ``trouble`` and ``unseen`` from the followers. Returns whether either has changed."""
+        troubled = [
+            (group, why)
             for group in self._groups
-            if group.follower is not None
+            if group.follower is not None and (why := group.refused or group.follower.trouble(now))
         ]
-        trouble = next((each for each in troubles if each), "")
-        changed = trouble != self.trouble
-        self.trouble = trouble
-        return changed
+        before = (self.trouble, self.unseen)
+        self.trouble = troubled[0][1] if troubled else ""
+        self.unseen = frozenset(
+            resource.name
+            for group, _ in troubled
+            for top in group.tops
+            for resource in self._by_top.get(top, ())
+        )
+        return (self.trouble, self.unseen) != before
 
     @property
     def revision(self) -> int:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.errors import AgentError, HealthError, StoreError
-from etcd_agent.fleet.gate import FleetGate
+from etcd_agent.fleet.gate import FleetGate, halt_group
 from etcd_agent.fleet.report import StoreReporter, host_key, parse, resource_key
 from etcd_agent.fleet.rules import Paths
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, UNCHANGED, PassOutcome, ResourceStatus, State
@@ -326,6 +326,41 @@ def test_a_bad_revision_stops_at_the_canary_and_halts(make: Make) -> None:
     c1.report(State.APPLIED, mended)
     c1.done()
     wait_until(lambda: web.ask(mended) is None, "the others follow")
+
+
+def test_a_service_that_does_not_run_halts_no_group(make: Make) -> None:
+    fleet = make(max_failures=0)
+    booting, other = fleet.host("booting"), fleet.host("other")
+    revision = fleet.change()
+    assert booting.ask(revision) is None
+    booting.gate.release(fleet.resource(), PassOutcome(ROLLED_BACK, 1, retry=True, blameless=True))
+    assert fleet.halt() is None and not fleet.client.get_prefix(fleet.paths.failures).kvs
+    assert other.ask(revision) is None
+
+
+@pytest.mark.parametrize(
+    "failure", [PassOutcome(ROLLED_BACK, 1, retry=True), HealthError("sick")], ids=["suspect", "no rollback"]
+)
+def test_a_host_that_retries_ends_the_halt_that_it_caused(
+    make: Make, failure: PassOutcome | AgentError
+) -> None:
+    fleet = make(max_concurrent=5, max_failures=0)
+    a, b, c = (fleet.host(name) for name in "abc")
+    revision = fleet.change()
+    assert a.ask(revision) is None and b.ask(revision) is None
+    for host in (a, b):
+        host.gate.release(fleet.resource(), failure)
+    assert "halted" in str(c.ask(revision)), "the change may be the cause"
+    assert a.ask(revision) is None
+    a.done()
+    assert fleet.halt() is not None, "the failure of b still counts"
+    assert b.ask(revision) is None
+    b.done()
+    assert fleet.halt() is None and not fleet.client.get_prefix(fleet.paths.failures).kvs
+    assert c.ask(revision) is None
+    c.gate.release(fleet.resource(), failure)
+    halt_group(fleet.client, fleet.paths, by="an operator", reason="", now=0.0)
+    assert c.ask(revision) == "halted by an operator"
 
 
 def test_a_host_that_is_behind_does_not_try_a_failed_revision(make: Make) -> None:

@@ -632,7 +632,7 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
     "what a kill left is not taken up": ((Executor, "settle", lambda self, resource, defer=False: None),),
     "a failure is not tried again": (
-        (Pacer, "failed", lambda self, now, pending=False: setattr(self, "failures", 1)),
+        (Pacer, "failed", lambda self, now, **how: setattr(self, "failures", 1)),
     ),
 }
 
