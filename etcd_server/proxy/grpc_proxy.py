@@ -107,6 +107,7 @@ class _Proxy:
         self._transport = transport = Transport(
             METHODS,
             settings.max_request_bytes,
+            limit_flag="--max-send-bytes of the proxy",
             max_concurrent_streams=values["max-concurrent-streams"],
             keepalive_min_time_s=values["grpc-keepalive-min-time"],
             keepalive_interval_s=values["grpc-keepalive-interval"],

@@ -128,6 +128,8 @@ class Pages:
         for name, measure in METRICS.items():
             family = GaugeMetricFamily if measure.type == "gauge" else CounterMetricFamily
             yield family(name, measure.help, measure.value(self._relay, self._pool))
+        resets = self._transport.statistics()["streams_reset_total"]
+        yield CounterMetricFamily("etcdpy_streams_reset_total", "HTTP/2 streams reset with an error.", resets)
         labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"]
         handled = CounterMetricFamily("grpc_server_handled_total", "Calls that have ended.", labels=labels)
         for (path, code), total in self._transport.counts.handled.items():

@@ -79,6 +79,10 @@ FILE_FAILED: Final[int]
 #                 Connection; reason: one line, in which "it" is the client. At most 64 such events wait; the
 #                 counter `handshakes_refused_total` has all of them
 HANDSHAKE_REFUSED: Final[int]
+# (RESET, listener, peer, stream, reason)    the wire has reset this stream of HTTP/2 with an error; stream 0:
+#                 it has ended the connection with one. At most 64 such events wait; the counter
+#                 `streams_reset_total` has all streams
+RESET: Final[int]
 
 # --- operations of send -----------------------------------------------------------------------------------
 # (REPLY, id, message)               one message and status OK: the complete answer of a unary call
@@ -127,6 +131,7 @@ class Wire:
         metadata_keys: tuple[str, ...] = (),
         connection: Callable[[str, str, str | None], object] | None = None,
         max_message_bytes: int = 2_097_152,
+        size_advice: str = "",
         max_header_bytes: int = 16_384,
         max_concurrent_streams: int = 4096,
         max_inbox_bytes: int = 268_435_456,
@@ -143,7 +148,8 @@ class Wire:
         """`methods` maps each known gRPC path ("/package.Service/Method") to ONE or MANY. The wire itself
         answers calls of other paths: UNIMPLEMENTED, with grpc-go's text "unknown service S" or "unknown
         method M for service S". The body of a plain HTTP request may be twice `max_message_bytes` long,
-        because JSON encodes bytes as base64; longer ones are answered with 413.
+        because JSON encodes bytes as base64; longer ones are answered with 413 and a JSON object, whose
+        `message` names the limit and ends with `size_advice`.
 
         A request, a message or a frame must arrive completely within `header_timeout_s`, plus one second for
         each 16 KiB received. Incomplete requests and unsent answers are limited for each connection and for
@@ -184,6 +190,8 @@ class Wire:
         ca: bytes | None = None,
         crl: bytes | None = None,
         server_name: str | None = None,
+        allowed_common_names: list[str] = ...,
+        allowed_hostnames: list[str] = ...,
         min_version: str = "",
         max_version: str = "",
         cipher_suites: list[str] = ...,
@@ -194,7 +202,8 @@ class Wire:
     def listen(self, url: str, name: str, tls: str | None = None) -> str:
         """Open a listener on "http://host:port" (port 0 chooses one) or "unix:///path" / "unix://path", label
         its connections `name`, begin accepting, and return the bound address in the same form as given.
-        "https" and "unixs" need `tls`, the name of a configuration. Raises WireError with the operating
+        "https" and "unixs" need `tls`, the name of a configuration. If a listener of this name has the
+        address with the other scheme, it serves both from now on. Raises WireError with the operating
         system's reason."""
     def poll(self, timeout_s: float, max: int, defer: bool = False) -> list[tuple[Any, ...]]:
         """Wait for events, at most `timeout_s` and without the interpreter lock; return up to `max` events,
@@ -240,7 +249,8 @@ class Wire:
         """Counters since the start: connections_total, connections_open, streams_open (unanswered calls and
         requests), bytes_received_total (HTTP/2 bodies), bytes_sent_total (gRPC messages),
         goaways_sent_total, requests_refused_total (answered with an error by the wire itself),
-        connections_shed_total (closed because of memory limits), handshakes_refused_total, inbox_events."""
+        connections_shed_total (closed because of memory limits), handshakes_refused_total,
+        streams_reset_total, inbox_events."""
     def stop_accepting(self) -> None:
         """Close the listeners and send GOAWAY on each HTTP/2 connection. Open calls, links and files
         continue; new links are refused with status 503."""

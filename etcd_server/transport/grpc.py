@@ -43,6 +43,7 @@ from etcd_server.transport.guard import Guard, SparingLog
 from etcd_server.transport.metrics.calls import COUNTED_BY_SERVICES, Arrival, CallCounts
 from etcd_server.transport.peer.links import Links
 from etcd_server.transport.peer.snapshots import SnapshotFiles
+from etcd_server.transport.refusals import RefusalLog
 
 __all__ = ["Transport", "WireError"]
 
@@ -117,10 +118,16 @@ class Transport:
     """The client and peer ports of one member."""
 
     def __init__(
-        self, methods: Iterable[str], max_request_bytes: int, *, warning_s: float = inf, **limits: Any
+        self,
+        methods: Iterable[str],
+        max_request_bytes: int,
+        *,
+        warning_s: float = inf,
+        limit_flag: str = "--max-request-bytes of the server",
+        **limits: Any,
     ) -> None:
         """`methods`: the gRPC paths that the engine serves. `warning_s`: unary calls that take longer are
-        logged. `limits`: further arguments of `Wire`."""
+        logged. `limit_flag`: what sets `max_request_bytes`. `limits`: further arguments of `Wire`."""
         self._warning_s = warning_s
         self._slow_log = SparingLog()
         self._rpcs = {path: METHODS[path] for path in methods}
@@ -132,6 +139,7 @@ class Transport:
             metadata_keys=METADATA_KEYS,
             connection=partial(Connection, versions=self.versions),
             max_message_bytes=max_request_bytes + MESSAGE_OVERHEAD_BYTES,
+            size_advice=f"send less, or raise {limit_flag}",
             **limits,
         )
         self.keep_answers, self.revise_answers = self._wire.keep_answers, self._wire.revise_answers
@@ -139,7 +147,7 @@ class Transport:
         """These three are about the answers that the wire repeats itself."""
         self.guard = Guard()
         """Handles exceptions that fail one event or reply."""
-        self._refusal_log = SparingLog()
+        self._refusals = RefusalLog()
         self._open: dict[int, Arrival] = {}  # the calls and streams that have not ended
         self._counted: dict[
             int, str
@@ -310,11 +318,9 @@ class Transport:
                 elif kind in (_wire.LINK_UP, _wire.LINK_DOWN, _wire.LINK_ASKED):
                     self._take_link_event(kind, event, batch)
                 elif kind == _wire.HANDSHAKE_REFUSED:
-                    _, listener, peer, reason = event
-                    fields = {"remote-addr": peer, "error": reason}
-                    self._refusal_log.write(
-                        logging.WARNING, f"rejected connection on {listener} endpoint", fields
-                    )
+                    self._refusals.handshake(*event[1:])
+                elif kind == _wire.RESET:
+                    self._refusals.reset(*event[1:])
                 elif kind in _FILE_EVENTS:
                     self._take_file_event(kind, event)
                 else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import gzip
 import http.client
+import json
 import socket
 import threading
 import time
@@ -441,12 +442,16 @@ def test_http1_pipelined_requests_are_answered_in_order(served: Owner) -> None:
     assert second.endswith(b"\r\n\r\nb")
 
 
+TOO_LARGE = {"message": f"request body is larger than the limit of {2 * MAX_MESSAGE_BYTES} bytes"}
+
+
 @pytest.mark.parametrize("chunked", [False, True])
 def test_http1_body_beyond_the_limit_is_refused(served: Owner, chunked: bool) -> None:
     connection = http.client.HTTPConnection(served.target, timeout=WAIT_S)
     body = bytes(2 * MAX_MESSAGE_BYTES + 1)
     connection.request("POST", "/echo", iter([body]) if chunked else body, encode_chunked=chunked)
-    assert connection.getresponse().status == 413
+    response = connection.getresponse()
+    assert (response.status, json.loads(response.read())) == (413, TOO_LARGE)
     connection.close()
 
 
@@ -474,7 +479,7 @@ def test_plain_http_over_http2(served: Owner) -> None:
         gateway_like = bytes(19 * MAX_MESSAGE_BYTES // 10)
         assert client.finish(client.request(http_headers("POST", "/echo"), gateway_like)).data == gateway_like
         large = client.finish(client.request(http_headers("POST", "/echo"), bytes(2 * MAX_MESSAGE_BYTES + 1)))
-        assert large.headers[":status"] == "413"
+        assert (large.headers[":status"], json.loads(large.data)) == ("413", TOO_LARGE)
         assert client.call(ECHO, grpc_frame(b"on")).data == grpc_frame(b"on")
 
 

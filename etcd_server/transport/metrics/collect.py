@@ -21,11 +21,11 @@ from etcd_server.transport.metrics.histograms import (
     HistogramValue,
 )
 from etcd_server.transport.metrics.measurements import Measurements
+from etcd_server.transport.metrics.port_tables import AuthMetrics, RpcMetrics, TlsMetrics
 from etcd_server.transport.metrics.tables import (
     AbsentMetrics,
     ArchiveMetrics,
     AuditMetrics,
-    AuthMetrics,
     DiskMetrics,
     HealthMetrics,
     KeyMetrics,
@@ -35,9 +35,7 @@ from etcd_server.transport.metrics.tables import (
     MetricsSnapshot,
     RaftMetrics,
     RequestMetrics,
-    RpcMetrics,
     SnapshotMetrics,
-    TlsMetrics,
     V2Metrics,
     WatchMetrics,
 )
@@ -271,5 +269,6 @@ class Collector:
             rpc_durations=port.counts.handling() if self.is_extensive else {},
             stream_failures=port.counts.stream_failures(),
             client_requests=port.versions.totals(),
+            streams_reset=wire["streams_reset_total"],
             internal_errors={(what,): count for what, count in port.guard.caught_total.items()},
         )

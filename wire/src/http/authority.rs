@@ -1,155 +1,118 @@
-//! Rewrites the `:authority` of requests that `h2` would refuse. No option of `h2` (0.4) replaces this: its
-//! server parses the authority while it decodes a request and resets the stream on an error (hyperium/h2
+//! Removes from a header block each `:authority` that `h2` would refuse. No option of `h2` (0.4) replaces this:
+//! its server parses the authority while it decodes a request and resets the stream on an error (hyperium/h2
 //! issue 442; pull request 487 is not merged).
 //!
-//! gRPC clients use the path of a Unix socket as the authority: etcdctl sends `/run/etcd.sock`, grpcio
-//! `%2Frun%2Fetcd.sock`. With `--cluster`, etcdctl 3.4 sends the whole URL, `http://host:port`. Servers
-//! written in Go accept all of these. An authority may contain neither '/' nor '%' and at most one ':', so
-//! '/' and '%' are replaced by '-', and a ':' before a '/' by 'x'. Each replacement has as many bits in
-//! HPACK's Huffman code as the original (RFC 7541, appendix B). No length changes, so the dynamic tables of
-//! client and server stay consistent, and later references to the entry find the replaced name.
+//! Servers written in Go accept any value, and gRPC clients send many that are no part of a URL: the path of a
+//! Unix socket, `http://host:port`, `ipv4:host:port,host:port`, `#initially=[host:port]`, or an empty one.
+//! `h2` accepts a request without an authority.
 //!
-//! The first request of a connection decides: if its authority is valid, the filter is removed and later
-//! requests are not parsed.
+//! If the client has added a removed field to its dynamic table (RFC 7541, section 2.3.2), the table of `h2`
+//! lacks this entry. So later references to it are removed too, and those to older entries get a lower index.
+//! Sizes need not be followed: `h2` stores a part of what the client stores, so it evicts no entry earlier.
 
-use bytes::{Buf, BytesMut};
+use std::borrow::Cow;
 
-use crate::http::frames::PREFACE;
+use http::uri::Authority;
 
-const HEADER_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-const FLAG_PADDED: u8 = 0x8;
-const FLAG_PRIORITY: u8 = 0x20;
-/// The index of `:authority` in HPACK's static table.
+/// The index of `:authority` in the static table.
 const AUTHORITY: usize = 1;
-/// `h2` refuses larger frames.
-const MAX_FRAME_BYTES: usize = 16_384;
+/// The index of the newest entry of the dynamic table.
+const NEWEST: usize = 62;
 
-/// Buffers a HEADERS frame until it is complete; passes everything else at once.
-#[derive(Debug)]
-pub struct AuthorityFilter {
-    bytes: BytesMut,
-    /// How many of `bytes` may be passed on.
-    ready: usize,
-    /// Bytes still to be received that need no parsing.
-    skip: usize,
-    client: Client,
+/// What is known about the dynamic table of a client: a bit for each entry, the lowest for the newest. A table of
+/// 4,096 bytes has at most 128 entries.
+#[derive(Debug, Default)]
+pub struct Table {
+    /// The entries whose name is `:authority`.
+    authorities: u128,
+    /// Those of them that `h2` has not seen.
+    removed: u128,
 }
 
-/// What the first request has shown about the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Client {
-    /// No request yet.
-    Unknown,
-    /// Its requests are rewritten where necessary.
-    Repaired,
-    /// Its requests are valid and are not parsed.
-    Valid,
+/// What `h2` receives of one field.
+enum Verdict {
+    Keep,
+    Remove,
+    /// The field with another index, which has this many bits in the first byte; the old one has `index_bytes`.
+    Renumber {
+        index: usize,
+        prefix_bits: u32,
+        index_bytes: usize,
+    },
 }
 
-impl Default for AuthorityFilter {
-    fn default() -> Self {
-        AuthorityFilter { bytes: BytesMut::new(), ready: 0, skip: PREFACE.len(), client: Client::Unknown }
-    }
-}
-
-impl AuthorityFilter {
-    /// Adds bytes read from the socket.
-    pub fn put(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
-        while self.client != Client::Valid {
-            let passing = self.skip.min(self.bytes.len() - self.ready);
-            self.ready += passing;
-            self.skip -= passing;
-            let rest = &mut self.bytes[self.ready..];
-            let Some(header) = rest.first_chunk::<HEADER_BYTES>() else { return };
-            let [l0, l1, l2, kind, flags, ..] = *header;
-            let length = usize::from(l0) << 16 | usize::from(l1) << 8 | usize::from(l2);
-            let whole = HEADER_BYTES + length;
-            if kind != HEADERS || length > MAX_FRAME_BYTES {
-                self.skip = whole;
-            } else if rest.len() < whole {
-                return;
-            } else {
-                let repaired = repair_headers(&mut rest[HEADER_BYTES..whole], flags);
-                self.ready += whole;
-                if self.client == Client::Unknown {
-                    self.client = if repaired { Client::Repaired } else { Client::Valid };
-                }
+impl Table {
+    /// A complete header block as `h2` must receive it. From a malformed field on, the block is left for `h2` to
+    /// refuse.
+    pub fn filter<'a>(&mut self, block: &'a [u8]) -> Cow<'a, [u8]> {
+        let mut filtered = Vec::new();
+        let (mut copied, mut place) = (0, 0);
+        loop {
+            let begin = place;
+            let Some(verdict) = self.next_field(block, &mut place) else { break };
+            if matches!(verdict, Verdict::Keep) {
+                continue;
+            }
+            filtered.extend_from_slice(&block[copied..begin]);
+            copied = place;
+            if let Verdict::Renumber { index, prefix_bits, index_bytes } = verdict {
+                write_integer(&mut filtered, block[begin], prefix_bits, index);
+                copied = begin + index_bytes;
             }
         }
-        self.ready = self.bytes.len();
-    }
-
-    /// Passes at most `max` bytes on to `give`.
-    pub fn take(&mut self, max: usize, give: impl FnOnce(&[u8])) {
-        let count = self.ready.min(max);
-        give(&self.bytes[..count]);
-        self.bytes.advance(count);
-        self.ready -= count;
-    }
-
-    /// True if bytes can be taken.
-    pub fn is_ready(&self) -> bool {
-        self.ready > 0
-    }
-
-    /// True if the filter is empty and no longer needed.
-    pub fn is_over(&self) -> bool {
-        self.client == Client::Valid && self.bytes.is_empty()
-    }
-
-    /// True while an incomplete frame is buffered.
-    pub fn is_buffering(&self) -> bool {
-        self.bytes.len() > self.ready
-    }
-}
-
-/// Repairs the authority in the payload of a HEADERS frame; true if it was changed. Malformed payloads are
-/// left for `h2` to refuse.
-fn repair_headers(payload: &mut [u8], flags: u8) -> bool {
-    let mut place = 0;
-    if flags & FLAG_PADDED != 0 {
-        place += 1;
-    }
-    if flags & FLAG_PRIORITY != 0 {
-        place += 5;
-    }
-    while let Some(field) = next_field(payload, &mut place) {
-        if let Some((value, huffman)) = field {
-            let value = &mut payload[value];
-            return if huffman { repair_huffman(value) } else { repair_plain(value) };
+        if copied == 0 {
+            return Cow::Borrowed(block);
         }
+        filtered.extend_from_slice(&block[copied..]);
+        Cow::Owned(filtered)
     }
-    false
-}
 
-type Value = (std::ops::Range<usize>, bool);
-
-/// Parses one field of a header block (RFC 7541, section 6) and advances `place`. Returns the position of the
-/// value if the field is the authority.
-fn next_field(block: &[u8], place: &mut usize) -> Option<Option<Value>> {
-    let first = *block.get(*place)?;
-    let prefix_bits = match first {
-        0x80.. => {
-            integer(block, place, 7)?;
-            return Some(None);
+    /// Parses one field (RFC 7541, section 6) and advances `place`.
+    fn next_field(&mut self, block: &[u8], place: &mut usize) -> Option<Verdict> {
+        const INDEXED: u32 = 7;
+        const ADDED: u32 = 6;
+        const TABLE_SIZE: u32 = 5;
+        let begin = *place;
+        let prefix_bits = match *block.get(begin)? {
+            0x80.. => INDEXED,
+            0x40.. => ADDED,
+            0x20.. => TABLE_SIZE,
+            _ => 4,
+        };
+        let given = integer(block, place, prefix_bits)?;
+        if prefix_bits == TABLE_SIZE {
+            return Some(Verdict::Keep);
         }
-        0x40.. => 6,
-        0x20.. => {
-            integer(block, place, 5)?;
-            return Some(None);
+        let index_bytes = *place - begin;
+        let entry = match given.checked_sub(NEWEST) {
+            Some(age) => 1u128.checked_shl(u32::try_from(age).ok()?)?,
+            None => 0,
+        };
+        let names_removed = self.removed & entry != 0;
+        let newer_removed = (self.removed & entry.saturating_sub(1)).count_ones() as usize;
+        let index = if names_removed { AUTHORITY } else { given - newer_removed };
+        // The authority of the static table is empty.
+        let mut is_removed = names_removed || given == AUTHORITY;
+        if prefix_bits != INDEXED {
+            let is_authority = match given {
+                0 => string(block, place)?.is_authority_name(),
+                _ => given == AUTHORITY || self.authorities & entry != 0,
+            };
+            let value = string(block, place)?;
+            is_removed = is_authority && !value.is_valid_authority();
+            if prefix_bits == ADDED {
+                self.authorities = self.authorities << 1 | u128::from(is_authority);
+                self.removed = self.removed << 1 | u128::from(is_removed);
+            }
         }
-        _ => 4,
-    };
-    let name = integer(block, place, prefix_bits)?;
-    let mut is_authority = name == AUTHORITY;
-    if name == 0 {
-        let (name, _) = string(block, place)?;
-        is_authority = &block[name] == b":authority";
+        Some(if is_removed {
+            Verdict::Remove
+        } else if index == given {
+            Verdict::Keep
+        } else {
+            Verdict::Renumber { index, prefix_bits, index_bytes }
+        })
     }
-    let value = string(block, place)?;
-    Some(is_authority.then_some(value))
 }
 
 fn integer(block: &[u8], place: &mut usize, prefix_bits: u32) -> Option<usize> {
@@ -170,301 +133,136 @@ fn integer(block: &[u8], place: &mut usize, prefix_bits: u32) -> Option<usize> {
     None
 }
 
-fn string(block: &[u8], place: &mut usize) -> Option<Value> {
-    let huffman = block.get(*place)? & 0x80 != 0;
+/// Appends an integer, after the bits of `first` that precede its prefix.
+fn write_integer(block: &mut Vec<u8>, first: u8, prefix_bits: u32, value: usize) {
+    let mask = (1u8 << prefix_bits) - 1;
+    block.push(first & !mask | value.min(mask.into()) as u8);
+    if let Some(mut rest) = value.checked_sub(mask.into()) {
+        while rest >= 0x80 {
+            block.push(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        block.push(rest as u8);
+    }
+}
+
+/// A name or a value, as it was sent.
+enum Text<'a> {
+    Plain(&'a [u8]),
+    Huffman(&'a [u8]),
+}
+
+fn string<'a>(block: &'a [u8], place: &mut usize) -> Option<Text<'a>> {
+    let is_huffman = block.get(*place)? & 0x80 != 0;
     let length = integer(block, place, 7)?;
-    let begin = *place;
-    *place = begin.checked_add(length).filter(|end| *end <= block.len())?;
-    Some((begin..*place, huffman))
+    let bytes = block.get(*place..)?.get(..length)?;
+    *place += length;
+    Some(if is_huffman { Text::Huffman(bytes) } else { Text::Plain(bytes) })
 }
 
-fn repair_plain(value: &mut [u8]) -> bool {
-    let mut repaired = false;
-    for at in 0..value.len() {
-        if matches!(value[at], b'/' | b'%' | b' ' | b'=') {
-            if value[at] == b'/' && at > 0 && value[at - 1] == b':' {
-                value[at - 1] = b'x';
+impl Text<'_> {
+    /// A text has only one form in the Huffman code.
+    fn is_authority_name(&self) -> bool {
+        matches!(self, Text::Plain(b":authority") | Text::Huffman(b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f"))
+    }
+
+    fn is_valid_authority(&self) -> bool {
+        match self {
+            Text::Plain(text) => Authority::try_from(*text).is_ok(),
+            Text::Huffman(code) => decode(code).is_some_and(|text| Text::Plain(&text).is_valid_authority()),
+        }
+    }
+}
+
+/// The characters by the length of their Huffman code, in the order of the codes (RFC 7541, appendix B). No
+/// character with a longer code is valid in an authority.
+const BY_CODE_BITS: [&[u8]; 14] = [
+    b"",
+    b"",
+    b"",
+    b"",
+    b"",
+    b"012aceiost",
+    b" %-./3456789=A_bdfghlmnpru",
+    b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz",
+    b"&*,;XZ",
+    b"",
+    b"!\"()?",
+    b"'+|",
+    b"#>",
+    b"\0$@[]~",
+];
+
+/// Decodes a text; None if it has a rarer character. The code is canonical: the codes of one length are
+/// consecutive numbers, and follow those of the shorter lengths.
+fn decode(code: &[u8]) -> Option<Vec<u8>> {
+    let mut text = Vec::with_capacity(2 * code.len());
+    let (mut length, mut rank) = (0, 0);
+    for bit in code.iter().flat_map(|byte| (0..8).rev().map(move |shift| usize::from(byte >> shift & 1))) {
+        (length, rank) = (length + 1, 2 * rank + bit);
+        let characters = BY_CODE_BITS.get(length)?;
+        match characters.get(rank) {
+            Some(character) => {
+                text.push(*character);
+                (length, rank) = (0, 0);
             }
-            value[at] = b'-';
-            repaired = true;
+            None => rank -= characters.len(),
         }
     }
-    repaired
-}
-
-/// The Huffman code is canonical, and the characters of usual paths and URLs have codes of five to eight
-/// bits, so the first bits determine the length of a code. The replaced characters have six bits, like '-';
-/// ':' has seven, like 'x'.
-fn repair_huffman(value: &mut [u8]) -> bool {
-    const DASH: u16 = 0x16;
-    const SLASH: u16 = 0x18;
-    const REPLACED: [u16; 4] = [0x14, 0x15, SLASH, 0x20]; // ' ', '%', '/', '='
-    const COLON: u16 = 0x5c;
-    const X: u16 = 0x79;
-    let bits = value.len() * 8;
-    let mut at = 0;
-    let mut repaired = false;
-    let mut after_colon = false;
-    while bits - at >= 5 {
-        let window = window_of(value, at);
-        let length = match window {
-            0..0x50 => 5,
-            0x50..0xb8 => 6,
-            0xb8..0xf8 => 7,
-            0xf8..0xfe => 8,
-            // A rarer character, or the padding.
-            _ => break,
-        };
-        let next = at + length;
-        if next > bits {
-            break;
-        }
-        let code = window >> (8 - length);
-        if length == 6 && REPLACED.contains(&code) {
-            if after_colon && code == SLASH {
-                write_bits(value, at - 7, 7, X);
-            }
-            write_bits(value, at, 6, DASH);
-            repaired = true;
-        }
-        after_colon = length == 7 && code == COLON;
-        at = next;
-    }
-    repaired
-}
-
-/// Overwrites `count` bits, starting at bit `at`, with the lower bits of `code`.
-fn write_bits(value: &mut [u8], at: usize, count: usize, code: u16) {
-    for bit in 0..count {
-        let mask = 0x80 >> ((at + bit) % 8);
-        let byte = &mut value[(at + bit) / 8];
-        *byte = if code >> (count - 1 - bit) & 1 == 1 { *byte | mask } else { *byte & !mask };
-    }
-}
-
-/// Eight bits, starting at bit `at`; padded with ones, as at the end of an HPACK string.
-fn window_of(value: &[u8], at: usize) -> u16 {
-    let two = u16::from_be_bytes([value[at / 8], value.get(at / 8 + 1).copied().unwrap_or(0xff)]);
-    (two >> (8 - at % 8)) & 0xff
+    // What is left is padding, which `h2` checks.
+    Some(text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
-        let mut bytes = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-        bytes.extend([kind, flags, 0, 0, 0, 1]);
-        bytes.extend(payload);
-        bytes
-    }
-
-    /// A header block: ":method: POST", ":path: /a/b", then the authority in one of HPACK's representations.
-    fn block(authority: &[u8]) -> Vec<u8> {
-        let mut block = b"\x83\x44\x04/a/b".to_vec();
-        block.extend(authority);
-        block.extend(b"\x00\x01x\x03/%/");
-        block
-    }
-
-    fn filtered(bytes: &[u8], cut: usize) -> Vec<u8> {
-        let mut filter = AuthorityFilter::default();
-        let mut out = Vec::new();
-        for chunk in bytes.chunks(cut) {
-            filter.put(chunk);
-            while filter.is_ready() {
-                filter.take(7, |bytes| out.extend_from_slice(bytes));
-            }
-        }
-        out
+    #[test]
+    fn the_example_of_the_specification_is_decoded() {
+        let code = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+        assert_eq!(decode(code).unwrap(), b"www.example.com");
+        assert_eq!(decode(b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f").unwrap(), b":authority");
+        assert_eq!(decode(b"\xff\xfe"), None);
     }
 
     #[test]
-    fn only_the_authority_is_changed_however_bytes_are_split() {
-        let conversation = |authority: &[u8]| {
-            let mut bytes = PREFACE.to_vec();
-            bytes.extend(frame(4, 0, b"\x01\x01/run"));
-            bytes.extend(frame(HEADERS, 4, &block(authority)));
-            bytes.extend(frame(0, 1, b"\x01\x04/run"));
-            bytes
-        };
-        for (authority, repaired) in [
-            (&b"\x41\x06/run/x"[..], &b"\x41\x06-run-x"[..]),
-            (b"\x01\x06%2Frun", b"\x01\x06-2Frun"),
-            (b"\x11\x04a.=b", b"\x11\x04a.-b"),
-            (b"\x00\x0a:authority\x02/a", b"\x00\x0a:authority\x02-a"),
-            (b"\x41\x0ahttp://a:1", b"\x41\x0ahttpx--a:1"),
-            (b"\x41\x0chttp://[::1]", b"\x41\x0chttpx--[::1]"),
-            (b"\x41\x02:a", b"\x41\x02:a"),
-            (b"\x41\x0elocalhost:2379", b"\x41\x0elocalhost:2379"),
+    fn integers_are_read_as_they_were_written() {
+        for prefix_bits in [4, 6, 7] {
+            for value in 0..400 {
+                let mut block = Vec::new();
+                write_integer(&mut block, 0x80, prefix_bits, value);
+                let mut place = 0;
+                assert_eq!(integer(&block, &mut place, prefix_bits), Some(value));
+                assert_eq!((place, block[0] >> prefix_bits), (block.len(), 0x80 >> prefix_bits));
+            }
+        }
+    }
+
+    #[test]
+    fn references_follow_the_removed_entries() {
+        let mut table = Table::default();
+        for (block, filtered) in [
+            // Entries: x, then an authority that is a path.
+            (&b"\x40\x01x\x01/\x41\x02/a\x83"[..], &b"\x40\x01x\x01/\x83"[..]),
+            // Both by their index, and the empty authority of the static table.
+            (b"\xbe\xbf\x81", b"\xbe"),
+            // Their names with other values.
+            (b"\x0f\x2f\x01a\x0f\x30\x01/", b"\x01\x01a\x0f\x2f\x01/"),
+            // A valid authority stays. A reference to its name is an authority, too.
+            (b"\x41\x01a\x7e\x00\xbf\xc1", b"\x41\x01a\xbe\xbf"),
         ] {
-            let bytes = conversation(authority);
-            for cut in 1..bytes.len() {
-                assert_eq!(filtered(&bytes, cut), conversation(repaired), "cut at {cut}");
-            }
+            assert_eq!(table.filter(block), filtered);
         }
     }
 
     #[test]
-    fn huffman_strings_keep_their_length() {
-        // "/tmp/w.sock" and "-tmp-w.sock", as the Huffman code of RFC 7541 has them.
-        let encode = |text: &str| {
-            let mut bits = String::new();
-            for character in text.chars() {
-                bits.push_str(match character {
-                    '/' => "011000",
-                    '-' => "010110",
-                    't' => "01001",
-                    'm' => "101001",
-                    'p' => "101011",
-                    'w' => "1111000",
-                    '.' => "010111",
-                    's' => "01000",
-                    'o' => "00111",
-                    'c' => "00100",
-                    'k' => "1110101",
-                    'h' => "100111",
-                    'x' => "1111001",
-                    ':' => "1011100",
-                    '1' => "00001",
-                    _ => unreachable!(),
-                });
-            }
-            while !bits.len().is_multiple_of(8) {
-                bits.push('1');
-            }
-            let bytes = bits.as_bytes().chunks(8);
-            bytes
-                .map(|byte| u8::from_str_radix(std::str::from_utf8(byte).unwrap(), 2).unwrap())
-                .collect::<Vec<u8>>()
-        };
-        for (path, repaired) in [
-            ("/tmp/w.sock", "-tmp-w.sock"),
-            ("sock", "sock"),
-            ("w/", "w-"),
-            ("//", "--"),
-            ("http://co:11", "httpx--co:11"),
-            (":/", "x-"),
-            (":t/", ":t-"),
-            ("co:1", "co:1"),
-        ] {
-            let mut value = encode(path);
-            assert_eq!(repair_huffman(&mut value), path != repaired);
-            assert_eq!(value, encode(repaired), "{path}");
+    fn arbitrary_bytes_do_not_panic_or_grow() {
+        let mut table = Table::default();
+        let mut state = 1u64;
+        for _ in 0..100_000 {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let block = [&b"\x41\x00"[..(state >> 63) as usize * 2], &state.to_le_bytes()[2..]].concat();
+            assert!(table.filter(&block).len() <= block.len());
         }
-    }
-
-    #[test]
-    fn arbitrary_bytes_do_not_panic() {
-        for first in 0..=255u8 {
-            for second in [0, 1, 0x7f, 0x80, 0xff] {
-                let mut payload = [first, second, 0xff, 0x81, 0x41, first, second, 0x7f];
-                repair_headers(&mut payload, first & 0x28);
-                repair_huffman(&mut [first, second, first]);
-            }
-        }
-    }
-
-    /// What etcdctl 3.4.23 sends for `endpoint status --cluster` to a member whose URL is "http://127.0.0.1:16311": its
-    /// preface, its settings, a request and an empty message.
-    const ETCDCTL: &str = concat!(
-        "505249202a20485454502f322e300d0a0d0a534d0d0a0d0a000000040000000000000000040100000000",
-        "0000770104000000018386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f",
-        "41909d29aee30c044eae05c0b86e05c6421f5f8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2ca",
-        "ecff40027465864d833505b11f40899acac8b24d494f6a7f860befbed36edb408d25062d495875996ee5",
-        "b1063d5f03332e340000050001000000010000000000",
-    );
-    /// "http://127.0.0.1:16311" in Huffman's code, and "httpx--127.0.0.1:16311".
-    const URL: &str = "9d29aee30c044eae05c0b86e05c6421f";
-    const REPAIRED_URL: &str = "9d29afcacb044eae05c0b86e05c6421f";
-
-    fn unhex(text: &str) -> Vec<u8> {
-        let pairs = text.as_bytes().chunks(2);
-        pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
-    }
-
-    #[test]
-    fn a_captured_request_of_etcdctl_is_repaired() {
-        let captured = unhex(ETCDCTL);
-        let repaired = unhex(&ETCDCTL.replace(URL, REPAIRED_URL));
-        assert_ne!(captured, repaired);
-        for cut in 1..captured.len() {
-            assert_eq!(filtered(&captured, cut), repaired, "cut at {cut}");
-        }
-    }
-
-    /// The authorities of the first requests that `h2` accepts, or the reason for an error.
-    fn seen_by_h2(conversation: &[u8], requests: usize) -> Vec<Result<String, Option<h2::Reason>>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(async {
-            let (mut client, server) = tokio::io::duplex(1 << 16);
-            tokio::io::AsyncWriteExt::write_all(&mut client, conversation).await.unwrap();
-            let mut connection = h2::server::handshake(server).await.unwrap();
-            let mut seen = Vec::new();
-            for _ in 0..requests {
-                let request = connection.accept().await.unwrap();
-                let authority = request.map(|(request, _)| request.uri().authority().unwrap().to_string());
-                seen.push(authority.map_err(|error| error.reason()));
-            }
-            seen
-        })
-    }
-
-    #[test]
-    fn h2_accepts_repaired_requests_and_the_dynamic_table_stays_consistent() {
-        // The second request names its authority by the entry that the first has made (after which came five of its
-        // nine fields, so index 62 + 5); the third spells it out again, and the fourth names that.
-        let mut conversation = unhex(ETCDCTL);
-        let mut add = |stream: u8, block: &[u8]| {
-            let mut bytes = frame(HEADERS, 5, block);
-            bytes[8] = stream;
-            conversation.extend(bytes);
-        };
-        let spelt_out = [b"\x41\x90", &unhex(URL)[..]].concat();
-        add(3, &[b"\x83\x86\x84", &[0x80 | 67][..]].concat());
-        add(5, &[b"\x83\x86\x84", &spelt_out[..]].concat());
-        add(7, b"\x83\x86\x84\xbe");
-        let name = Ok("httpx--127.0.0.1:16311".to_owned());
-        let seen = seen_by_h2(&filtered(&conversation, 50), 4);
-        assert_eq!(seen, [name.clone(), name.clone(), name.clone(), name]);
-    }
-
-    #[test]
-    fn a_valid_first_request_removes_the_filter() {
-        let mut filter = AuthorityFilter::default();
-        filter.put(PREFACE);
-        filter.put(&frame(4, 0, b""));
-        assert!(!filter.is_over());
-        let mut valid = frame(HEADERS, 4, &block(b"\x41\x01a"));
-        valid.extend(frame(HEADERS, 4, &block(b"\x41\x01/")));
-        // The beginning of a further frame is not buffered any more.
-        valid.extend(&frame(HEADERS, 4, &block(b"\x41\x01/"))[..12]);
-        filter.put(&valid);
-        assert!(filter.is_ready() && !filter.is_buffering());
-        let mut passed = Vec::new();
-        filter.take(usize::MAX, |bytes| passed.extend_from_slice(bytes));
-        assert_eq!(passed[PREFACE.len() + HEADER_BYTES..], valid);
-        assert!(filter.is_over());
-    }
-
-    #[test]
-    fn a_repaired_client_is_filtered_to_the_end() {
-        let request = frame(HEADERS, 4, &block(b"\x41\x01/"));
-        let valid = frame(HEADERS, 4, &block(b"\x41\x01a"));
-        let bytes = [PREFACE, &request[..], &valid[..], &request[..]].concat();
-        let repaired = frame(HEADERS, 4, &block(b"\x41\x01-"));
-        let expected = [PREFACE, &repaired[..], &valid[..], &repaired[..]].concat();
-        for cut in 1..bytes.len() {
-            assert_eq!(filtered(&bytes, cut), expected, "cut at {cut}");
-        }
-    }
-
-    #[test]
-    fn an_incomplete_frame_is_reported() {
-        let mut filter = AuthorityFilter::default();
-        filter.put(PREFACE);
-        assert!(!filter.is_buffering());
-        filter.put(&frame(HEADERS, 4, b"\x83\x86")[..10]);
-        assert!(filter.is_buffering());
     }
 }

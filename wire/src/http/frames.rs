@@ -2,17 +2,19 @@
 //!
 //! `h2` wakes one task for a whole connection, does not say which streams received something, and has no hook
 //! for PING. The scanner lists the streams that received a frame, so that only those are polled; it counts
-//! pings, to limit them; and it knows whether a header block is incomplete, to time it out. Validation is
-//! left to `h2`.
+//! pings, to limit them. Validation is left to `h2`, which does not report the streams that it resets: the
+//! scanner of sent frames finds them.
 
 use crate::peers::handshake::REQUESTS;
 
 /// The connection preface of HTTP/2 (RFC 9113, section 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-const HEADER_BYTES: usize = 9;
+/// The size of a frame's header.
+pub const HEADER_BYTES: usize = 9;
 
-mod kind {
+/// The types of frames.
+pub mod kind {
     pub const DATA: u8 = 0;
     pub const HEADERS: u8 = 1;
     pub const RST_STREAM: u8 = 3;
@@ -22,7 +24,8 @@ mod kind {
 }
 
 const FLAG_ACK: u8 = 0x1;
-const FLAG_END_HEADERS: u8 = 0x4;
+/// The frame is the last one of its header block.
+pub const FLAG_END_HEADERS: u8 = 0x4;
 
 /// Frames seen since the last call of `Pipe::take_activity`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,11 +44,8 @@ pub struct FrameScanner {
     /// Remaining bytes of the current payload, or of the preface.
     skip: usize,
     newest_stream: u32,
-    /// The current frame ends a header block.
-    ends_headers: bool,
     /// The existing stream that the current frame belongs to.
     touches: Option<u32>,
-    in_headers: bool,
     pub seen: SeenFrames,
 }
 
@@ -56,9 +56,7 @@ impl Default for FrameScanner {
             have: 0,
             skip: PREFACE.len(),
             newest_stream: 0,
-            ends_headers: false,
             touches: None,
-            in_headers: false,
             seen: SeenFrames::default(),
         }
     }
@@ -87,11 +85,6 @@ impl FrameScanner {
         }
     }
 
-    /// True while a header block is incomplete.
-    pub fn in_headers(&self) -> bool {
-        self.in_headers
-    }
-
     /// The highest stream number that the client has used.
     pub fn newest_stream(&self) -> u32 {
         self.newest_stream
@@ -101,9 +94,6 @@ impl FrameScanner {
     fn end_frame(&mut self) {
         if self.skip > 0 {
             return;
-        }
-        if std::mem::take(&mut self.ends_headers) {
-            self.in_headers = false;
         }
         if let Some(stream) = self.touches.take()
             && self.seen.streams.last() != Some(&stream)
@@ -118,8 +108,6 @@ impl FrameScanner {
         let stream = u32::from_be_bytes([s0, s1, s2, s3]) & 0x7fff_ffff;
         match kind {
             kind::HEADERS | kind::CONTINUATION => {
-                self.in_headers = true;
-                self.ends_headers = flags & FLAG_END_HEADERS != 0;
                 if stream > self.newest_stream {
                     self.newest_stream = stream;
                 } else {
@@ -159,7 +147,7 @@ pub enum Protocol {
 }
 
 /// The first bytes of a TLS connection: the type of the record, and its version.
-const TLS_HANDSHAKE: &[u8] = &[22, 3];
+pub const TLS_HANDSHAKE: &[u8] = &[22, 3];
 
 /// Detects HTTP/2 by its preface and other members by their request line. Everything else is handled as
 /// HTTP/1.1.
@@ -179,13 +167,16 @@ pub fn protocol_of(first: &[u8]) -> Protocol {
     Protocol::Http1
 }
 
-/// Scans sent bytes, to detect headers and data.
+/// Scans sent bytes, to detect headers, data and resets.
 #[derive(Default)]
 pub struct SentScanner {
-    header: [u8; HEADER_BYTES],
+    /// The header of the current frame; for RST_STREAM also its payload.
+    header: [u8; HEADER_BYTES + 4],
     have: usize,
     skip: usize,
     payload: bool,
+    /// Streams that were reset, with the error code. NO_ERROR is left out: it follows a complete answer.
+    pub resets: Vec<(u32, u32)>,
 }
 
 impl SentScanner {
@@ -195,13 +186,19 @@ impl SentScanner {
             let skipped = self.skip.min(bytes.len());
             self.skip -= skipped;
             bytes = &bytes[skipped..];
-            let step = (HEADER_BYTES - self.have).min(bytes.len());
+            let wanted = if self.have < HEADER_BYTES { HEADER_BYTES } else { self.header.len() };
+            let step = (wanted - self.have).min(bytes.len());
             self.header[self.have..self.have + step].copy_from_slice(&bytes[..step]);
             self.have += step;
             bytes = &bytes[step..];
-            if self.have == HEADER_BYTES {
+            let [l0, l1, l2, kind, _, s0, s1, s2, s3, code @ ..] = self.header;
+            if self.have == self.header.len() {
                 self.have = 0;
-                let [l0, l1, l2, kind, ..] = self.header;
+                if code != [0; 4] {
+                    self.resets.push((u32::from_be_bytes([s0, s1, s2, s3]), u32::from_be_bytes(code)));
+                }
+            } else if self.have == HEADER_BYTES && kind != kind::RST_STREAM {
+                self.have = 0;
                 self.skip = usize::from(l0) << 16 | usize::from(l1) << 8 | usize::from(l2);
                 self.payload |= matches!(kind, kind::HEADERS | kind::CONTINUATION | kind::DATA);
             }
@@ -248,7 +245,6 @@ mod tests {
             let mut scanner = FrameScanner::default();
             bytes.chunks(size).for_each(|chunk| scanner.scan(chunk));
             assert_eq!(scanner.seen, SeenFrames { streams: vec![1, 3], pings: 1 }, "cut at {size}");
-            assert!(!scanner.in_headers());
             assert_eq!(scanner.newest_stream(), 3);
         }
     }
@@ -267,21 +263,14 @@ mod tests {
     }
 
     #[test]
-    fn a_header_block_is_incomplete_until_its_last_byte() {
-        let mut scanner = FrameScanner::default();
-        scanner.scan(PREFACE);
-        let headers = frame(kind::HEADERS, 0, 1, b"abc");
-        scanner.scan(&headers[..HEADER_BYTES]);
-        assert!(scanner.in_headers());
-        scanner.scan(&headers[HEADER_BYTES..]);
-        assert!(scanner.in_headers());
-        let continuation = frame(kind::CONTINUATION, FLAG_END_HEADERS, 1, b"de");
-        scanner.scan(&continuation[..HEADER_BYTES + 1]);
-        assert!(scanner.in_headers());
-        scanner.scan(&continuation[HEADER_BYTES + 1..]);
-        assert!(!scanner.in_headers());
-        scanner.scan(&frame(kind::HEADERS, FLAG_END_HEADERS, 3, b""));
-        assert!(!scanner.in_headers());
+    fn resets_with_an_error_are_found_however_bytes_are_split() {
+        let reset = |stream, code| frame(kind::RST_STREAM, 0, stream, &[0, 0, 0, code]);
+        let sent = [reset(1, 7), frame(kind::DATA, 0, 3, &reset(3, 1)), reset(3, 0), reset(5, 1)].concat();
+        for size in 1..=sent.len() {
+            let mut scanner = SentScanner::default();
+            sent.chunks(size).for_each(|chunk| scanner.scan(chunk));
+            assert_eq!(scanner.resets, [(1, 7), (5, 1)], "cut at {size}");
+        }
     }
 
     #[test]

@@ -353,12 +353,8 @@ impl Streams {
             Role::Http { body, .. } => {
                 if body.len() + data.len() > settings.max_http_body_bytes() {
                     self.refused();
-                    stream.answer_http(
-                        StatusCode::PAYLOAD_TOO_LARGE,
-                        HeaderMap::new(),
-                        Bytes::new(),
-                        &self.unsent,
-                    );
+                    let (headers, text) = settings.body_too_large();
+                    stream.answer_http(StatusCode::PAYLOAD_TOO_LARGE, headers, text, &self.unsent);
                     self.needs_drive = true;
                     return StreamState::Closed;
                 }

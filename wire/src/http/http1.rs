@@ -338,9 +338,12 @@ async fn exchange(
     let refuse = |status| {
         Counters::add(&exchanges.shared.counters.requests_refused_total, 1);
         exchanges.set_stage(Stage::Idle);
-        let mut headers = HeaderMap::new();
+        let (mut headers, text) = match status {
+            StatusCode::PAYLOAD_TOO_LARGE => exchanges.shared.settings.body_too_large(),
+            _ => Default::default(),
+        };
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
-        respond(status, headers, Outgoing::Whole(None))
+        respond(status, headers, Outgoing::Whole((!text.is_empty()).then(|| exchanges.payload(text))))
     };
     let head = match head {
         Ok(head) => head,

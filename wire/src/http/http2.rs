@@ -19,11 +19,14 @@ use crate::http::frames;
 use crate::http::h2_streams::Streams;
 use crate::hub::command::Command;
 use crate::hub::counters::Counters;
-use crate::hub::event::Origin;
+use crate::hub::event::{Event, Origin};
 use crate::hub::registry::{Mailbox, Phase};
 use crate::hub::shared::SharedRef;
 use crate::net::limits::{Payload, PingPolicy};
 use crate::net::pipe::{Pipe, PipeEnd};
+
+/// Events of resets that may wait for Python.
+const MAX_RESET_EVENTS: usize = 64;
 
 enum Stage {
     Handshaking(Box<Handshake<PipeEnd, Payload>>),
@@ -34,6 +37,7 @@ enum Stage {
 pub struct Http2 {
     shared: SharedRef,
     pipe: Arc<Pipe>,
+    origin: Arc<Origin>,
     mailbox: Arc<Mailbox>,
     stage: Stage,
     streams: Streams,
@@ -73,7 +77,7 @@ impl Http2 {
         let timer_at = now + settings.header_timeout;
         Http2 {
             ping_policy: PingPolicy::new(settings.keepalive_min_time),
-            streams: Streams::new(Arc::clone(&shared), origin, number, Arc::clone(&mailbox)),
+            streams: Streams::new(Arc::clone(&shared), Arc::clone(&origin), number, Arc::clone(&mailbox)),
             stage: Stage::Handshaking(Box::new(handshake)),
             commands: Vec::new(),
             touched: Vec::new(),
@@ -86,6 +90,7 @@ impl Http2 {
             timer_at,
             shared,
             pipe,
+            origin,
             mailbox,
         }
     }
@@ -157,6 +162,7 @@ impl Http2 {
                 Poll::Ready(Some(Err(error))) => {
                     if error.is_go_away() && error.is_library() {
                         Counters::add(&self.shared.counters.goaways_sent_total, 1);
+                        self.report_end(error.reason().unwrap_or(Reason::PROTOCOL_ERROR), b"");
                     }
                     return Poll::Ready(());
                 }
@@ -164,6 +170,7 @@ impl Http2 {
             }
         }
         let activity = self.pipe.take_activity(&mut self.touched);
+        self.count_resets(activity.resets);
         let mut touched = std::mem::take(&mut self.touched);
         for stream in touched.drain(..) {
             self.streams.touch(stream);
@@ -204,7 +211,32 @@ impl Http2 {
             None => connection.graceful_shutdown(),
             Some((reason, debug)) => {
                 self.pipe.append(|newest| frames::goaway(newest, reason.into(), debug));
+                self.report_end(reason, debug);
             }
+        }
+    }
+
+    fn count_resets(&self, resets: Vec<(u32, u32)>) {
+        for (stream, code) in resets {
+            Counters::add(&self.shared.counters.streams_reset_total, 1);
+            self.report(stream, || format!("{0:?}: {0}", Reason::from(code)));
+        }
+    }
+
+    /// Reports a GOAWAY that ends all streams because of an error.
+    fn report_end(&self, reason: Reason, debug: &[u8]) {
+        if reason != Reason::NO_ERROR {
+            let detail =
+                if debug.is_empty() { reason.description().into() } else { String::from_utf8_lossy(debug) };
+            self.report(0, || format!("{reason:?}: {detail}"));
+        }
+    }
+
+    /// The counters are complete; the events are for the log, which has a limit of its own.
+    fn report(&self, stream: u32, reason: impl FnOnce() -> String) {
+        if Arc::strong_count(&self.shared.waiting_resets) <= MAX_RESET_EVENTS {
+            let (origin, waiting) = (Arc::clone(&self.origin), Arc::clone(&self.shared.waiting_resets));
+            self.shared.inbox.push_all(&mut vec![Event::Reset { origin, stream, reason: reason(), waiting }]);
         }
     }
 
@@ -267,6 +299,7 @@ impl Future for Http2 {
 
 impl Drop for Http2 {
     fn drop(&mut self) {
+        self.count_resets(self.pipe.take_activity(&mut Vec::new()).resets);
         self.streams.end();
     }
 }

@@ -5,6 +5,7 @@ pub mod frames;
 pub mod grpc;
 pub mod h2_streams;
 pub mod head;
+pub mod header_blocks;
 pub mod http1;
 pub mod http2;
 pub mod stream;

@@ -11,6 +11,7 @@ pub struct Counters {
     pub bytes_received_total: AtomicU64,
     pub bytes_sent_total: AtomicU64,
     pub requests_refused_total: AtomicU64,
+    pub streams_reset_total: AtomicU64,
     pub goaways_sent_total: AtomicU64,
     pub connections_shed_total: AtomicU64,
     pub handshakes_refused_total: AtomicU64,

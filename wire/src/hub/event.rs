@@ -75,6 +75,14 @@ pub enum Event {
         /// Held until Python has taken the event.
         waiting: Arc<()>,
     },
+    /// `stream` 0: all streams of the connection.
+    Reset {
+        origin: Arc<Origin>,
+        stream: u32,
+        reason: String,
+        /// Held until Python has taken the event.
+        waiting: Arc<()>,
+    },
     Paused {
         id: u64,
     },

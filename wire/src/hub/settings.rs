@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+
 /// Limits and timeouts, documented at `Wire.__init__`.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub max_message_bytes: usize,
+    pub size_advice: String,
     pub max_header_bytes: u32,
     pub max_concurrent_streams: u32,
     pub max_inbox_bytes: usize,
@@ -36,6 +40,15 @@ impl Settings {
     /// the size, plus field names.
     pub fn max_http_body_bytes(&self) -> usize {
         2 * self.max_message_bytes
+    }
+
+    /// The headers and the body of the answer to a request beyond [`Self::max_http_body_bytes`].
+    pub fn body_too_large(&self) -> (HeaderMap, Bytes) {
+        let (limit, advice) = (self.max_http_body_bytes(), &self.size_advice);
+        let separator = if advice.is_empty() { "" } else { ": " };
+        let text = format!("request body is larger than the limit of {limit} bytes{separator}{advice}");
+        let json = HeaderValue::from_static("application/json");
+        (HeaderMap::from_iter([(CONTENT_TYPE, json)]), format!("{{\"message\":{text:?}}}\n").into())
     }
 
     /// Limit of incomplete requests of one connection.
@@ -77,6 +90,7 @@ impl Settings {
     pub fn for_tests() -> Self {
         Settings {
             max_message_bytes: 2 << 20,
+            size_advice: String::new(),
             max_header_bytes: 16_384,
             max_concurrent_streams: 4096,
             max_inbox_bytes: 256 << 20,

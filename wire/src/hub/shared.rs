@@ -28,6 +28,8 @@ pub struct Shared {
     pub peers: Peers,
     pub tls: Configs,
     pub handshakes: Handshakes,
+    /// Shared by the events of resets that wait for Python, so that they can be counted.
+    pub waiting_resets: Arc<()>,
 }
 
 impl Shared {

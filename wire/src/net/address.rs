@@ -21,6 +21,7 @@ impl Endpoint {
     pub fn parse(url: &str) -> Result<Self, String> {
         let expected = || format!("{url:?}: expected http(s)://host:port, unix(s):///path or unix(s)://path");
         let (scheme, rest) = url.split_once("://").ok_or_else(expected)?;
+        let scheme = &*scheme.to_ascii_lowercase();
         let address = match scheme {
             "unix" | "unixs" if rest.is_empty() => {
                 return Err(format!("{url:?}: a path was expected after {scheme}://"));
@@ -78,6 +79,7 @@ mod tests {
             let endpoint = Endpoint { address, is_tls };
             assert_eq!((endpoint.url().as_str(), Endpoint::parse(url)), (url, Ok(endpoint)));
         }
+        assert_eq!(Endpoint::parse("HTTPS://a:1").unwrap().url(), "https://a:1");
         assert_eq!(Endpoint::parse("http://localhost:0/").unwrap().address, tcp("localhost", 0));
     }
 

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener as StdTcpListener, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener as StdUnixListener, UnixStream as StdUnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
-use crate::http::frames::{Protocol, protocol_of};
+use crate::http::frames::{Protocol, TLS_HANDSHAKE, protocol_of};
 use crate::http::http1::Http1;
 use crate::http::http2::Http2;
 use crate::hub::counters::Counters;
@@ -32,6 +32,31 @@ const BACKLOG: u32 = 4096;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a connection that this side closes waits for the peer to close it too.
 const LINGER: Duration = Duration::from_secs(3);
+
+/// Whether a listener serves connections with TLS, without it, or both.
+#[derive(Default)]
+pub struct Schemes {
+    /// The name of the configuration.
+    tls: OnceLock<Arc<str>>,
+    has_plain: AtomicBool,
+}
+
+impl Schemes {
+    /// Serves TLS with this configuration, or connections without TLS, from now on. False if it does already.
+    pub fn add(&self, tls: Option<Arc<str>>) -> bool {
+        match tls {
+            Some(tls) => self.tls.set(tls).is_ok(),
+            None => !self.has_plain.swap(true, Ordering::Relaxed),
+        }
+    }
+
+    /// The TLS configuration for a new connection; None if it is served without TLS.
+    async fn choose(&self, socket: &Socket) -> Option<&str> {
+        let tls = self.tls.get()?;
+        let is_tls = !self.has_plain.load(Ordering::Relaxed) || socket.peek().await == Some(TLS_HANDSHAKE[0]);
+        is_tls.then_some(tls)
+    }
+}
 
 /// A listening socket.
 pub enum Listener {
@@ -82,13 +107,13 @@ impl Listener {
         }
     }
 
-    /// Accepts connections until the task is aborted. Each connection has a task of its own. `tls` names the
-    /// configuration for TLS.
-    pub async fn run(self, shared: SharedRef, name: Arc<str>, tls: Option<Arc<str>>) {
+    /// Accepts connections until the task is aborted. Each connection has a task of its own.
+    pub async fn run(self, shared: SharedRef, name: Arc<str>, schemes: Arc<Schemes>) {
         loop {
             match self.accept().await {
                 Ok((socket, peer)) => {
-                    tokio::spawn(serve(Arc::clone(&shared), socket, Arc::clone(&name), tls.clone(), peer));
+                    let (name, schemes) = (Arc::clone(&name), Arc::clone(&schemes));
+                    tokio::spawn(serve(Arc::clone(&shared), socket, name, schemes, peer));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
             }
@@ -134,7 +159,7 @@ async fn serve(
     shared: SharedRef,
     mut socket: Socket,
     listener: Arc<str>,
-    tls: Option<Arc<str>>,
+    schemes: Arc<Schemes>,
     peer: String,
 ) {
     let counters = &shared.counters;
@@ -142,7 +167,10 @@ async fn serve(
     counters.connections_open.fetch_add(1, Ordering::Relaxed);
     let open_connection = OpenConnection { shared: Arc::clone(&shared) };
     let mut common_name = None;
-    if let Some(tls) = &tls {
+    // Boxed, so that the future does not grow by its size.
+    let choosing = Box::pin(tokio::time::timeout(shared.settings.header_timeout, schemes.choose(&socket)));
+    let Ok(tls) = choosing.await else { return };
+    if let Some(tls) = tls {
         // Boxed, so that the futures of connections without TLS do not grow by its size.
         let Some(secured) = Box::pin(secure_connection(&shared, tls, socket, &listener, &peer)).await else {
             return;

@@ -14,8 +14,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::http::authority::AuthorityFilter;
 use crate::http::frames::{FrameScanner, SeenFrames, SentScanner};
+use crate::http::header_blocks::HeaderFilter;
 use crate::hub::shared::SharedRef;
 use crate::net::socket::Socket;
 
@@ -25,8 +25,7 @@ struct State {
     /// Bytes read to detect the protocol.
     prefix: Bytes,
     scanner: Option<FrameScanner>,
-    /// For HTTP/2, until the first request shows that the client needs no repair.
-    filter: Option<AuthorityFilter>,
+    filter: Option<HeaderFilter>,
     out: BytesMut,
     sent: SentScanner,
     /// A write of the library was refused because the buffer was full: it may be in the middle of a frame.
@@ -56,6 +55,8 @@ pub struct Activity {
     pub in_headers: bool,
     /// Bytes were received since the last call.
     pub received: bool,
+    /// The streams that `h2` has reset, with the error codes.
+    pub resets: Vec<(u32, u32)>,
 }
 
 impl Pipe {
@@ -75,7 +76,7 @@ impl Pipe {
             waker: Waker::noop().clone(),
             prefix,
             scanner: http2.then(FrameScanner::default),
-            filter: http2.then(AuthorityFilter::default),
+            filter: http2.then(HeaderFilter::default),
             out: BytesMut::new(),
             sent: SentScanner::default(),
             write_blocked: false,
@@ -110,17 +111,18 @@ impl Pipe {
     pub fn take_activity(&self, streams: &mut Vec<u32>) -> Activity {
         let mut state = self.lock();
         let received = std::mem::take(&mut state.received);
+        let resets = std::mem::take(&mut state.sent.resets);
         let state = &mut *state;
         let Some(scanner) = &mut state.scanner else {
-            return Activity { seen: SeenFrames::default(), in_headers: false, received };
+            return Activity { seen: SeenFrames::default(), in_headers: false, received, resets };
         };
         std::mem::swap(&mut scanner.seen.streams, streams);
         let pings = std::mem::take(&mut scanner.seen.pings);
-        let is_buffering = state.filter.as_ref().is_some_and(AuthorityFilter::is_buffering);
         Activity {
             seen: SeenFrames { streams: Vec::new(), pings },
-            in_headers: scanner.in_headers() || is_buffering,
+            in_headers: state.filter.as_ref().is_some_and(HeaderFilter::in_headers),
             received,
+            resets,
         }
     }
 
@@ -193,22 +195,19 @@ impl State {
     }
 
     fn read_filtered(&mut self, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let mut chunk = [0; 8192];
+        let before = buf.filled().len();
         loop {
             if let Some(filter) = self.filter.as_mut().filter(|filter| filter.is_ready()) {
                 filter.take(buf.remaining(), |bytes| buf.put_slice(bytes));
-                if filter.is_over() {
-                    self.filter = None;
-                }
                 return Poll::Ready(Ok(()));
             }
-            let mut chunk = ReadBuf::new(&mut chunk);
-            std::task::ready!(self.read(&mut chunk))?;
+            std::task::ready!(self.read(buf))?;
             match &mut self.filter {
-                Some(filter) if !chunk.filled().is_empty() => filter.put(chunk.filled()),
-                // End of stream: the connection ended within a frame, which is discarded.
+                Some(filter) if buf.filled().len() > before => filter.put(&buf.filled()[before..]),
+                // HTTP/1.1, or the end of the stream; an incomplete header block is discarded.
                 _ => return Poll::Ready(Ok(())),
             }
+            buf.set_filled(before);
         }
     }
 
@@ -245,11 +244,7 @@ impl AsyncRead for PipeEnd {
             return Poll::Pending;
         }
         let before = buf.filled().len();
-        if state.filter.is_none() {
-            std::task::ready!(state.read(buf))?;
-        } else {
-            std::task::ready!(state.read_filtered(buf))?;
-        }
+        std::task::ready!(state.read_filtered(buf))?;
         state.received = true;
         state.turn_bytes += buf.filled().len() - before;
         if let Some(scanner) = &mut state.scanner {

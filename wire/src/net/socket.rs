@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio_rustls::TlsStream;
 
@@ -82,6 +82,21 @@ impl Socket {
             }
             Address::Unix(path) => Ok(Socket::Unix(UnixStream::connect(path).await?)),
         }
+    }
+
+    /// Waits for the first byte of a new connection, and leaves it to be read. None if the peer closes before.
+    pub async fn peek(&self) -> Option<u8> {
+        let mut first = [0];
+        let count = match self {
+            Socket::Tcp(stream) => stream.peek(&mut first).await,
+            Socket::Unix(stream) => {
+                // Only `TcpStream` has a safe `peek`; its system call works for any socket.
+                let handle = std::net::TcpStream::from(self.duplicate()?);
+                stream.async_io(Interest::READABLE, || handle.peek(&mut first)).await
+            }
+            Socket::Tls(_) => return None,
+        };
+        (count.ok()? > 0).then_some(first[0])
     }
 
     /// Limits the unsent data in the kernel's buffer: data there can no longer be dropped or reordered.

@@ -12,7 +12,7 @@ use crate::http::head::header_pairs;
 use crate::hub::event::{DEFERRABLE_FRAME, Event, Metadata, Origin};
 
 /// The event types, with their names in `_wire.pyi`.
-pub const KINDS: [(&str, u8); 19] = [
+pub const KINDS: [(&str, u8); 20] = [
     ("CALL", kinds::CALL),
     ("OPEN", kinds::OPEN),
     ("MESSAGE", kinds::MESSAGE),
@@ -31,6 +31,7 @@ pub const KINDS: [(&str, u8); 19] = [
     ("FILE_RECEIVED", kinds::FILE_RECEIVED),
     ("FILE_FAILED", kinds::FILE_FAILED),
     ("HANDSHAKE_REFUSED", kinds::HANDSHAKE_REFUSED),
+    ("RESET", kinds::RESET),
     ("DEFERRABLE_FRAME", DEFERRABLE_FRAME),
 ];
 
@@ -53,6 +54,7 @@ mod kinds {
     pub const FILE_RECEIVED: u8 = 16;
     pub const FILE_FAILED: u8 = 17;
     pub const HANDSHAKE_REFUSED: u8 = 18;
+    pub const RESET: u8 = 19;
 }
 
 /// Objects that many events share. `connection` creates the object of a connection; without it, it is a tuple.
@@ -116,6 +118,10 @@ impl SharedObjects {
                 // It no longer counts among those that wait.
                 drop(waiting);
                 (kinds::HANDSHAKE_REFUSED, &*listener, peer, reason).into_pyobject(py)
+            }
+            Event::Reset { origin, stream, reason, waiting } => {
+                drop(waiting);
+                (kinds::RESET, &*origin.listener, &origin.peer, stream, reason).into_pyobject(py)
             }
             Event::FileFailed { id, text } => (kinds::FILE_FAILED, id, text).into_pyobject(py),
         }

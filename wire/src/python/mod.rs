@@ -32,8 +32,8 @@ use crate::hub::kept::KeptAnswers;
 use crate::hub::registry::{Phase, Registry};
 use crate::hub::settings::Settings;
 use crate::hub::shared::{Shared, SharedRef};
-use crate::net::address::Endpoint;
-use crate::net::listener::Listener;
+use crate::net::address::{Address, Endpoint};
+use crate::net::listener::{Listener, Schemes};
 use crate::peers::outgoing::Config;
 use crate::peers::send::Transfer;
 use crate::peers::table::Peers;
@@ -47,13 +47,22 @@ struct Wire {
     shared: SharedRef,
     objects: SharedObjects,
     turns: Turns,
-    listeners: Mutex<Vec<JoinHandle<()>>>,
+    listeners: Mutex<Vec<Listening>>,
+}
+
+/// A listener that accepts connections.
+struct Listening {
+    name: Arc<str>,
+    address: Address,
+    schemes: Arc<Schemes>,
+    task: JoinHandle<()>,
 }
 
 #[pymethods]
 impl Wire {
     #[new]
     #[pyo3(signature = (methods, *, metadata_keys = Vec::new(), connection = None, max_message_bytes = 2_097_152,
+        size_advice = String::new(),
         max_header_bytes = 16_384, max_concurrent_streams = 4096, max_inbox_bytes = 268_435_456,
         stream_buffer_bytes = 4_194_304, keepalive_min_time_s = 5.0, keepalive_interval_s = 7200.0,
         keepalive_timeout_s = 20.0, header_timeout_s = 10.0, idle_http_timeout_s = 300.0,
@@ -65,6 +74,7 @@ impl Wire {
         metadata_keys: Vec<String>,
         connection: Option<Py<PyAny>>,
         max_message_bytes: usize,
+        size_advice: String,
         max_header_bytes: u32,
         max_concurrent_streams: u32,
         max_inbox_bytes: usize,
@@ -101,6 +111,7 @@ impl Wire {
         }
         let settings = Settings {
             max_message_bytes,
+            size_advice,
             max_header_bytes,
             max_concurrent_streams,
             max_inbox_bytes,
@@ -136,6 +147,7 @@ impl Wire {
                 peers: Peers::default(),
                 tls: Configs::default(),
                 handshakes: Handshakes::default(),
+                waiting_resets: Arc::default(),
             }),
             turns: Turns::new(driver),
             listeners: Mutex::new(Vec::new()),
@@ -169,6 +181,7 @@ impl Wire {
     }
 
     #[pyo3(signature = (*, certificate = None, key = None, ca = None, crl = None, server_name = None,
+        allowed_common_names = Vec::new(), allowed_hostnames = Vec::new(),
         min_version = String::new(), max_version = String::new(), cipher_suites = Vec::new()))]
     #[allow(clippy::too_many_arguments)] // Python passes them by keyword.
     fn configure_client_tls(
@@ -178,12 +191,14 @@ impl Wire {
         ca: Option<Vec<u8>>,
         crl: Option<Vec<u8>>,
         server_name: Option<String>,
+        allowed_common_names: Vec<String>,
+        allowed_hostnames: Vec<String>,
         min_version: String,
         max_version: String,
         cipher_suites: Vec<String>,
     ) -> PyResult<()> {
         let identity = certificate.zip(key).map(|(certificate, key)| Identity { certificate, key });
-        let trust = Trust { ca, crl, server_name, ..Trust::default() };
+        let trust = Trust { ca, crl, allowed_common_names, allowed_hostnames, server_name };
         let protocols = Protocols { min_version, max_version, cipher_suites };
         let config = config::client(identity.as_ref(), trust, &protocols).map_err(WireError::new_err)?;
         self.shared.tls.set_client(config);
@@ -204,11 +219,23 @@ impl Wire {
         };
         let runtime = self.runtime()?;
         py.detach(|| {
+            let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+            let same = listeners.iter().find(|open| *open.name == *name && open.address == endpoint.address);
+            if same.is_some_and(|open| open.schemes.add(tls.clone())) {
+                return Ok(endpoint.url());
+            }
             let _context = runtime.enter();
             let (listener, bound) =
                 Listener::open(&endpoint).map_err(|error| format!("cannot listen on {url}: {error}"))?;
-            let task = runtime.spawn(listener.run(Arc::clone(&self.shared), Arc::from(name), tls));
-            self.listeners.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+            let (name, schemes) = (Arc::<str>::from(name), Arc::<Schemes>::default());
+            schemes.add(tls);
+            let serving = listener.run(Arc::clone(&self.shared), Arc::clone(&name), Arc::clone(&schemes));
+            listeners.push(Listening {
+                name,
+                address: bound.address.clone(),
+                schemes,
+                task: runtime.spawn(serving),
+            });
             Ok(bound.url())
         })
         .map_err(|text: String| WireError::new_err(text))
@@ -328,6 +355,7 @@ impl Wire {
         dict.set_item("bytes_received_total", counters.bytes_received_total.load(Relaxed))?;
         dict.set_item("bytes_sent_total", counters.bytes_sent_total.load(Relaxed))?;
         dict.set_item("requests_refused_total", counters.requests_refused_total.load(Relaxed))?;
+        dict.set_item("streams_reset_total", counters.streams_reset_total.load(Relaxed))?;
         dict.set_item("goaways_sent_total", counters.goaways_sent_total.load(Relaxed))?;
         dict.set_item("connections_shed_total", counters.connections_shed_total.load(Relaxed))?;
         dict.set_item("handshakes_refused_total", counters.handshakes_refused_total.load(Relaxed))?;
@@ -368,10 +396,10 @@ impl Wire {
         self.turns.driver.give_back();
         let listeners = std::mem::take(&mut *self.listeners.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some(runtime) = self.turns.driver.handle() {
-            listeners.iter().for_each(JoinHandle::abort);
+            listeners.iter().for_each(|listener| listener.task.abort());
             for listener in listeners {
                 // The task was aborted, so its error is expected.
-                let _ = runtime.block_on(listener);
+                let _ = runtime.block_on(listener.task);
             }
         }
         self.shared.kept.close();
