@@ -1,22 +1,56 @@
 """Passwords of one member that another thread hashes or checks, and the limits for failed logins.
 
 Both stores of users need them: that of the RPCs (`rpc/auth.py`) and that of the v2 API (`rpc/v2/auth.py`).
+
+Many clients can have one address, that of a proxy or of NAT. Its logins wait in a queue of their own, so that
+other addresses need not wait for them, and equal ones share a check. The limit for failures applies when a
+check begins, so guesses that are sent together are no faster than those sent one by one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 
 from etcd_server.api import errors
-from etcd_server.services.access.passwords import FailedLogins, unknown_user_hash
+from etcd_server.services.access.passwords import (
+    MAX_PASSWORD_BYTES,
+    Attempt,
+    FailedLogins,
+    attempt_of,
+    unknown_user_hash,
+)
 from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.events import PasswordResult, PasswordWork
 from etcd_server.services.turn.state import MemberState
 
-MOST_CHECKS = 64
-"""Limit for the logins of one address that are checked at the same time, so that others need not wait for
-them."""
+MOST_CHECKS = 2
+"""Passwords of one address that are checked at the same time: one for each thread."""
+MOST_WAITING_BYTES = 8 * 1024 * 1024
+"""For the logins of one address, each of which counts as its name and LOGIN_BYTES."""
+LOGIN_BYTES = 512
+
+
+@dataclass(slots=True)
+class _Check:
+    """One password to be checked. calls: by ID, what follows if it is right. login_bytes: of each call."""
+
+    attempt: Attempt
+    address: str
+    password: bytes = field(repr=False)
+    password_hash: str = field(repr=False)
+    login_bytes: int
+    calls: dict[int, Callable[[], None]] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The checks of one address, oldest first."""
+
+    waiting: dict[Attempt, _Check] = field(default_factory=dict)
+    running: dict[Attempt, _Check] = field(default_factory=dict)
+    size_bytes: int = 0
 
 
 class Logins:
@@ -26,8 +60,12 @@ class Logins:
         self._core = core
         self._failures = FailedLogins()
         self._next_work = 0
-        self._working: dict[int, tuple[int, Callable[[PasswordResult], None]]] = {}
-        self._checks: dict[str, int] = {}
+        self._working: dict[int, Callable[[PasswordResult], None]] = {}
+        self._hashing: set[int] = set()
+        """The calls whose new password is being hashed."""
+        self._queues: dict[str, _Queue] = {}
+        self._check_of: dict[int, _Check] = {}
+        """By call ID."""
         self.failed_total = 0
 
     def hash(self, call_id: int, password: bytes, then: Callable[[str], None]) -> None:
@@ -35,9 +73,11 @@ class Logins:
 
         def hashed(result: PasswordResult) -> None:
             assert isinstance(result, str)
+            self._hashing.discard(call_id)
             then(result)
 
-        self._work(call_id, password, "", hashed)
+        self._hashing.add(call_id)
+        self._work(password, "", hashed)
 
     def check(
         self,
@@ -53,35 +93,77 @@ class Logins:
         account: for which failures are counted. password_hash: empty if there is no such user.
         """
         core, address = self._core, caller.remote.rpartition(":")[0]
-        if (
-            self._failures.is_refused(account, address, core.turn.now)
-            or self._checks.get(address, 0) >= MOST_CHECKS
-        ):
+        password_hash = password_hash or unknown_user_hash(core.settings.bcrypt_cost)
+        attempt = attempt_of(account, address, password, password_hash)
+        queue = self._queues.get(address) or _Queue()
+        if queue.size_bytes >= MOST_WAITING_BYTES or self._failures.is_refused(attempt, core.turn.now):
             core.answer(call_id, errors.TooManyRequests())
             return
-        self._checks[address] = self._checks.get(address, 0) + 1
-        password_hash = password_hash or unknown_user_hash(core.settings.bcrypt_cost)
-        self._work(call_id, password, password_hash, partial(self._checked, call_id, account, address, then))
+        if self._failures.is_repeated(attempt):
+            self._fail(call_id)
+            return
+        check = queue.running.get(attempt) or queue.waiting.get(attempt)
+        if check is None:
+            size_bytes = LOGIN_BYTES + len(account)
+            check = _Check(attempt, address, password[:MAX_PASSWORD_BYTES], password_hash, size_bytes)
+            queue.waiting[attempt] = check
+        check.calls[call_id] = then
+        queue.size_bytes += check.login_bytes
+        self._check_of[call_id] = check
+        self._queues[address] = queue
+        self._advance(address)
 
-    def _checked(
-        self, call_id: int, account: str, address: str, then: Callable[[], None], result: PasswordResult
-    ) -> None:
-        left = self._checks.pop(address) - 1
-        if left:
-            self._checks[address] = left
+    def _advance(self, address: str) -> None:
+        """Begin the next checks of an address."""
+        queue = self._queues[address]
+        while queue.waiting and len(queue.running) < MOST_CHECKS:
+            check = queue.waiting.pop(next(iter(queue.waiting)))
+            if self._failures.is_refused(check.attempt, self._core.turn.now):
+                for call_id in list(check.calls):
+                    self._leave(call_id)
+                    self._core.answer(call_id, errors.TooManyRequests())
+            else:
+                queue.running[check.attempt] = check
+                self._work(check.password, check.password_hash, partial(self._checked, check))
+        if not queue.running:
+            del self._queues[address]
+
+    def _checked(self, check: _Check, result: PasswordResult) -> None:
         if result is True:
-            self._failures.succeeded(account, address)
-            then()
+            self._failures.succeeded(check.attempt)
         else:
-            self.failed_total += 1
-            self._failures.failed(account, address, self._core.turn.now)
-            self._core.answer(call_id, errors.AuthenticationFailed())
+            self._failures.failed(check.attempt, self._core.turn.now)
+        for call_id, then in list(check.calls.items()):
+            self._leave(call_id)
+            if result is True:
+                then()
+            else:
+                self._fail(call_id)
+        del self._queues[check.address].running[check.attempt]
+        self._advance(check.address)
 
-    def _work(
-        self, call_id: int, password: bytes, password_hash: str, then: Callable[[PasswordResult], None]
-    ) -> None:
+    def _fail(self, call_id: int) -> None:
+        self.failed_total += 1
+        self._core.answer(call_id, errors.AuthenticationFailed())
+
+    def _leave(self, call_id: int) -> None:
+        """A call waits no longer. A check that has not begun is dropped with its last call."""
+        check = self._check_of.pop(call_id)
+        queue = self._queues[check.address]
+        del check.calls[call_id]
+        queue.size_bytes -= check.login_bytes
+        if not check.calls:
+            queue.waiting.pop(check.attempt, None)
+
+    def cancelled(self, ids: Collection[int]) -> None:
+        """These calls have ended and need no answer."""
+        for call_id in ids if self._check_of else ():
+            if call_id in self._check_of:
+                self._leave(call_id)
+
+    def _work(self, password: bytes, password_hash: str, then: Callable[[PasswordResult], None]) -> None:
         self._next_work += 1
-        self._working[self._next_work] = (call_id, then)
+        self._working[self._next_work] = then
         work = PasswordWork(self._next_work, password, password_hash, self._core.settings.bcrypt_cost)
         self._core.turn.effects.passwords += (work,)
 
@@ -90,9 +172,11 @@ class Logins:
         for number, result in results:
             found = self._working.pop(number, None)
             if found is not None:
-                found[1](result)
+                found(result)
 
     def stop(self) -> None:
         """Answer the calls that wait with Stopped."""
-        while self._working:
-            self._core.answer(self._working.popitem()[1][0], errors.Stopped())
+        for call_id in (*sorted(self._hashing), *self._check_of):
+            self._core.answer(call_id, errors.Stopped())
+        for each in (self._working, self._hashing, self._queues, self._check_of):
+            each.clear()

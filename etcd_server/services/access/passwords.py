@@ -2,7 +2,8 @@
 
 The engine adds a `PasswordWork` to its effects, and receives the result in a later batch. `FailedLogins`
 slows down the guessing of passwords. It counts by user and address, so that failed logins of an attacker do
-not lock out the user at another address.
+not lock out the user at another address. Only different passwords count: a client that repeats an old one
+learns nothing by it, and must not lock out the others behind the same proxy.
 
 Source: etcd server/auth/store.go (CheckPassword); golang.org/x/crypto/bcrypt.
 """
@@ -10,6 +11,8 @@ Source: etcd server/auth/store.go (CheckPassword); golang.org/x/crypto/bcrypt.
 from __future__ import annotations
 
 from collections import OrderedDict
+from hashlib import blake2b
+from typing import NamedTuple
 
 from etcd_server.services.turn.events import PasswordResult, PasswordWork
 
@@ -51,28 +54,53 @@ def is_hash(text: str) -> bool:
     return SMALLEST_COST <= int(parts[2]) <= LARGEST_COST and parts[3].isascii()
 
 
+class Attempt(NamedTuple):
+    """A login, as digests. guesser: of the user and the address. guess: of these, the password and the hash
+    against which it is checked."""
+
+    guesser: bytes
+    guess: bytes
+
+
+def attempt_of(user: str, address: str, password: bytes, password_hash: str) -> Attempt:
+    guesser = blake2b(repr((user, address)).encode(), digest_size=16).digest()
+    guess = repr((password[:MAX_PASSWORD_BYTES], password_hash)).encode()
+    return Attempt(guesser, blake2b(guess, key=guesser, digest_size=16).digest())
+
+
 class FailedLogins:
     """Failed logins by user and address. After FREE_FAILURES, each failure doubles the delay before the next
     attempt."""
 
     def __init__(self) -> None:
-        self._failures: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
+        self._failures: OrderedDict[bytes, tuple[int, float]] = OrderedDict()
+        self._wrong: OrderedDict[bytes, None] = OrderedDict()
 
-    def is_refused(self, user: str, address: str, now: float) -> bool:
+    def is_refused(self, attempt: Attempt, now: float) -> bool:
         """Whether the delay before the next attempt has not passed yet. now: seconds of the turn's clock."""
-        number, last_s = self._failures.get((user, address), (0, 0.0))
+        number, last_s = self._failures.get(attempt.guesser, (0, 0.0))
         return number >= FREE_FAILURES and now - last_s < _wait_s(number)
 
-    def failed(self, user: str, address: str, now: float) -> None:
-        number, last_s = self._failures.pop((user, address), (0, now))
+    def is_repeated(self, attempt: Attempt) -> bool:
+        """Whether the same attempt has failed before. Ask `is_refused` first: otherwise the old passwords of
+        others could be guessed without a delay."""
+        if attempt.guess not in self._wrong:
+            return False
+        self._wrong.move_to_end(attempt.guess)
+        return True
+
+    def failed(self, attempt: Attempt, now: float) -> None:
+        number, last_s = self._failures.pop(attempt.guesser, (0, now))
         if now - last_s > 2 * LONGEST_WAIT_S:
             number = 0
-        self._failures[user, address] = (number + 1, now)
-        if len(self._failures) > MOST_REMEMBERED:
-            self._failures.popitem(last=False)
+        self._failures[attempt.guesser] = (number + 1, now)
+        self._wrong[attempt.guess] = None
+        for remembered in (self._failures, self._wrong):
+            if len(remembered) > MOST_REMEMBERED:
+                remembered.popitem(last=False)
 
-    def succeeded(self, user: str, address: str) -> None:
-        self._failures.pop((user, address), None)
+    def succeeded(self, attempt: Attempt) -> None:
+        self._failures.pop(attempt.guesser, None)
 
 
 def _wait_s(failures: int) -> float:

@@ -9,7 +9,7 @@ Source: etcd server/etcdserver/v3_server.go (Authenticate, UserAdd, UserChangePa
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
@@ -149,6 +149,9 @@ class Auth(Service):
 
     def tick(self) -> None:
         self._access.tokens.sweep(self._core.turn.now)
+
+    def cancelled(self, ids: Collection[int]) -> None:
+        self._logins.cancelled(ids)
 
     def stop(self) -> None:
         self._logins.stop()

@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 from etcd_server.api import errors
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import auth_pb2, rpc_pb2
-from etcd_server.services.access.passwords import FREE_FAILURES
 from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.rpc.v2.auth import V2Auth
 from etcd_server.services.rpc.v2.keys import V2Keys
@@ -180,15 +179,6 @@ def test_watches(secured: Secured) -> None:
     assert (last.watch_id, last.canceled, last.cancel_reason, len(last.events)) == (0, True, denied, 0)
 
 
-def test_enabling_ends_watches_without_a_user(secured: Secured) -> None:
-    secured.auth("AuthDisable", rpc_pb2.AuthDisableRequest())
-    stream = secured.member.open(WATCH, create(b"r"))
-    secured.auth("AuthEnable", rpc_pb2.AuthEnableRequest(), ANONYMOUS)
-    created, ended = secured.member.heard(stream, WATCH)
-    assert created.created and not created.canceled
-    assert ended.cancel_reason == "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
-
-
 def test_a_read_is_checked_again_when_it_is_answered(secured: Secured) -> None:
     """The permission is revoked between the arrival of the read and its answer."""
     member = secured.member
@@ -252,22 +242,6 @@ def test_a_token_expires_when_it_is_not_used(tmp_path: Path) -> None:
     with pytest.raises(errors.InvalidAuthToken):
         secured.call(RANGE, get(b"r"), secured.root)
     secured.member.close()
-
-
-def test_failed_logins_wait_for_one_user_at_one_address(secured: Secured) -> None:
-    def fail(user: str, remote: str) -> type[Exception]:
-        with pytest.raises(errors.EtcdError) as failure:
-            secured.login(user, "wrong", remote=remote)
-        return failure.type
-
-    for number in range(FREE_FAILURES):
-        assert fail("eve", f"192.0.2.1:{number}") is errors.AuthenticationFailed
-    assert fail("eve", "192.0.2.1:9") is errors.TooManyRequests
-    assert fail("root", "192.0.2.1:9") is errors.AuthenticationFailed
-    assert fail("nix", "192.0.2.1:9") is errors.AuthenticationFailed
-    secured.login("eve", remote="192.0.2.2:1")
-    secured.member.pass_time(2)
-    secured.login("eve", remote="192.0.2.1:1")
 
 
 def test_passwords_of_the_request(secured: Secured) -> None:

@@ -108,8 +108,11 @@ def test_wrong_passwords_delay_further_logins(member: Member) -> None:
         return member.answers.pop(call_id)
 
     assert isinstance(log_in(b"alice"), bytes)
-    for _ in range(FREE_FAILURES):
-        refusal = log_in(b"wrong")
+    for _ in range(2 * FREE_FAILURES):
+        assert isinstance(log_in(b"old"), AuthenticationFailed)
+    assert isinstance(log_in(b"alice"), bytes)
+    for number in range(FREE_FAILURES):
+        refusal = log_in(b"guess %d" % number)
     assert isinstance(refusal, AuthenticationFailed)
     assert isinstance(log_in(b"alice"), TooManyRequests)
     assert isinstance(log_in(b"alice", "root"), bytes)
