@@ -249,18 +249,29 @@ class Access:
         self._core.answer(call[0], error)
 
     def may_read(self, caller: Caller, span: Interval) -> errors.EtcdError | None:
-        """The error if a caller returned by `check` has lost the permission to read these keys, or None. An
-        expired token is not an error."""
+        """The error if a caller returned by `check` has lost the permission to read these keys, or None. Its
+        token may have become invalid: by time, by a new password, or because authentication was disabled."""
         auth = self._core.machine.auth
         if not auth.enabled:
             return None
         try:
-            if not caller.user:
-                caller = self.identify(caller).copy  # Authentication was disabled when it was checked.
-            user = auth.authorized(caller.user, caller.auth_revision)
+            # It has no user if authentication was disabled when it was checked.
+            user = auth.permissions(caller.user or self.identify(caller).user.name)
         except errors.EtcdError as error:
             return error
-        return None if user.is_root or user.readable.covers(span) else errors.PermissionDenied()
+        is_permitted = user is not None and (user.is_root or user.readable.covers(span))
+        return None if is_permitted else errors.PermissionDenied()
+
+    def after_change(self, caller: Caller) -> Caller:
+        """The caller of a stream after a change of users and roles. It gets its user when authentication is
+        enabled. It loses a user that was deleted, so that it cannot become a later one of that name."""
+        auth = self._core.machine.auth
+        if caller.user:
+            return replace(caller, user="") if auth.permissions(caller.user) is None else caller
+        try:
+            return self.identify(caller).copy if auth.enabled else caller
+        except errors.EtcdError:
+            return caller
 
     # --- repeating the check for reads --------------------------------------------------------------------
 

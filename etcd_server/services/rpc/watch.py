@@ -5,7 +5,12 @@ The end of the client's half of a stream does not end its watches (etcd: server/
 only the stream's context does).
 
 While authentication is enabled, a watch requires the permission to read all its keys. This is checked when
-the watch is created, and after each change of users and roles before the next event is sent.
+the watch is created, and after each change of users and roles before the next event is sent. A new
+password takes no permission away, and neither does disabling and enabling authentication.
+
+A watch that began while authentication was disabled usually has no user, although its client has a password.
+etcd goes on sending it events. Here its stream ends with UNAVAILABLE when authentication is enabled: clients
+then log in and resume their watches, whereas they give up a watch that is cancelled.
 """
 
 from __future__ import annotations
@@ -19,6 +24,7 @@ from etcd_server.services.turn.caller import Caller
 WATCH = "/etcdserverpb.Watch/Watch"
 CATCH_UP_ROWS = 2_000
 """Limit in a turn for the rows of history that are read for watchers that are behind."""
+LOG_IN = "etcdserver: authentication was enabled: log in and watch again"
 
 
 def status_text(error: errors.EtcdError) -> str:
@@ -47,6 +53,8 @@ class Watch(Service):
         self._hub.close_stream(stream_id)
 
     def request(self, stream_id: int, request: rpc_pb2.WatchRequest) -> None:
+        if stream_id not in self._callers:
+            return  # `_follow_auth` has ended it in this turn
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             reason = self._refusal(stream_id, request.create_request)
@@ -76,12 +84,22 @@ class Watch(Service):
         if stamp == self._checked_stamp:
             return
         self._checked_stamp = stamp
+        callers, without_user = self._callers, set[int]()
 
         def reason_of(stream_id: int, span: Interval) -> str:
-            error = self._access.may_read(self._callers[stream_id], span)
-            return "" if error is None else status_text(error)
+            error = self._access.may_read(callers[stream_id], span)
+            if error is None:
+                return ""
+            if callers[stream_id].user or isinstance(error, errors.PermissionDenied):
+                return status_text(error)
+            without_user.add(stream_id)
+            return ""
 
         self._hub.revoke(reason_of)
+        for stream_id in sorted(without_user):
+            self.close(stream_id)
+            self._core.turn.effects.ended.append((stream_id, errors.Unhealthy(LOG_IN)))
+        self._callers = {number: self._access.after_change(each) for number, each in callers.items()}
 
     def applied(self) -> None:
         self._follow_auth()

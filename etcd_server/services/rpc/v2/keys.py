@@ -317,14 +317,17 @@ class V2Keys(Service):
 
     def _follow_auth(self) -> None:
         """End the watches that are no longer permitted after a change of users and roles. As for watches of
-        v3, a token that has expired meanwhile does not matter."""
+        v3, a token or a password that has become invalid meanwhile does not matter."""
         auth, users = self._core.machine.auth, self._core.machine.v2.users
         if self._checked_stamp == auth.stamp and self._checked_users is users:
             return
         self._checked_stamp, self._checked_users = auth.stamp, users
-        for watcher in list(self._watchers.values()) if auth.enabled or users.enabled else ():
+        for watcher in list(self._watchers.values()):
             try:
-                self._check_again(watcher)
+                if auth.enabled or users.enabled:
+                    self._check_again(watcher)
+                elif watcher.caller.kind is not CallerKind.V2:
+                    watcher.caller = self._access.after_change(watcher.caller)
             except errors.EtcdError as error:
                 self._end(watcher, error)
 
@@ -345,7 +348,7 @@ class V2Keys(Service):
             raise errors.UserNameEmpty  # The v2 API no longer has users of its own.
         if not caller.user:  # Authentication was disabled when the watch began.
             watcher.caller = caller = self._access.check(WATCH, watcher.request, caller)
-        auth.authorized(caller.user, caller.auth_revision).check_root()
+        auth.authorized(caller.user, auth.revision).check_root()
 
     rpcs = {KEYS: Handler(keys, for_learners=REQUIREMENTS[KEYS].is_local)}
     streams = {WATCH: StreamHandler(watch, close, open, pause=pause, resume=resume, for_learners=True)}
