@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -35,22 +36,55 @@ class NoTarget(LookupError):
 def look_up(record: str, limit_s: float) -> tuple[Target, ...]:
     """The targets of an SRV record's name, in the order in which a client should try them (RFC 2782).
 
+    Unless the name ends with a dot, it is also tried with the search domains of /etc/resolv.conf.
     Waits up to `limit_s` for an answer. Raises LookupError, one line, also if the record has no target.
     """
     import dns.exception  # slow to import, and rarely needed
     import dns.resolver
+
+    resolver, names = _resolver(), _full_names(record)
+    end_s = time.monotonic() + limit_s
+    problem = ""
+    for name in names:
+        # A search domain whose server does not answer must leave time for the others.
+        share_s = (end_s - time.monotonic()) / (1 if name == names[-1] else 2)
+        try:
+            return _targets(name, resolver.resolve(f"{name}.", "SRV", lifetime=share_s, search=False))
+        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+            continue
+        except dns.exception.Timeout:
+            problem = f"SRV {name}: no answer in {limit_s:.3g} s"
+        except dns.resolver.NoNameservers:
+            problem = f"SRV {name}: refused, or failed, by every name server"
+        except (dns.exception.DNSException, OSError) as error:
+            problem = f"SRV {name}: {' '.join(str(error).split()) or type(error).__name__}"
+    if problem:
+        raise LookupError(problem)
+    raise NoTarget(f"there is no SRV record {' or '.join(names)}")
+
+
+def _full_names(record: str) -> list[str]:
+    """The names to try, in the order of Go's resolver (net/dnsclient_unix.go, nameList)."""
+    import dns.exception
+    import dns.name
+    import dns.resolver
+
+    if record.endswith(".") or os.environ.get(DNS_SERVER):
+        return [record.removesuffix(".")]
+    try:
+        host = dns.resolver.get_default_resolver()
+    except (dns.exception.DNSException, OSError):
+        return [record]  # `_resolver` reports it
+    domains = [each for each in host.search or [host.domain] if each not in (dns.name.root, dns.name.empty)]
+    searched = [f"{record}.{each.to_text(omit_final_dot=True)}" for each in domains]
+    is_first = record.count(".") >= (1 if host.ndots is None else host.ndots)
+    return [record, *searched] if is_first else [*searched, record]
+
+
+def _targets(record: str, answer: dns.resolver.Answer) -> tuple[Target, ...]:
+    """Raises NoTarget."""
     from dns.rdtypes.IN.SRV import SRV
 
-    try:
-        answer = _resolver().resolve(f"{record}.", "SRV", lifetime=limit_s, search=False)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        raise NoTarget(f"there is no SRV record {record}") from None
-    except dns.exception.Timeout:
-        raise LookupError(f"SRV {record}: no answer in {limit_s:.3g} s") from None
-    except dns.resolver.NoNameservers:
-        raise LookupError(f"SRV {record}: refused, or failed, by every name server") from None
-    except (dns.exception.DNSException, OSError) as error:
-        raise LookupError(f"SRV {record}: {' '.join(str(error).split()) or type(error).__name__}") from None
     assert answer.rrset is not None
     records = [each for each in answer.rrset.processing_order() if isinstance(each, SRV)]
     targets = [
@@ -107,7 +141,7 @@ class Srv:
     @property
     def server_name(self) -> str | None:
         """What certificates must be valid for; None: for the host (as etcdctl with --insecure-discovery)."""
-        return None if self.insecure else self.domain
+        return None if self.insecure else self.domain.removesuffix(".")
 
     @property
     def records(self) -> dict[str, str]:
