@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 def checked(text: str) -> str:
     """Return the URL if it is valid: http or https with only a host and a port, or unix or unixs with a path.
+    Its scheme is returned in lower case, as Go does.
 
     Raises ValueError, with the text of etcd if etcd refuses the URL, too.
     """
@@ -18,10 +19,11 @@ def checked(text: str) -> str:
         parts = urlsplit(text)
     except ValueError as error:
         raise ValueError(f"{error}: {text}") from None
+    normal = parts.scheme + text[text.find(":") :]
     if parts.scheme in ("unix", "unixs"):
         if not parts.netloc and not parts.path.strip("/"):
             raise ValueError(f"URL has no path of a socket: {text}")
-        return text
+        return normal
     if parts.scheme not in ("http", "https"):
         raise ValueError(f"URL scheme must be http, https, unix, or unixs: {text}")
     if not _has_port(parts.netloc):
@@ -30,7 +32,7 @@ def checked(text: str) -> str:
         raise ValueError(f"URL must not contain a path: {text}")
     if parts.query or parts.fragment or "@" in parts.netloc:
         raise ValueError(f"URL must be a scheme, a host and a port, and nothing else: {text}")
-    return text
+    return normal
 
 
 def of_member(texts: Iterable[str]) -> tuple[str, ...]:

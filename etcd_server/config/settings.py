@@ -467,7 +467,10 @@ def _check_tls(config: Config, notices: list[Notice]) -> None:
             (config.peer_tls, "peer-", config.listen_peer_urls),
         ):
             tls.check_files(files, prefix, filter(flag_values.is_tls, urls))
-            plain = [url for url in urls if not flag_values.is_tls(url)]
+            # Metrics without TLS beside clients with it are usual, as with kubeadm, and show no keys.
+            plain = [
+                url for url in urls if not (flag_values.is_tls(url) or url in config.listen_metrics_urls)
+            ]
             for text, url in tls.unprotected(files, prefix, plain):
                 notices.append(Notice("warn", text, {"url": url}))
     except ValueError as error:
