@@ -73,7 +73,7 @@ def failure(
 def test_the_module_agrees_with_its_interface_file() -> None:
     interface = ast.parse((Path(_wire.__file__).parent / "_wire.pyi").read_text())
     names = [node.target.id for node in interface.body if isinstance(node, ast.AnnAssign)]  # type: ignore[union-attr]
-    assert len(names) == 34
+    assert len(names) == 35
     assert all(isinstance(getattr(_wire, name), int) for name in names)
     (wire,) = [node for node in interface.body if isinstance(node, ast.ClassDef) and node.name == "Wire"]
     for method in [node for node in wire.body if isinstance(node, ast.FunctionDef)]:
