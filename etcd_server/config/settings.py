@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from etcd_server.config import auth_token, discovery, flag_values, log_rotation, tls
-from etcd_server.config.config_file import ConfigFileError, read_config_file
+from etcd_server.config.config_file import ConfigFileError, is_in_curly_quotes, read_config_file
 from etcd_server.config.flag_values import Value
 from etcd_server.config.flags import (
     FEATURE_GATES,
@@ -208,7 +208,8 @@ def load(command_line: CommandLine, environment: Mapping[str, str]) -> Loaded:
     path = command_line.given.get("config-file", ("", ""))[1] or environment.get("ETCD_CONFIG_FILE", "")
     if path:
         try:
-            given = {name: (f"{key} in {path}", text) for name, (key, text) in read_config_file(path).items()}
+            found = read_config_file(path, lambda doubt: notices.append(Notice("warn", doubt)))
+            given = {name: (f"{key} in {path}", text) for name, (key, text) in found.items()}
         except ConfigFileError as error:
             raise ConfigError(str(error)) from error
         notices.append(_file_notice(path, command_line, environment))
@@ -253,6 +254,9 @@ def _from_environment(
             given[flag.name] = (variable, text)
             used = {"variable-name": variable, "variable-value": _shown(flag, text)}
             notices.append(Notice("info", "recognized and used environment variable", used))
+            if is_in_curly_quotes(text):
+                curly = 'the curly quotes are a part of the value; expected straight quotes, "like these"'
+                notices.append(Notice("warn", curly, {"environment-variable": variable}))
     return given
 
 
