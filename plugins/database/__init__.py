@@ -7,6 +7,7 @@ pgbouncer is reloaded, and a marker proves that it has read its files. Attach th
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -18,6 +19,7 @@ from etcd_agent import (
     Resource,
     View,
     attached,
+    commands,
     hookimpl,
     tables,
     templates_beside,
@@ -45,6 +47,7 @@ class Settings:
     passfile: str
     psql: str
     settle_s: float
+    restart: tuple[str, ...] | str | None
     require_running: bool
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
@@ -68,6 +71,7 @@ def settings_of(resource: Resource) -> Settings | None:
         passfile=table.take("passfile", tables.optional(tables.absolute_path), ""),
         psql=table.take("psql", tables.absolute_path, "/usr/bin/psql"),
         settle_s=table.take("settle", tables.duration, 2.0),
+        restart=table.take("restart", tables.command, None),
         require_running=table.take("require_running", tables.boolean, False),
         extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
@@ -174,12 +178,19 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
             f"pgbouncer was told to reload, but after {timeout_s:g} s it has not read its files "
             "to their end; see its log"
         )
-    return "pgbouncer reloaded"
+    if settings.restart is None or not (kept := pool.kept(settings.console, files, timeout_s)):
+        return "pgbouncer reloaded"  # the health test reports what it has kept
+    result = commands.run(settings.restart, timeout_s=timeout_s)
+    if not result.ok:
+        raise ReloadError(f"pgbouncer: {result.reason(settings.restart, timeout_s)}")
+    if not pool.await_marker(settings.console, files, time.monotonic() + timeout_s, timeout_s):
+        raise ReloadError(f"pgbouncer was restarted, but does not answer after {timeout_s:g} s; see its log")
+    return f"pgbouncer restarted, because a reload does not change {kept}"
 
 
 @hookimpl
 def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """pgbouncer has read the files that are on disk."""
+    """pgbouncer has read the files that are on disk, and runs as they say."""
     settings = settings_of(resource)
     if settings is None or not settings.pgbouncer:
         return None
@@ -189,4 +200,9 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         return Problem("pgbouncer does not run") if settings.require_running else None
     if files is not None and held.marker != files.marker:
         return Problem("pgbouncer has not read the files on disk to their end; see its log")
+    if files is not None and (kept := pool.kept(settings.console, files, resource.health.timeout_s)):
+        return Problem(
+            f"pgbouncer differs from its file in {kept}, which only a restart changes; set "
+            "plugins.database.restart, or stop pgbouncer, run etcd-py-agent apply --force, and start it"
+        )
     return None

@@ -21,6 +21,7 @@ from . import patroni
 
 PLUGIN = "database"
 POSTGRESQL, MYSQL, REDIS = "postgresql", "mysql", "redis"
+MARKER = "etcd_py_agent"  # the last entry of pgbouncer's [databases]
 FALLBACK = "*"
 """The name of pgbouncer's entry for all databases that have no entry of their own."""
 _PORTS = {POSTGRESQL: 5432, MYSQL: 3306, REDIS: 6379}

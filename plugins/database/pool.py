@@ -10,20 +10,20 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
+import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 
 from etcd_agent import ReloadError, RenderError, commands, idle
 
-from .model import FALLBACK, POSTGRESQL, Database, Pool
+from . import differences
+from .model import FALLBACK, MARKER, POSTGRESQL, Database, Pool
 
-MARKER = "etcd_py_agent"
 _MARKER_LINE = re.compile(rf"^{MARKER} = .* dbname=([0-9a-f]{{16}})\b", re.MULTILINE)
-_DATABASE_LINE = re.compile(rf"^(?!{MARKER} )([A-Za-z0-9_.*-]+) = (host=.*)$", re.MULTILINE)
-_FIELD = re.compile(r"(\w+)=('(?:[^']|'')*'|\S*)")
 _AWAY = re.compile(r"Connection refused|No such file or directory")
 _POLL_S = 0.05
 _HASH_ROUNDS = 20_000
@@ -149,6 +149,7 @@ class Files:
 
     text: str
     marker: str
+    path: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,15 +169,18 @@ def expected(files: Iterable[str]) -> Files | None:
         except OSError:
             continue
         if found := _MARKER_LINE.search(text):
-            return Files(text, found.group(1))
+            return Files(text, found.group(1), path)
     return None
 
 
 def _run(console: Console, sql: str, timeout_s: float) -> commands.Result:
     environment = {"PGPASSFILE": console.passfile, "PGCONNECT_TIMEOUT": str(max(2, int(timeout_s)))}
     form = ("-X", "-w", "-q", "-A", "-P", "footer=off", "-F", "\t")
-    command = (console.psql, *form, "-d", console.conninfo, "-c", sql)
-    return commands.run(command, timeout_s=timeout_s, env=environment)
+    # The agent keeps only the end of a command's output, and a table may be longer.
+    with tempfile.NamedTemporaryFile("r", encoding="utf-8", errors="replace", prefix="pgbouncer-") as table:
+        command = (console.psql, *form, "-o", table.name, "-d", console.conninfo, "-c", sql)
+        result = commands.run(command, timeout_s=timeout_s, env=environment)
+        return replace(result, output=table.read() + result.output)
 
 
 def _asked(console: Console, sql: str, timeout_s: float) -> str:
@@ -211,19 +215,28 @@ def shown(table: str) -> Shown:
 
 def moved(before: Shown, text: str) -> list[str]:
     """The databases whose server connections a reload of this file would replace."""
-    entries = dict(_DATABASE_LINE.findall(text.rpartition("[databases]\n")[2]))
+    entries = differences.sections(text)["databases"]
     found: list[str] = []
     for database, server in before.servers.items():
         if (entry := entries.get(database, entries.get(FALLBACK))) is None:
             continue
-        fields = {"dbname": database} | {name: _unquoted(value) for name, value in _FIELD.findall(entry)}
+        fields = {"dbname": database} | differences.fields(entry)
         if server != tuple(fields.get(name, "") for name in ("host", "port", "dbname", "user")):
             found.append(database)
     return found
 
 
-def _unquoted(value: str) -> str:
-    return value[1:-1].replace("''", "'") if value.startswith("'") else value
+def kept(console: Console, files: Files, timeout_s: float) -> str:
+    """What a reload has not changed as the file says; "" for nothing. ReloadError as ``held``."""
+    databases, users, config = (
+        differences.rows(_asked(console, f"SHOW {each}", timeout_s))
+        for each in ("DATABASES", "USERS", "CONFIG")
+    )
+    main = next((row["value"] for row in config if row["key"] == "conffile"), "")
+    is_main = os.path.isabs(main) and os.path.realpath(main) == os.path.realpath(files.path)
+    is_whole = is_main and "%include" not in files.text
+    found = differences.between(files.text, databases, users, config, is_whole=is_whole)
+    return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
 
 
 def reload(console: Console, files: Files, before: Shown, settle_s: float, timeout_s: float) -> bool:
@@ -239,6 +252,11 @@ def reload(console: Console, files: Files, before: Shown, settle_s: float, timeo
             _end_logins(console, names, min(settle_s, timeout_s), timeout_s)
     finally:
         _asked(console, "RELOAD", timeout_s)
+    return await_marker(console, files, deadline_s, timeout_s)
+
+
+def await_marker(console: Console, files: Files, deadline_s: float, timeout_s: float) -> bool:
+    """Wait until pgbouncer runs and has read the file; False at the deadline. ReloadError as ``held``."""
     while (now := held(console, timeout_s)) is None or now.marker != files.marker:
         if time.monotonic() >= deadline_s:
             return False
@@ -267,10 +285,7 @@ def _end_logins(console: Console, names: Sequence[str], settle_s: float, timeout
 
 def logins(table: str) -> dict[str, int]:
     """From ``SHOW POOLS`` with its head: how many server connections of each database are logging in."""
-    head, *rows = (line.split("\t") for line in table.splitlines())
     found: dict[str, int] = {}
-    for row in rows:
-        if len(row) == len(head):
-            cells = dict(zip(head, row, strict=True))
-            found[cells["database"]] = found.get(cells["database"], 0) + int(cells["sv_login"])
+    for row in differences.rows(table):
+        found[row["database"]] = found.get(row["database"], 0) + int(row["sv_login"])
     return found
