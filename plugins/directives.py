@@ -17,6 +17,7 @@ from etcd_agent import View, syntax, tables
 
 from .extra_lines import Extra
 from .key_reader import Reader, shown
+from .registered import Instances
 
 _JSON = re.compile(r"""\{|\[\s*["\]{]|[0-9]+\Z|true\Z|false\Z""")
 
@@ -146,6 +147,10 @@ class Keys(Reader):
         super().__init__(view)
         self._settings = view.resource.settings(plugin) or {}
         self._extra = Extra(view, plugin, levels)
+        self._instances = Instances(view, plugin)
+
+    def setting(self, name: str, default: str) -> str:
+        return str(self._settings.get(name, default))
 
     def extra(self, place: str) -> list[Directive]:
         return [Directive((text,)) for text in self._extra.at(place)]
@@ -156,8 +161,10 @@ class Keys(Reader):
 
     def folder(self, top: str, table: Table, folders: Sequence[str] = ()) -> Values:
         """The values of a table with one key for each field. The caller reads the ``folders``."""
-        self.known(top, (*folders, *table))
         values = _defaults(table)
+        if not self._view.resource.covers(top):
+            return values
+        self.known(top, (*folders, *table))
         present = self._view.ls(top)
         for name, field in table.items():
             key = f"{top}/{name}"
@@ -178,6 +185,27 @@ class Keys(Reader):
             except ValueError as error:
                 self.fail(key, str(error))
         return found
+
+    def servers(self, top: str, table: Table, most_weight: int) -> dict[str, Values]:
+        """The servers of the upstream or backend at ``top``, and those of the service of its name."""
+        found = {}
+        for name, instance in self._instances.of(f"{top}/servers", top.rpartition("/")[2]).items():
+            fields = instance.weighted(most_weight)
+            if instance.metadata is not None and fields.get("weight") == 0 and "down" in table:
+                fields |= {"weight": 1, "down": True}  # nginx has no weight 0
+            try:
+                found[name] = converted(table, fields, self._settings)
+            except ValueError as error:
+                self.fail(instance.key, str(error))
+        return found
+
+    def refer(self, key: str, top: str) -> None:
+        """Refuse a reference from ``key`` to an upstream or backend that can never get a server.
+
+        One without any key is no error: its keys may have been its servers alone, and the last has gone.
+        """
+        if not self._instances.watches(f"{top}/servers", top.rpartition("/")[2]):
+            self.fail(key, f"names {top}, which is not among the resource's keys")
 
     def one_of(self, key: str, values: Values, names: Sequence[str]) -> str:
         """The only one of ``names`` that has a value."""

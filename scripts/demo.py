@@ -24,6 +24,7 @@ from pathlib import Path
 import requests
 
 from etcd_client import Client, LiveConfig
+from etcd_client.registry import Registration
 
 BIN = Path(sys.executable).parent
 LIMIT_S = 20.0
@@ -68,7 +69,7 @@ def free_ports(count: int) -> list[int]:
 class Backend:
     """A web server that returns its own name."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, port: int = 0) -> None:
         body = name.encode()
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -83,7 +84,7 @@ class Backend:
             def log_message(self, format: str, *arguments: object) -> None:
                 """Print nothing, to keep the demo's output readable."""
 
-        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler)
         self.address = f"127.0.0.1:{self._server.server_address[1]}"
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
@@ -139,14 +140,19 @@ class Stage:
         """The name of the backend that answers through nginx."""
         return self._page(self.http_port)
 
+    def shop(self) -> set[str]:
+        """The backends that answer ten requests for the shop, and the statuses of those that fail."""
+        return {self._page(self.http_port, "/shop/") for _ in range(10)}
+
     def site(self) -> str:
         """The site that nginx was given."""
         return self._page(self.site_port)
 
     @staticmethod
-    def _page(port: int) -> str:
+    def _page(port: int, path: str = "/") -> str:
         try:
-            return requests.get(f"http://127.0.0.1:{port}/", timeout=2).text
+            answer = requests.get(f"http://127.0.0.1:{port}{path}", timeout=2)
+            return answer.text if answer.ok else str(answer.status_code)
         except requests.RequestException as error:
             return type(error).__name__
 
@@ -177,6 +183,14 @@ class Stage:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait(5)
+
+
+def nginx_command(prefix: Path) -> list[str]:
+    """A private nginx. Without -e, which came with 1.19.5, it first opens the system's error log."""
+    program = shutil.which("nginx") or "/usr/sbin/nginx"
+    usage = subprocess.run([program, "-h"], capture_output=True, text=True, timeout=60).stderr
+    log = ["-e", f"{prefix}/logs/error.log"] if "-e filename" in usage else []
+    return [program, "-p", str(prefix), "-c", f"{prefix}/nginx.conf", *log]
 
 
 def write_configuration(stage: Stage) -> Path:
@@ -226,14 +240,12 @@ def write_site(stage: Stage) -> Path:
     for name in ("conf.d", "templates"):
         (folder / name).mkdir(parents=True)
     nginx = stage.folder / "nginx"
-    program = shutil.which("nginx") or "/usr/sbin/nginx"
-    command = [program, "-p", str(nginx), "-c", f"{nginx}/nginx.conf", "-e", f"{nginx}/logs/error.log"]
     (folder / "agent.toml").write_text(
         f'backend = "etcd"\nstate_dir = "{folder}/state"\nnodes = ["{stage.url}"]\nstart_grace = "500ms"\n'
     )
     (folder / "conf.d/site.toml").write_text(
         f'[resource]\nkeys = ["/site"]\n[[template]]\nsrc = "site.j2"\ndest = "{nginx}/conf.d/site.conf"\n'
-        f"[reload]\ncmd = {json.dumps([*command, '-s', 'reload'])}\n"
+        f"[reload]\ncmd = {json.dumps([*nginx_command(nginx), '-s', 'reload'])}\n"
     )
     (folder / "templates/site.j2").write_text(
         f"server {{ listen 127.0.0.1:{stage.site_port}; return 200 '{{{{ getv(\"/site\") }}}}'; }}\n"
@@ -242,6 +254,48 @@ def write_site(stage: Stage) -> Path:
 
 
 ADDRESS = "/demo/nginx/upstreams/app/servers/a"
+
+
+SHOP = "/demo/nginx/upstreams/shop/servers"
+
+
+def write_service(stage: Stage, port: int) -> Path:
+    """Write the files of an agent that registers a backend of the shop; returns its agent.toml."""
+    folder = stage.folder / "shop"
+    (folder / "services.d").mkdir(parents=True)
+    (folder / "agent.toml").write_text(f'state_dir = "{folder}/state"\nnodes = ["{stage.url}"]\n')
+    (folder / "services.d/shop.toml").write_text(
+        f'[service]\naddress = "127.0.0.1:{port}"\nkey = "{SHOP}/127.0.0.1:{port}"\n'
+        f'[check]\ntcp = "127.0.0.1:{port}"\ninterval = "100ms"\n'
+    )
+    return folder / "agent.toml"
+
+
+def registration(on: Stage, one: Backend, two: Backend) -> None:
+    """It begins and ends with backend one behind the first site."""
+    (port,) = free_ports(1)
+    address = f"127.0.0.1:{port}"
+    rendered = on.folder / "nginx/conf.d/etcd.conf"
+    on.start("shop", str(BIN / "etcd-py-agent"), "--config", str(write_service(on, port)), "run")
+    on.put("/demo/nginx/servers/web/locations/shop", json.dumps({"path": "/shop/", "upstream": "shop"}))
+    wait_for(lambda: on.shop() == {"502"}, "a site without backends answers 502")
+    show("a second site has no backend yet: 502")
+    with contextlib.closing(Backend("three", port)):
+        took_s = wait_for(lambda: on.shop() == {"three"}, "the registered backend gets traffic")
+        show("a backend starts; its agent registers it, and it gets traffic", f"{took_s * 1000:.0f} ms")
+        with Client(on.url) as client, Registration(client, f"{SHOP}/program", two.address):
+            wait_for(lambda: on.shop() == {"three", "two"}, "both backends get traffic")
+            show("a program registers itself with etcd_client: both get traffic")
+        wait_for(lambda: on.shop() == {"three"}, "the program that has left gets no traffic")
+        show("the program leaves, and gets none")
+    # nginx answers 502 for a dead server too, so the file shows that it is no longer tried.
+    took_s = wait_for(lambda: address not in rendered.read_text(), "the dead backend leaves nginx")
+    wait_for(lambda: on.shop() == {"502"}, "the site answers 502")
+    show("the last backend dies, and nginx no longer has it: 502", f"{took_s * 1000:.0f} ms")
+    for backend, name in ((two, "two"), (one, "one")):
+        on.put(ADDRESS, backend.address)
+        on.wait_moved(name)
+    show("the first site still follows its keys")
 
 
 def demo(on: Stage, one: Backend, two: Backend) -> None:
@@ -259,10 +313,7 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
     done = on.run(*on.agent("once"))
     expect(done.returncode == 0, f"etcd-py-agent once: {done.stderr or done.stdout}")
     show("etcd-py-agent once: rendered, checked with nginx -t, written")
-    nginx = shutil.which("nginx") or "/usr/sbin/nginx"
-    on.start(
-        "nginx", nginx, "-p", str(prefix), "-c", f"{prefix}/nginx.conf", "-e", f"{prefix}/logs/error.log"
-    )
+    on.start("nginx", *nginx_command(prefix))
     on.wait_moved("one")
     show("nginx passes traffic to backend one")
     agent = on.start("agent", *on.agent("run"))
@@ -288,7 +339,10 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
     on.wait_moved("one")
     show("the next good value is applied")
 
-    title("5. Programs for the v2 API")
+    title("5. Backends register themselves")
+    registration(on, one, two)
+
+    title("6. Programs for the v2 API")
     on.start("site", str(BIN / "etcd-py-agent"), "--config", str(write_site(on)), "run")
     for site in ("www.361way.com", "new.361way.com"):
         done = on.run(str(BIN / "etcd-pyctl"), "--endpoints", on.url, "set", "site", site, api="2")
@@ -297,7 +351,7 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
         # The first time has the start of the agent in it.
         show(f"etcdctl set site {site}: arrives in nginx", f"{took_s * 1000:.0f} ms")
 
-    title("6. The server is killed, and comes back")
+    title("7. The server is killed, and comes back")
     with Client(on.url) as client, LiveConfig(client, "/demo/nginx/upstreams/") as live:
         expect(live["app/servers/a"] == one.address, "a program reads its settings from the store")
         server.send_signal(signal.SIGKILL)

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Adapted,
     Applied,
     CheckError,
     Problem,
@@ -29,12 +30,13 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines
-from . import check, control, fields, model, runtime
+from .. import certificates, extra_lines, registered
+from ..versions import Program
+from . import check, control, fields, model, names, runtime
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
-_ALERT = re.compile(r"\[ALERT\]\s+\(\d+\) : (?:config : )?(.*)")
+_ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +50,7 @@ class Settings:
     pid: str
     sockets: str
     server_sockets: str
+    services: str
     certificates: str
     maps: str
     extra: Mapping[str, extra_lines.Lines]
@@ -62,14 +65,17 @@ def settings_of(resource: Resource) -> Settings | None:
     table = attached(resource, NAME)
     if table is None:
         return None
+    conf: tuple[str, ...] = table.take("conf", _paths, ("/etc/haproxy/haproxy.cfg",))
+    socket: str | None = table.take("socket", tables.optional(tables.absolute_path), None)
     settings = Settings(
-        binary=table.take("binary", tables.absolute_path, "/usr/sbin/haproxy"),
-        conf=table.take("conf", _paths, ("/etc/haproxy/haproxy.cfg",)),
-        socket=table.take("socket", tables.optional(tables.absolute_path), "/run/haproxy/admin.sock"),
+        binary=table.take("binary", tables.absolute_path, fields.BINARY),
+        conf=conf,
+        socket=check.stats_socket(conf) if socket is None else socket,
         master_socket=table.take("master_socket", tables.optional(tables.absolute_path), ""),
         pid=table.take("pid", tables.absolute_path, "/run/haproxy.pid"),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
         server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
+        services=registered.setting(table, resource),
         certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
         maps=table.take("maps", tables.optional(tables.absolute_path), ""),
         extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),
@@ -106,8 +112,22 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 
 @hookimpl
 def agent_check_settings(resource: Resource) -> Problem | None:
-    settings_of(resource)
+    settings = settings_of(resource)
+    if settings and settings.master_socket and (lack := Program("HAProxy", settings.binary).lacks("1.9")):
+        return Problem(
+            f"plugins.haproxy.master_socket {lack}; without the setting it is reloaded by a signal"
+        )
     return certificates.exposed(resource, NAME)
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    """Keep a host name that does not resolve from stopping the other servers."""
+    if resource.settings(NAME) is None:
+        return None
+    return names.adapt(files, previous, resource.check.timeout_s)
 
 
 @hookimpl
@@ -150,7 +170,10 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     if before is None:
         if control.master_pid(settings.pid) is None:
             return "haproxy does not run; it reads its files when it starts"
-        raise ReloadError(f"haproxy runs, but does not answer on {settings.socket}")
+        raise ReloadError(
+            f"haproxy runs, but does not answer on {settings.socket}; it needs a line 'stats socket PATH "
+            "level admin' in its section global"
+        )
     if settings.runtime and _others_unchanged(applied) and marked:
         done = _through_socket(settings, marked)
         if done is not None:

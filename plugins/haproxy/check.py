@@ -1,4 +1,4 @@
-"""The files for ``haproxy -c``: the whole configuration with the staged files instead of the real ones.
+"""HAProxy's files: their stats socket, and for ``haproxy -c`` all of them with the staged files in place.
 
 HAProxy has no include. It is given its files one by one, or folders whose ``*.cfg`` it reads in the order of
 their names. So the command names the staged files instead of those that they will replace. Only a file that
@@ -7,6 +7,7 @@ names a staged certificate or map is copied, with that path replaced.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 from collections.abc import Mapping, Sequence
@@ -15,6 +16,11 @@ from etcd_agent import CheckError, Staged
 
 from .. import certificates
 
+USUAL_SOCKET = "/run/haproxy/admin.sock"
+_SOCKET = re.compile(
+    r"""^[ \t]*stats[ \t]+socket[ \t]+["']?(?:unix@)?(/[^\s"'#$]+)(?![^\s"'#])([^#\n]*)""", re.MULTILINE
+)
+_LEVEL = re.compile(r"\blevel\s+(\w+)")
 _PATH = re.compile(r"""/[^\s"'(),]+""")
 
 
@@ -36,6 +42,23 @@ def files(conf: Sequence[str], staged: Staged) -> dict[str, str]:
     if dests and not read & paths.keys():
         raise CheckError(f"haproxy would not read {dests[0]}: it is not among its files {', '.join(conf)}")
     return found
+
+
+def stats_socket(conf: Sequence[str]) -> str:
+    """The stats socket of HAProxy's files with the highest level, or USUAL_SOCKET if they have none.
+
+    Debian's file has the usual one. EL's has another, whose level is enough to verify a reload.
+    """
+    levels: dict[str, str] = {}
+    for entry in conf:
+        # The check reports a file that cannot be read.
+        with contextlib.suppress(OSError):
+            for path in _expanded(entry, {}):
+                with open(path, encoding="utf-8", errors="replace") as file:
+                    for socket, options in _SOCKET.findall(file.read()):
+                        levels[socket] = level[1] if (level := _LEVEL.search(options)) else "operator"
+    usable = [socket for socket, level in levels.items() if level != "user"]
+    return max(usable, key=lambda each: (levels[each] == "admin", each == USUAL_SOCKET), default=USUAL_SOCKET)
 
 
 def data_files(staged: Staged) -> Mapping[str, str]:

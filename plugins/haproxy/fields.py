@@ -30,6 +30,8 @@ from ..web_values import (
 )
 
 PLUGIN = "haproxy"
+BINARY = "/usr/sbin/haproxy"
+MOST_WEIGHT = 256
 LEVELS = ("/", "/global", "/backends/*", "/backends/*/servers/*", "/frontends/*", "/frontends/*/bind")
 READY, DRAIN, MAINT = "ready", "drain", "maint"
 HOST = "hdr(host),field(1,:),lower"
@@ -94,10 +96,14 @@ def _headers(verb: str) -> Field:
     return Field(pairs(header_name, _format(text_or_empty)), write)
 
 
-_FORWARDED = (
-    "http-request del-header X-Forwarded-For; option forwardfor;"
-    "http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]"
-)
+FORWARDED_PROTO = line("http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]")
+
+
+def _forwarded(wanted: bool) -> list[Directive]:
+    found = [line("http-request del-header X-Forwarded-For"), line("option forwardfor"), FORWARDED_PROTO]
+    return found if wanted else []
+
+
 # Of a server, and of default_server.
 SERVER_OPTIONS: Table = {
     "maxconn": Field(integer(0, 1_000_000), "maxconn {}"),
@@ -121,7 +127,7 @@ SERVER: Table = {
     "address": Field(
         lambda value, folder: _socket(address(value, folder)), required=True, setting="server_sockets"
     ),
-    "weight": Field(integer(0, 256), default=1),
+    "weight": Field(integer(0, MOST_WEIGHT), default=1),
     "state": Field(choice((READY, DRAIN, MAINT)), default=READY),
     "backup": Field(boolean, "backup"),
     **SERVER_OPTIONS,
@@ -211,7 +217,7 @@ BIND_TLS: Table = {
 }
 FRONTEND_HTTP: Table = {
     "request_timeout": Field(_time, "timeout http-request {}"),
-    "forwardfor": Field(boolean, _FORWARDED),
+    "forwardfor": Field(boolean, _forwarded),
     **_HEADERS,
     "compress": Field(
         several(matching(re.compile(r"[a-z]+/[a-z0-9.+-]+"), "a type such as text/css")),

@@ -1,4 +1,4 @@
-"""One frontend of HAProxy, from its keys: addresses, ACLs, rules and routes. Pure.
+"""One frontend of HAProxy, from its keys: addresses, ACLs, rules and routes.
 
 Every test is an ACL with a name. Between braces a pattern could be "}", which HAProxy takes for their end
 also in quotes. The names that are made here contain ":", so they differ from those in keys.
@@ -9,20 +9,23 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 
 from ..directives import Directive, Keys, Values, line, parameters, written
+from ..key_reader import NAME, shown
 from ..web_values import https_port
 from . import fields
+from .releases import Release
 
 
 class Frontend:
-    """``backends`` says of each backend whether it has servers; ``targets`` gives the values of a map."""
+    """``targets`` gives the values of a map. After ``directives``, ``backends`` are those that it names."""
 
     def __init__(
-        self, keys: Keys, name: str, backends: dict[str, bool], targets: Callable[[str], Collection[str]]
+        self, keys: Keys, release: Release, name: str, targets: Callable[[str], Collection[str]]
     ) -> None:
         self._keys = keys
         self._name = name
         self._top = f"/frontends/{name}"
-        self._backends = backends
+        self._release = release
+        self.backends: set[str] = set()
         self._targets = targets
         self._values = keys.folder(self._top, fields.FRONTEND, ["routes", "rules", "acls"])
         self._is_http = self._values["mode"] == "http"
@@ -52,7 +55,13 @@ class Frontend:
         if self._reads_hello:
             yield line("tcp-request inspect-delay 5s")
         yield from self._access()
-        yield from written(fields.FRONTEND_HTTP, values)
+        for each in written(fields.FRONTEND_HTTP, values):
+            if each is fields.FORWARDED_PROTO and not self._release.has("2.3"):
+                yield line("acl own:secure ssl_fc")
+                yield line("http-request set-header X-Forwarded-Proto https if own:secure")
+                yield line("http-request set-header X-Forwarded-Proto http unless own:secure")
+            else:
+                yield each
         yield from self._keys.extra(self._top)
         if self._reads_hello:
             yield line("acl own:hello req.ssl_hello_type 1")
@@ -76,15 +85,17 @@ class Frontend:
         if "client_ca" in values and "bind" in values and not values.get("redirect_to_https"):
             keys.fail(top, "client_ca does not protect the addresses of bind; expected bind_tls only")
         self._need_http(top, [name for name in fields.FRONTEND_HTTP if name in values])
+        self._release.check(top, values)
 
     def _need_http(self, key: str, names: list[str]) -> None:
         if names and not self._is_http:
             self._keys.fail(key, f"{names[0]} needs mode http")
 
     def _backend(self, key: str, name: str) -> str:
-        if not self._backends.get(name):
-            why = "has no servers" if name in self._backends else "is not there"
-            self._keys.fail(key, f"names backend {name!r}, which {why}")
+        if not NAME.fullmatch(name):
+            self._keys.fail(key, f"expected the name of a backend, not {shown(name)}")
+        self._keys.refer(key, f"/backends/{name}")
+        self.backends.add(name)
         return name
 
     def _binds(self) -> Iterator[Directive]:
@@ -145,6 +156,8 @@ class Frontend:
             key = f"{self._top}/rules/{name}"
             action = self._keys.one_of(key, values, ("deny", "redirect", "map"))
             condition = self._condition(key, values)
+            if self._is_http:
+                self._release.check(key, values)
             if action != "deny":
                 self._need_http(key, [action])
                 url = values.get("redirect") or f"%[{_lookup(values)}]"

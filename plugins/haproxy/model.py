@@ -1,4 +1,4 @@
-"""HAProxy's file and maps, from keys. Pure.
+"""HAProxy's file and maps, from keys.
 
 ``fields.py`` checks each value; this module and ``frontend.py`` check how they fit together. ``structure`` is
 a hash of everything that only a reload can change. Weights, states and numeric addresses of servers are not
@@ -17,6 +17,7 @@ from etcd_agent import View
 from ..directives import Directive, Keys, Values, digest, line, parameters, written
 from . import fields
 from .frontend import Frontend
+from .releases import Release, status_pattern
 
 _HTTP_CHECK = ("check_method", "check_host", "check_status", "check_text")
 
@@ -54,14 +55,17 @@ def variable(resource_name: str) -> str:
 def build(view: View) -> Model:
     """The model of the keys. RenderError names the first wrong key and what was expected."""
     keys = Keys(view, fields.PLUGIN, fields.LEVELS)
-    backends = {name: list(_backend(keys, name)) for name in keys.children("/backends")}
-    filled = {name: bool(section) for name, section in backends.items()}
-    found = keys.extra("/global") + [each for section in backends.values() for each in section]
+    release = Release(keys)
+    backends = set(keys.children("/backends"))
+    frontends: list[Directive] = []
     for name in keys.children("/frontends"):
-        found += Frontend(
-            keys, name, filled, lambda each: _entries(keys, f"/maps/{each}").values()
-        ).directives()
-    found += keys.extra("/")
+        frontend = Frontend(keys, release, name, lambda each: _entries(keys, f"/maps/{each}").values())
+        frontends += frontend.directives()
+        backends |= frontend.backends
+    found = keys.extra("/global")
+    for name in sorted(backends):
+        found += _backend(keys, release, name)
+    found += [*frontends, *keys.extra("/")]
     return Model(
         variable(view.resource.name), digest(found, lambda word: not isinstance(word, _Live)), tuple(found)
     )
@@ -84,21 +88,21 @@ def _entries(keys: Keys, top: str) -> dict[str, str]:
     return found
 
 
-def _backend(keys: Keys, name: str) -> Iterator[Directive]:
-    """The section; nothing if it has no servers."""
+def _backend(keys: Keys, release: Release, name: str) -> Iterator[Directive]:
+    """The section. Without servers, HAProxy answers 503."""
     top = f"/backends/{name}"
     values = keys.folder(top, fields.BACKEND, ["servers"])
     for field in (*fields.BACKEND_HTTP, "header"):
         if values["mode"] != "http" and (field in values or field in values.get("stick", ())):
             keys.fail(top, f"{field} needs mode http")
-    if not (servers := keys.entries(f"{top}/servers", fields.SERVER, "address")):
-        return
+    release.check(top, values)
+    servers = keys.servers(top, fields.SERVER, fields.MOST_WEIGHT)
     yield line("backend {}", name).around(())
     yield from written(fields.BACKEND, values)
     if values["balance"] in ("source", "uri"):
         yield line("hash-type consistent")
     yield line("option redispatch")
-    yield from _http_check(keys, top, values)
+    yield from _http_check(keys, release, top, values)
     if "stick" in values:
         yield from _stick(keys, top, values["stick"])
     if defaults := parameters(fields.SERVER_OPTIONS, values.get("default_server", {})):
@@ -108,18 +112,32 @@ def _backend(keys: Keys, name: str) -> Iterator[Directive]:
         yield _server(each, server, values, keys.extra_words(f"{top}/servers/{each}"))
 
 
-def _http_check(keys: Keys, top: str, values: Values) -> Iterator[Directive]:
+def _http_check(keys: Keys, release: Release, top: str, values: Values) -> Iterator[Directive]:
     if not values["check"].startswith("/"):
         if unused := [name for name in _HTTP_CHECK if name in values]:
             keys.fail(top, f"{unused[0]} needs a path in check")
         return
-    yield line("option httpchk {} {}", values.get("check_method", "GET"), values["check"])
+    request = (values.get("check_method", "GET"), values["check"])
+    if values.keys() & {"check_host", "check_status"} and not release.has("2.2"):
+        yield from _old_http_check(request, values)
+        return
+    yield line("option httpchk {}", request)
     if "check_host" in values:
         yield line("http-check send ver HTTP/1.1 hdr Host {}", values["check_host"])
     if "check_status" in values or "check_text" in values:
         yield line("http-check expect status {}", ",".join(values.get("check_status", ["200-399"])))
     if "check_text" in values:
         yield line("http-check expect string {}", values["check_text"])
+
+
+def _old_http_check(request: tuple[str, str], values: Values) -> Iterator[Directive]:
+    """Before 2.2, ``status`` takes no range or list, and headers follow the version of HTTP.
+
+    The template writes that version and the header's name before the host: their escapes are no value.
+    """
+    yield line("option httpchk {} {}", request, values.get("check_host", ()))
+    if "check_status" in values:
+        yield line("http-check expect rstatus {}", status_pattern(values["check_status"]))
 
 
 def _stick(keys: Keys, top: str, stick: Values) -> Iterator[Directive]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Adapted,
     Applied,
     Problem,
     ReloadError,
@@ -26,9 +27,9 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import extra_lines, pidfile
+from .. import extra_lines, pidfile, registered
 from ..key_reader import listen
-from . import model, query
+from . import model, names, query
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -47,6 +48,7 @@ class Settings:
     reload: tuple[str, ...] | str | None
     restart: tuple[str, ...] | str | None
     server: str
+    services: str
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
 
@@ -65,6 +67,7 @@ def settings_of(resource: Resource) -> Settings | None:
         reload=reload,
         restart=restart,
         server=table.take("server", tables.optional(_server), ""),
+        services=registered.setting(table, resource),
         extra=table.take("extra", extra_lines.setting(_LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
     )
@@ -102,6 +105,16 @@ def agent_check_settings(resource: Resource) -> Problem | None:
     if _CONF in sources and settings.pid and settings.restart is None and not resource.reload.configured:
         return Problem("dnsmasq reads its configuration only at its start: set plugins.hosts.restart", _CONF)
     return None
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    if resource.settings(NAME) is None:
+        return None
+    conf = {template.dest for template in resource.templates if template.src == _CONF}
+    return names.adapt(files, previous, conf, resource.check.timeout_s)
 
 
 @hookimpl

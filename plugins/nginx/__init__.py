@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Adapted,
     Applied,
     CheckError,
     Problem,
@@ -31,12 +32,11 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines, key_reader
-from . import fields, model, process, stream, tree
+from .. import certificates, extra_lines, key_reader, registered
+from . import fields, model, names, process, stream, tree
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
-_MARKER = re.compile(rb"^# etcd-py-agent marker ([0-9a-f]{16})$", re.MULTILINE)
 _REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
 MARKER_PATH = "/etcd-py-agent/marker"
 
@@ -52,6 +52,7 @@ class Settings:
     marker: str
     sockets: str
     server_sockets: str
+    services: str
     certificates: str
     caches: str
     logs: str
@@ -67,13 +68,14 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     settings = Settings(
-        binary=table.take("binary", tables.absolute_path, "/usr/sbin/nginx"),
+        binary=table.take("binary", tables.absolute_path, fields.BINARY),
         conf=table.take("conf", tables.absolute_path, "/etc/nginx/nginx.conf"),
         prefix=table.take("prefix", tables.optional(tables.absolute_path), ""),
         pid=table.take("pid", tables.absolute_path, "/run/nginx.pid"),
         marker=table.take("marker", tables.optional(_marker_address), ""),
         sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
         server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
+        services=registered.setting(table, resource),
         certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
         caches=table.take("caches", tables.optional(tables.absolute_path), ""),
         logs=table.take("logs", tables.optional(tables.absolute_path), ""),
@@ -112,6 +114,16 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 def agent_check_settings(resource: Resource) -> Problem | None:
     settings_of(resource)
     return certificates.exposed(resource, NAME)
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    """Keep a host name that does not resolve from stopping the other servers."""
+    if resource.settings(NAME) is None:
+        return None
+    return names.adapt(files, previous, resource.check.timeout_s)
 
 
 @hookimpl
@@ -196,12 +208,12 @@ def _complaint(result: commands.Result, command: tuple[str, ...], timeout_s: flo
 def _expected_marker(applied: Applied) -> str | None:
     for path in applied.files:
         try:
-            with open(path, "rb") as file:
-                match = _MARKER.search(file.read())
+            with open(path, encoding="utf-8", errors="replace") as file:
+                match = names.MARKER.search(file.read())
         except FileNotFoundError:
             continue
         if match:
-            return match.group(1).decode("ascii")
+            return match.group(1)
     return None
 
 

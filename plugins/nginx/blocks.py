@@ -1,13 +1,16 @@
-"""The parts that nginx's ``http`` and ``stream`` have in common: upstreams, listeners, rows. Pure."""
+"""The parts that nginx's ``http`` and ``stream`` have in common: upstreams, listeners, rows."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
 from ..directives import Directive, Keys, Values, line, parameters
+from ..versions import Program
 from . import fields
 
 Row = tuple[int, tuple[str, ...], str]
+# nginx refuses an upstream without servers. It never connects to this one, which is marked as down.
+NO_SERVER = "127.0.0.1:1"
 
 
 def rows(directives: Iterable[Directive], depth: int = 0) -> Iterator[Row]:
@@ -22,17 +25,22 @@ def rows(directives: Iterable[Directive], depth: int = 0) -> Iterator[Row]:
 
 
 def upstream_body(keys: Keys, top: str, values: Values) -> list[Directive]:
-    """The method of balancing and the servers below ``top``; nothing if there are no servers."""
+    """The method of balancing and the servers of ``top``. Without servers, nginx answers 502."""
     method = values.get("method", "round_robin")
     if "hash" in values and "method" in values:
         keys.fail(top, "expected only one of method, hash and sticky")
-    servers = [
-        line("server {}", parameters(fields.UPSTREAM_SERVER, server))
-        for server in keys.entries(f"{top}/servers", fields.UPSTREAM_SERVER, "address").values()
-    ]
-    if servers and "hash" in values:
+    program = Program("nginx", keys.setting("binary", fields.BINARY))
+    if method == "random" and (lack := program.lacks("1.15.1")):
+        keys.fail(f"{top}/method", f"random {lack}")
+    found = keys.servers(top, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values()
+    servers = [line("server {}", parameters(fields.UPSTREAM_SERVER, server)) for server in found]
+    if all(server.get("backup") for server in found):  # nginx does not count these
+        servers.append(line("server {} down", NO_SERVER))
+    if not found:
+        return servers
+    if "hash" in values:
         return [line("hash {} {}", values["hash"], ("consistent",) * values["consistent"]), *servers]
-    return [line("{}", method), *servers] if servers and method != "round_robin" else servers
+    return [line("{}", method), *servers] if method != "round_robin" else servers
 
 
 def with_tls_defaults(keys: Keys, top: str, values: Values) -> Values:

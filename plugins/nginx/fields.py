@@ -30,6 +30,8 @@ from ..web_values import (
 )
 
 PLUGIN = "nginx"
+BINARY = "/usr/sbin/nginx"
+MOST_WEIGHT = 65_535
 LEVELS = ("/", "/upstreams/*", "/servers/*", "/servers/*/locations/*", "/streams", "/streams/*")
 
 _time = matching(re.compile(r"[1-9][0-9]{0,5}(?:ms|s|m|h|d)?"), 'a time such as "10s"')
@@ -79,7 +81,7 @@ def map_entry(match: str, value: str) -> Directive:
 
 UPSTREAM_SERVER: Table = {
     "address": Field(address, "{}", required=True, setting="server_sockets"),
-    "weight": Field(integer(1, 65_535), "weight={}", 1),
+    "weight": Field(integer(1, MOST_WEIGHT), "weight={}", 1),
     "max_fails": Field(integer(0, 10_000), "max_fails={}", 1),
     "fail_timeout": Field(_time, "fail_timeout={}", "10s"),
     "max_conns": Field(integer(0, 1_000_000), "max_conns={}"),

@@ -62,12 +62,12 @@ class _Http:
             name: keys.folder(f"/upstreams/{name}", fields.UPSTREAM, ["servers"])
             for name in keys.children("/upstreams")
         }
-        self._filled: set[str] = set()
         self._helpers: list[Directive] = []  # maps that WebSockets and sticky cookies need
 
     def directives(self, cache_folder: str) -> tuple[Directive, ...]:
-        upstreams = [each for name in self._upstreams for each in self._upstream(name)]
+        upstreams = list(map(self._upstream, self._upstreams))
         servers = [each for name in self._keys.children("/servers") for each in self._server(name)]
+        upstreams += map(self._upstream, list(self._upstreams)[len(upstreams) :])  # only named by locations
         return (
             *self._keys.extra("/"),
             *self._definitions(cache_folder),
@@ -110,17 +110,15 @@ class _Http:
         head = line("map {} {}", values["source"], syntax.Quoted(f"$map_{name}"))
         return head.around([*written(fields.MAP, values), *entries])
 
-    def _upstream(self, name: str) -> Iterator[Directive]:
+    def _upstream(self, name: str) -> Directive:
         top, values = f"/upstreams/{name}", self._upstreams[name]
         if cookie := values.get("sticky"):
             if "hash" in values:
                 self._keys.fail(top, "expected only one of method, hash and sticky")
             self._helpers += _sticky_maps(cookie)
             values = {**values, "hash": syntax.Quoted(f"$etcd_py_route_{cookie}")}
-        if body := blocks.upstream_body(self._keys, top, values):
-            self._filled.add(name)
-            body += [*written(fields.UPSTREAM, values), *self._keys.extra(top)]
-            yield line("upstream {}", name).around(body)
+        body = [*blocks.upstream_body(self._keys, top, values), *written(fields.UPSTREAM, values)]
+        return line("upstream {}", name).around([*body, *self._keys.extra(top)])
 
     def _server(self, name: str) -> Iterator[Directive]:
         top = f"/servers/{name}"
@@ -176,9 +174,9 @@ class _Http:
 
     def _proxy(self, key: str, values: Values, server: Values) -> Iterator[Directive]:
         name, scheme = values["upstream"], values.get("scheme", "http")
-        if name not in self._filled:
-            why = "has no servers" if name in self._upstreams else "is not there"
-            self._keys.fail(key, f"names upstream {name!r}, which {why}")
+        if name not in self._upstreams:
+            self._keys.refer(key, f"/upstreams/{name}")
+            self._upstreams[name] = self._keys.folder(f"/upstreams/{name}", fields.UPSTREAM, ["servers"])
         if "upstream_name" in values and scheme != "https":
             self._keys.fail(key, 'upstream_name needs the scheme "https"')
         yield line("proxy_pass {}://{}{}", scheme, name, values.get("upstream_path", ""))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from etcd_agent import View, syntax
 
@@ -17,24 +17,22 @@ def build(view: View) -> list[blocks.Row]:
         name: keys.folder(f"/streams/{name}", fields.STREAM, ["servers"])
         for name in keys.children("/streams")
     }
-    upstreams = {
-        name: line("upstream {}", name).around(body)
-        for name, values in streams.items()
-        if (body := blocks.upstream_body(keys, f"/streams/{name}", values))
+    targets: dict[str, Values] = {
+        target: {} for values in streams.values() for target in values.get("sni", {}).values()
     }
-    found = [*keys.extra("/streams"), *upstreams.values()]
+    found = keys.extra("/streams") + [
+        line("upstream {}", name).around(blocks.upstream_body(keys, f"/streams/{name}", values))
+        for name, values in sorted({**targets, **streams}.items())
+    ]
     for name, values in streams.items():
         values = blocks.with_tls_defaults(keys, f"/streams/{name}", values)
         if "listen" in values or "listen_tls" in values:
-            found += _server(keys, name, values, upstreams)
+            found += _server(keys, name, values)
     return list(blocks.rows(found))
 
 
-def _server(keys: Keys, name: str, values: Values, upstreams: Collection[str]) -> Iterator[Directive]:
+def _server(keys: Keys, name: str, values: Values) -> Iterator[Directive]:
     top = f"/streams/{name}"
-    for target in (name, *values.get("sni", {}).values()):
-        if target not in upstreams:
-            keys.fail(top, f"the stream {target!r} has no servers")
     body = [*blocks.listeners(values, "listen"), *blocks.listeners(values, "listen_tls")]
     body += written(fields.STREAM, values)
     if "connections" in values:

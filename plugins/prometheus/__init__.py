@@ -14,6 +14,7 @@ import requests
 
 from etcd_agent import Applied, Problem, Resource, View, attached, hookimpl, idle, tables, templates_beside
 
+from .. import registered
 from . import model
 
 AGENT_API = ">=1,<2"
@@ -26,6 +27,7 @@ class Settings:
 
     labels: dict[str, str]
     api: str
+    services: str
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -34,7 +36,9 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     labels: dict[str, str] = table.take("labels", model.labels_of, {})
-    settings = Settings(labels=labels, api=table.take("api", _url, ""))
+    settings = Settings(
+        labels=labels, api=table.take("api", _url, ""), services=registered.setting(table, resource)
+    )
     table.finish()
     return settings
 

@@ -12,7 +12,8 @@ import yaml
 
 from etcd_agent import View
 
-from ..key_reader import Reader, host_port, shown
+from ..key_reader import host_port, shown
+from ..registered import Instance, Instances
 
 PLUGIN = "prometheus"
 # A valid name of a label (its data model, "Metric names and labels").
@@ -29,23 +30,23 @@ class Target:
 
 def targets(view: View, job: str, common: Mapping[str, str]) -> tuple[Target, ...]:
     """The targets of ``job`` ("" means all jobs, each with a label job). RenderError names the wrong key."""
-    reader = _Reader(view)
-    jobs = [job] if job else reader.children("/targets")
-    found: dict[Target, str] = {}
+    reader = _Reader(view, PLUGIN)
+    jobs = [job] if job else sorted({*reader.children("/targets"), *reader.services()})
+    found: dict[Target, Instance] = {}
     for name in jobs:
         more = {**common} if job else {**common, "job": name}
-        for key in (f"/targets/{name}/{each}" for each in reader.children(f"/targets/{name}")):
-            for target in reader.targets(key, more):
-                if target in found:
-                    reader.fail(key, f"{target.address} is there already, by {found[target]}")
-                found[target] = key
+        for instance in reader.of(f"/targets/{name}", name).values():
+            for target in reader.targets(instance, more):
+                # A program that restarts under a new ID is registered twice until its old lease ends.
+                if target in found and instance.metadata is None and found[target].metadata is None:
+                    reader.fail(instance.key, f"{target.address} is there already, by {found[target].key}")
+                found[target] = instance
     return tuple(sorted(found))
 
 
-class _Reader(Reader):
-    def targets(self, key: str, common: Mapping[str, str]) -> list[Target]:
-        self.leaf(key)
-        fields = self.fields(key, "address")
+class _Reader(Instances):
+    def targets(self, instance: Instance, common: Mapping[str, str]) -> list[Target]:
+        key, fields = instance.key, instance.fields
         self.names(key, fields, ("address", "targets", "labels"))
         if ("address" in fields) == ("targets" in fields):
             self.fail(key, "expected an address, or targets, a list of them")
@@ -54,8 +55,18 @@ class _Reader(Reader):
             addresses = [self.field(key, fields, "address", host_port)]
         else:
             addresses = self.field(key, fields, "targets", _addresses)
-        labels = {**common, **self.field(key, fields, "labels", labels_of, {})}
+        labels = {**_metadata_labels(instance), **common, **self.field(key, fields, "labels", labels_of, {})}
         return [Target(tuple(sorted(labels.items())), address) for address in addresses]
+
+
+def _metadata_labels(instance: Instance) -> dict[str, str]:
+    """Texts and numbers whose names are labels, but not those that control the scrape or name its target."""
+    return {
+        name: value if isinstance(value, str) else json.dumps(value)
+        for name, value in (instance.metadata or {}).items()
+        if LABEL.fullmatch(name) and not name.startswith("__") and name not in ("job", "instance")
+        if isinstance(value, int | float) or (isinstance(value, str) and value.isprintable())
+    }
 
 
 def _addresses(value: Any) -> list[str]:

@@ -72,7 +72,7 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
         "    use_backend app if routes:x:host routes:x:path",
     ):
         assert f"{line}\n" in text
-    assert "unused" not in text
+    assert "backend unused\n" in text, "another file of HAProxy may name it"
     path = tmp_path / "ha.cfg"
     path.write_text(text)
     checked = subprocess.run([HAPROXY, "-c", "-f", path], capture_output=True, text=True, timeout=60)
@@ -103,10 +103,8 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
         ("/backends/app/server_timeout", "10", 'expected a time such as "10s"'),
         ("/backends/app/server_timeout", "10 s", 'expected a time such as "10s"'),
         ("/frontends/web/bind", "80\n    acl", "expected a port or address:port"),
-        ("/frontends/web/backend", "other", "names backend 'other', which is not there"),
         ("/frontends/web/routes/x", '{"backend": "app"}', "expected host, path or another condition"),
         ("/frontends/web/routes/x", '{"backend": "app", "path": "/ }"}', "path: expected a path"),
-        ("/frontends/web/routes/x", '{"backend": "none", "path": "/"}', "names backend 'none'"),
         ("/frontends/web/routes/x", '{"backend": "app", "if": "!a"}', "/frontends/web/acls/a is not there"),
         ("/frontends/web/routes/x", '{"backend": "app", "sni": "a"}', "sni needs mode tcp"),
         ("/frontends/web/routes/x", '{"map": "a"}', "the plugin's setting maps names no folder"),

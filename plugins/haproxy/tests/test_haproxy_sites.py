@@ -218,8 +218,8 @@ def test_many_hosts_and_redirects_in_maps(site: Site) -> None:
     assert get(site.port, "/old").headers["Location"] == "https://example.com/new?a=b"
     site.change({"/maps/hosts/blog.example": "b"})
     wait_for(lambda: name("blog.example") == "b", "the old process has stopped listening")
-    with pytest.raises(RenderError, match="/maps/hosts: names backend 'c', which is not there"):
-        site.change({"/maps/hosts/wiki.example": "c"})
+    with pytest.raises(RenderError, match="/maps/hosts: expected the name of a backend, not '/c'"):
+        site.change({"/maps/hosts/wiki.example": "/c"})
     with pytest.raises(CheckError, match=r"maps/moved\.map"):
         site.change({"/maps/moved/1": None})
 

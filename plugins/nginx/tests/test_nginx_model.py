@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from etcd_agent import RenderError, View
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import rendered
+from tests.plugin_support import rendered, resource_of
 from tests.unit.agent.support import nginx_module, plugin_packages
 
 BASE = {
@@ -113,12 +113,15 @@ def test_the_marker_depends_only_on_the_content() -> None:
     assert build(BASE).marker == build(dict(reversed(BASE.items()))).marker != build(other).marker
 
 
-def test_an_upstream_without_servers_matters_only_if_it_is_used() -> None:
-    values = {**BASE, "/nginx/upstreams/spare/method": "ip_hash"}
-    assert "spare" not in render(values)
-    values["/nginx/servers/web/locations/spare"] = '{"path": "/spare", "upstream": "spare"}'
-    with pytest.raises(RenderError, match="locations/spare: names upstream 'spare', which has no servers"):
-        build(values)
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"/nginx/upstreams/spare/method": "ip_hash"},  # another file of nginx may name it
+        {"/nginx/servers/web/locations/spare": '{"path": "/spare", "upstream": "spare"}'},
+    ],
+)
+def test_an_upstream_without_servers_has_one_that_is_down(keys: dict[str, str]) -> None:
+    assert "upstream spare {\n    server 127.0.0.1:1 down;\n}" in render({**BASE, **keys})
 
 
 @pytest.mark.parametrize(
@@ -224,11 +227,6 @@ def test_bad_addresses(address: str) -> None:
         ("servers/web/locations/root", '{"path": "/$x", "upstream": "app"}', "path: expected a path"),
         (
             "servers/web/locations/root",
-            '{"path": "/", "upstream": "none"}',
-            "upstream 'none', which is not there",
-        ),
-        (
-            "servers/web/locations/root",
             '{"path": "/", "return": 301, "to": "$evil"}',
             "to: expected a path or URL",
         ),
@@ -298,13 +296,14 @@ def test_no_value_can_add_a_directive(key: str, value: str) -> None:
     except RenderError:
         return
     shape = [token.group() for token in tree._TOKEN.finditer(text) if token.group() in "{};"]
-    assert shape.count("{") == shape.count("}") == 3
+    upstreams = list(directives(text)).count("upstream")  # a location may name a second one
+    assert upstreams <= 2 and shape.count("{") == shape.count("}") == 2 + upstreams
     known = """
         upstream server server_name listen location proxy_pass proxy_http_version proxy_set_header least_conn
         ip_hash random keepalive return root proxy_read_timeout proxy_connect_timeout
     """.split()  # noqa: SIM905 (easier to read)
     assert set(directives(text)) <= set(known)
-    assert len(list(directives(text))) <= 16
+    assert len(list(directives(text))) <= 14 + 2 * upstreams
 
 
 def directives(text: str) -> Iterator[str]:
@@ -341,3 +340,18 @@ def test_settings(tmp_path: Path) -> None:
         with pytest.raises(AgentError) as caught:
             settings_of(resource(wrong))
         assert message in str(caught.value) and str(caught.value).startswith("nginx.toml: ")
+
+
+@pytest.mark.parametrize("top", ["upstreams", "streams"])
+def test_random_is_refused_for_an_nginx_that_lacks_it(tmp_path: Path, top: str) -> None:
+    def text_for(version: str) -> str:
+        binary = tmp_path / version
+        binary.write_text(f"#!/bin/sh\necho 'nginx version: nginx/{version}' >&2\n")
+        binary.chmod(0o755)
+        keys = {f"/{top}/a/method": "random", f"/{top}/a/servers/a": "10.0.0.1:80"}
+        template = "http.conf.j2" if top == "upstreams" else "stream.conf.j2"
+        return rendered("nginx", resource_of("nginx", {"binary": str(binary)}), keys, template)
+
+    assert "    random;\n" in text_for("1.20.1")
+    with pytest.raises(RenderError, match=r"a/method: random needs nginx 1\.15\.1 or later; \S+ is 1\.14\.1"):
+        text_for("1.14.1")

@@ -1,0 +1,93 @@
+"""Looks up the host names in rendered files, for the hook ``agent_adapt``. Asks the host's resolver.
+
+nginx and HAProxy refuse their whole configuration for one name that does not resolve, so the plugins look
+first. A name that does not exist has no addresses. If DNS itself fails, a name keeps the addresses that are
+in the file on disk: an outage of DNS must not take working servers away.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from etcd_agent import idle
+
+HEADER = b"# Written by etcd-py-agent;"
+# A host name, and not an IPv4 address.
+NAME = r"(?![0-9.]+(?![\w.-]))[A-Za-z0-9_][A-Za-z0-9_.-]*"
+_MOST_THREADS = 32
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The addresses to use, in the resolver's order. ``problem`` is "" if it has just given them."""
+
+    addresses: tuple[str, ...]
+    problem: str = ""
+
+
+def texts(files: Mapping[str, bytes]) -> dict[str, str]:
+    """The files that the templates of plugins have written, by destination."""
+    return {dest: each.decode(errors="surrogateescape") for dest, each in files.items() if HEADER in each}
+
+
+def contents(files: Mapping[str, str]) -> dict[str, bytes]:
+    """The reverse of ``texts``."""
+    return {dest: text.encode(errors="surrogateescape") for dest, text in files.items()}
+
+
+def resolve(names: Iterable[str], known: Iterable[tuple[str, str]], timeout_s: float) -> dict[str, Answer]:
+    """An answer for each name. ``known`` are the pairs of name and address on disk."""
+    last: dict[str, dict[str, None]] = {}
+    for name, address in known:
+        last.setdefault(name, {})[address] = None
+    wanted = sorted(set(names))
+    found = _all_at_once(wanted, timeout_s)
+    return {name: _answer(found.get(name), tuple(last.get(name, ()))) for name in wanted}
+
+
+def warnings(answers: Mapping[str, Answer]) -> Iterator[str]:
+    for name, answer in answers.items():
+        if answer.problem:
+            effect = "its last addresses are used" if answer.addresses else "it is left out"
+            yield f"{name} does not resolve ({answer.problem}); {effect}"
+
+
+def _answer(found: tuple[str, ...] | OSError | None, last: tuple[str, ...]) -> Answer:
+    if isinstance(found, tuple):
+        return Answer(found)
+    if found is None:
+        return Answer(last, "no answer in time")
+    does_not_exist = found.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
+    return Answer(() if does_not_exist else last, found.strerror or str(found))
+
+
+def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str, ...] | OSError]:
+    """getaddrinfo has no time limit and cannot be cancelled, so daemon threads call it."""
+    found: dict[str, tuple[str, ...] | OSError] = {}
+    remaining = iter(names)
+    deadline_s = time.monotonic() + timeout_s
+
+    def work() -> None:
+        while time.monotonic() < deadline_s and (name := next(remaining, None)):
+            found[name] = _addresses(name)
+
+    threads = [threading.Thread(target=work, name="resolver", daemon=True) for _ in names[:_MOST_THREADS]]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        with idle():
+            thread.join(max(0.0, deadline_s - time.monotonic()))
+    return dict(found)
+
+
+def _addresses(name: str) -> tuple[str, ...] | OSError:
+    try:
+        # Bytes, because Python's codec for names refuses some that the resolver accepts.
+        found = socket.getaddrinfo(name.encode(), None, type=socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
+    except OSError as error:
+        return error
+    return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
