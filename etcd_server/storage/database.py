@@ -164,6 +164,12 @@ class StateDatabase:
         return int(self.connection.pragma("page_count")) * PAGE_SIZE_BYTES
 
     @property
+    def charged_bytes(self) -> int:
+        """What counts against the quota. Each table and index has a page even when it is empty, so a new
+        database has 23 pages where that of etcd has 5. Without them, a small quota has room as in etcd."""
+        return self.size_bytes - (23 - 5) * PAGE_SIZE_BYTES
+
+    @property
     def size_in_use_bytes(self) -> int:
         """`size_bytes` without the free pages."""
         pages = int(self.connection.pragma("page_count")) - int(self.connection.pragma("freelist_count"))
