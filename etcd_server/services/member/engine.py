@@ -422,7 +422,7 @@ class Engine:
 
     def _tick(self) -> None:
         core, now = self.core, self.core.turn.now
-        core.quota_exceeded = 0 < self.settings.quota_bytes <= self.machine.database.size_bytes
+        core.quota_exceeded = 0 < self.settings.quota_bytes <= self.machine.database.charged_bytes
         for begun_s, waiter in core.proposals.expired(now):
             self.counters.proposals_failed_total += 1
             core.answer(waiter, core.timeout_error(begun_s))
