@@ -136,6 +136,8 @@ class Config:
     """ "journal", the path of a file, or "". """
     audit_level: str
     """ "none", "changes" or "all". """
+    has_initial_cluster: bool = field(default=False, compare=False)
+    """Whether --initial-cluster was given."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,6 +354,7 @@ def _build(
         fields["discovery"] = service = discovery.group(values)
     except ValueError as error:
         raise ConfigError(str(error)) from None
+    fields["has_initial_cluster"] = bool(values["initial-cluster"])
     if not (values["initial-cluster"] or values["discovery-srv"] or service.cluster_token):
         peer_urls = _tuple(values["initial-advertise-peer-urls"])
         fields["initial_cluster"] = ",".join(f"{name}={peer_url}" for peer_url in peer_urls)
