@@ -2,22 +2,24 @@
 read alike. Pure.
 
 Plain values are not quoted, so that Docker's ``--env-file``, which has no quoting, reads them too.
-Others are in single quotes, which all readers take literally. Only a value with a single quote, a
-backslash or a line feed needs double quotes with backslashes, where dotenv libraries and shells treat
-``$`` and backquotes differently.
+Others are in single quotes. Only a value with a single quote, a backslash or a line feed needs double quotes
+with backslashes. Two kinds of values have no form that all readers agree on: python-dotenv replaces
+``${NAME}`` between any quotes, and it keeps the backslash that a shell needs before ``$`` and a backquote.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
-from etcd_agent import RenderError
+from etcd_agent import RenderError, tables
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BARE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f]")
 _SPECIAL = re.compile(r'(["\\$`])')
+READER = tables.choice("any", "shell")
+"""The setting ``env_reader``."""
 
 
 def quoted(value: str) -> str:
@@ -31,9 +33,20 @@ def quoted(value: str) -> str:
     return '"' + _SPECIAL.sub(r"\\\1", value) + '"'
 
 
-def lines(variables: Mapping[str, str]) -> str:
-    """The file. RenderError for an invalid variable name."""
-    for name in variables:
+def is_changed_by_dotenv(value: str) -> bool:
+    """Whether python-dotenv reads something else from what ``quoted`` writes."""
+    has_variable = "${" in value and "}" in value.partition("${")[2]
+    return has_variable or (quoted(value).startswith('"') and ("$" in value or "`" in value))
+
+
+def lines(variables: Mapping[str, str], exact: Container[str] = ()) -> str:
+    """The file. RenderError for an invalid name, and if dotenv would change a variable of ``exact``."""
+    for name, value in variables.items():
         if not NAME.fullmatch(name):
             raise RenderError(f"{name!r} is not the name of an environment variable")
+        if name in exact and is_changed_by_dotenv(value):
+            raise RenderError(
+                f"{name}: dotenv libraries would read another value, because of a $ or a backquote; "
+                'change the value, or set env_reader = "shell" if only a shell or systemd reads the file'
+            )
     return "".join(f"{name}={quoted(value)}\n" for name, value in variables.items())

@@ -252,7 +252,7 @@ def _pdo(database: Database) -> str:
     return f"{'pgsql' if database.engine == POSTGRESQL else 'mysql'}:" + ";".join(parts)
 
 
-def database_env(database: Database, prefix: str = "DATABASE_") -> str:
+def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: bool = False) -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
     url = {POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url}[database.engine](database)
     fields = {
@@ -264,10 +264,11 @@ def database_env(database: Database, prefix: str = "DATABASE_") -> str:
     }
     if database.password is not None:
         fields["PASSWORD"] = database.password
-    return envfile.lines({f"{prefix}{name}": value for name, value in fields.items()})
+    variables = {f"{prefix}{name}": value for name, value in fields.items()}
+    return envfile.lines(variables, variables if for_dotenv else ())
 
 
-def libpq_env(database: Database) -> str:
+def libpq_env(database: Database, *, for_dotenv: bool = False) -> str:
     """``PGHOST``, ``PGPASSWORD`` and the others that libpq itself reads."""
     database.need("libpq_env", POSTGRESQL)
     names = {"sslmode": "PGSSLMODE", "connect_timeout": "PGCONNECT_TIMEOUT", "application_name": "PGAPPNAME",
@@ -285,7 +286,7 @@ def libpq_env(database: Database) -> str:
         if name not in names:
             raise RenderError(f"database {database.name}: libpq reads {name!r} from no environment variable")
         fields[names[name]] = value
-    return envfile.lines(fields)
+    return envfile.lines(fields, fields if for_dotenv else ())
 
 
 def mysql_url(database: Database) -> str:

@@ -12,11 +12,15 @@ from typing import Any
 
 from etcd_agent import Resource, View, attached, hookimpl, tables, templates_beside
 
+from .. import envfile
 from . import formats, model
 
 AGENT_API = ">=1,<2"
 NAME = "files"
 _PREFIX = re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?")
+_SECRET = re.compile(
+    r"PASS|PWD|(?<![A-Z])PW(?![A-Z])|SECRET|TOKEN|CREDENTIAL|KEY(?![A-Z])|DSN|DATABASE_URL", re.IGNORECASE
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +33,7 @@ class Settings:
     section: str
     env_prefix: str
     env_case: str
+    env_reader: str = "any"
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -43,6 +48,7 @@ def settings_of(resource: Resource) -> Settings | None:
         section=table.take("section", tables.string, ""),
         env_prefix=table.take("env_prefix", _env_prefix, ""),
         env_case=table.take("env_case", tables.choice("upper", "keep"), "upper"),
+        env_reader=table.take("env_reader", envfile.READER, "any"),
     )
     table.finish()
     return settings
@@ -75,15 +81,23 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def leaves(view: View, top: str | None = None) -> list[tuple[tuple[str, ...], str]]:
         return list(model.leaves(view, settings.top if top is None else top))
 
+    def environment(view: View, top: str | None = None) -> str:
+        """Only secrets are refused: in another value, ${NAME} may be meant for dotenv to replace."""
+        is_sensitive = any(template.sensitive for template in view.resource.templates)
+
+        def is_exact(name: str) -> bool:
+            return settings.env_reader == "any" and (is_sensitive or bool(_SECRET.search(name)))
+
+        upper = settings.env_case == "upper"
+        return formats.to_env(leaves(view, top), settings.env_prefix, upper=upper, is_exact=is_exact)
+
     return {
         "tree": tree,
         "tree_json": lambda view, top=None: formats.to_json(tree(view, top)),
         "tree_yaml": lambda view, top=None: formats.to_yaml(tree(view, top)),
         "tree_toml": lambda view, top=None: formats.to_toml(tree(view, top)),
         "tree_ini": lambda view, top=None: formats.to_ini(leaves(view, top), settings.section),
-        "tree_env": lambda view, top=None: formats.to_env(
-            leaves(view, top), settings.env_prefix, upper=settings.env_case == "upper"
-        ),
+        "tree_env": environment,
     }
 
 

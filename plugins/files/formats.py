@@ -10,7 +10,7 @@ import configparser
 import io
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import tomli_w
@@ -82,8 +82,17 @@ def _wrong_section(name: str) -> bool:
     return any(each in "[]\n\r" for each in name) or name != name.strip() or bool(_CONTROL.search(name))
 
 
-def to_env(leaves: Iterable[tuple[tuple[str, ...], str]], prefix: str = "", *, upper: bool = True) -> str:
-    """``PREFIX_A_B=value`` of ``/a/b`` (see ``envfile``); other characters than those become _."""
+def to_env(
+    leaves: Iterable[tuple[tuple[str, ...], str]],
+    prefix: str = "",
+    *,
+    upper: bool = True,
+    is_exact: Callable[[str], bool] = lambda name: False,
+) -> str:
+    """``PREFIX_A_B=value`` of ``/a/b`` (see ``envfile``); other characters than those become _.
+
+    ``is_exact``: whether dotenv must read the value of that variable unchanged, too.
+    """
     found: dict[str, str] = {}
     origins: dict[str, str] = {}
     for path, value in leaves:
@@ -95,4 +104,4 @@ def to_env(leaves: Iterable[tuple[tuple[str, ...], str]], prefix: str = "", *, u
         if not envfile.NAME.fullmatch(name):
             raise RenderError(f"{shown} would be {name!r}, which is not the name of a variable")
         found[name], origins[name] = value, shown
-    return envfile.lines(found)
+    return envfile.lines(found, set(filter(is_exact, found)))

@@ -10,6 +10,7 @@ import math
 import subprocess
 import tomllib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -112,6 +113,23 @@ def test_environment_files_are_read_back(tree: dict[str, str]) -> None:
         assume(False)
     read = dotenv.dotenv_values(stream=io.StringIO(text), interpolate=False)
     assert read == {f"X_{name.replace('/', '_').upper()}": value for name, value in tree.items()}
+
+
+@pytest.mark.parametrize("value", ["a${b}c", "it's$5", "a\\`b"])
+def test_a_secret_that_dotenv_would_change_is_refused(value: str) -> None:
+    with pytest.raises(RenderError, match=r"^DB_PASSWORD: dotenv .* env_reader") as refused:
+        call("tree_env", {"/db/password": value})
+    assert value not in str(refused.value)
+    for_shell = call("tree_env", {"/db/password": value}, env_reader="shell")
+    assert dotenv.dotenv_values(stream=io.StringIO(for_shell)) != {"DB_PASSWORD": value}
+
+
+@FAST
+@given(st.text("a$`'\"\\{}:-# \n", max_size=8))
+def test_dotenv_reads_each_secret_that_is_written(value: str) -> None:
+    with suppress(RenderError):
+        text = call("tree_env", {"/password": value})
+        assert dotenv.dotenv_values(stream=io.StringIO(text)) == {"PASSWORD": value}
 
 
 def test_a_shell_reads_an_environment_file() -> None:
