@@ -193,3 +193,15 @@ def test_a_list_without_its_bracket_is_refused(tmp_path: Path) -> None:
     assert refusal(tmp_path, 'name = "a"\nlisten-client-urls = ["http://127.0.0.1:23791"\n', "etcd.toml") == (
         "etcd.toml: line 2: not TOML: the bracket [ is not closed; expected ]"
     )
+
+
+def test_doubtful_settings_are_warned_of(tmp_path: Path) -> None:
+    def warnings(loaded: Loaded) -> str:
+        return "\n".join(f"{each.message} {each.fields}" for each in loaded.notices if each.level == "warn")
+
+    (tmp_path / "a.yml").write_text("data-dir: d\nname: \u201ca\u201d\n")
+    assert "a.yml: line 2: the curly quotes" in warnings(from_file(tmp_path / "a.yml"))
+    (tmp_path / "a.toml").write_text('data-dir = "d"\u00a0\n')
+    assert "a.toml: line 1: not TOML 1.0" in warnings(from_file(tmp_path / "a.toml"))
+    said = warnings(load(parse_command_line([]), {"ETCD_DATA_DIR": "\u201cd\u201d"}))
+    assert "curly quotes" in said and "ETCD_DATA_DIR" in said
