@@ -22,6 +22,7 @@ from etcd_agent.convert.expression import (
     Untranslatable,
     called,
     common_kind,
+    element_of,
     entry,
     literal,
 )
@@ -29,6 +30,9 @@ from etcd_agent.convert.expression import (
 Arguments = list[Expression]
 Rule = Callable[[Arguments], Expression]
 _STRINGS = LIST + STRING
+_RARE_VERB = re.compile(
+    r"%%|(%[-+# 0-9.*]*[TpO]|%[-+ 0]*#[-+ 0-9.*]*[vqegfEGFU]|%[-0]*\+[-0-9.]*q|% [#0-9.]*[xX])"
+)
 
 
 def _count(arguments: Arguments, least: int, most: int | None = None) -> None:
@@ -102,6 +106,8 @@ def _index(arguments: Arguments) -> Expression:
             value = entry(value, step.start)
         elif value.kind.startswith(LIST) and value.element != ANY and step.code.isdecimal():
             value = Expression(f"{value.shortened():atom}[{step}]", value.element)
+        elif value.kind.startswith(MAP) and value.element != ANY:
+            value = element_of(value, step)
         else:
             is_listed = value.kind.startswith(LIST) and number == len(steps) - 1
             return called("index", [value, *steps[number:]], value.element if is_listed else ANY)
@@ -127,6 +133,8 @@ def _print(arguments: Arguments) -> Expression:
 
 def _printf(arguments: Arguments) -> Expression:
     _count(arguments, 1)
+    if rare := next(filter(None, _RARE_VERB.findall(arguments[0].start)), None):
+        raise Untranslatable(f"printf does not have {rare} here")
     start, _, rest = arguments[0].start.partition("%")
     start += arguments[1].start if rest.startswith("s") and len(arguments) > 1 else ""
     return replace(called("printf", [each.shortened() for each in arguments], STRING), start=start)
@@ -237,6 +245,13 @@ def _timestamp(arguments: Arguments) -> Expression:
     return called("datetime().UTC().Format", layouts, STRING)
 
 
+def _in(arguments: Arguments) -> Expression:
+    _count(arguments, 2, 2)
+    if arguments[0].kind in (STRING, _STRINGS) and arguments[1].kind == STRING:
+        return _form("{1:sum} in {0:sum}", BOOL, "compare")(arguments)
+    return called("isIn", arguments[::-1], BOOL)
+
+
 def _by_tag(arguments: Arguments) -> Expression:
     _count(arguments, 1, 1)
     return called("byTag", arguments, MAP + arguments[0].kind)
@@ -261,8 +276,8 @@ CONSUL_TEMPLATE: Mapping[str, Rule] = {
     **_same(MAP + ANY, "explode"),
     **_same(MAP + MAP + "leaf", "byKey"),
     "byTag": _by_tag,
-    "contains": _form("{0:sum} in {1:sum}", BOOL, "compare"),
-    "in": _form("{1:sum} in {0:sum}", BOOL, "compare"),
+    "contains": lambda arguments: _in(arguments[::-1]),
+    "in": _in,
     "containsAll": _form('{0:filter} | reject("in", {1}) | list == []', BOOL, "compare"),
     "containsAny": _form('{0:filter} | select("in", {1}) | list != []', BOOL, "compare"),
     "containsNone": _form('{0:filter} | select("in", {1}) | list == []', BOOL, "compare"),
@@ -272,7 +287,7 @@ CONSUL_TEMPLATE: Mapping[str, Rule] = {
     "mustEnv": _form('getenv({0}) or fail("a required environment variable is empty")', STRING, "or"),
     "hmacSHA256Hex": _form("hmacSHA256({0}, {1})", STRING),
     "sha256Hex": _form("sha256sum({0})", STRING),
-    "indent": _form("{1:filter} | indent({0}, first=true)", STRING, "filter"),
+    "indent": _form("indentLines({0}, {1})", STRING),
     "join": _form("{1:filter} | join({0})", STRING, "filter"),
     "split": _form("splitTrimmed({1}, {0})", _STRINGS),
     "loop": _loop,
@@ -280,8 +295,7 @@ CONSUL_TEMPLATE: Mapping[str, Rule] = {
     "parseFloat": _form('parseFloat({0:or} or "0")', FLOAT),
     "parseInt": _form('atoi({0:or} or "0")', INT),
     "parseUint": _form('atoi({0:or} or "0")', INT),
-    "parseJSON": _form('fromJson({0:or} or "{{}}")', ANY),
-    "parseYAML": _form('fromYaml({0:or} or "{{}}")', ANY),
+    **_same(ANY, "parseJSON parseYAML"),
     "regexReplaceAll": _form("{2:filter} | regexReplaceAll({0}, {1})", STRING, "filter"),
     "replaceAll": _form("{2:filter} | replace({0}, {1})", STRING, "filter"),
     "timestamp": _timestamp,
@@ -289,8 +303,7 @@ CONSUL_TEMPLATE: Mapping[str, Rule] = {
     "toJSONPretty": _form("toPrettyJson({0})", STRING),
     "toUnescapedJSON": _form("toJson({0}, escape_html=false)", STRING),
     "toUnescapedJSONPretty": _form("toJson({0}, indent=2, escape_html=false)", STRING),
-    "toTOML": _form("toToml({0})", STRING),
-    "toYAML": _form("toYaml({0})", STRING),
+    **_same(STRING, "toTOML toYAML"),
     "trim": _form("{1:filter} | trim({0})", STRING, "filter"),
     "trimPrefix": _form("trimPrefix({1}, {0})", STRING),
     "trimSpace": _form("{0:filter} | trim", STRING, "filter"),

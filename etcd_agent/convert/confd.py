@@ -6,17 +6,16 @@ The agent reads confd's resource files, so they keep their text and comments: on
 
 from __future__ import annotations
 
-import glob
 import os
 import posixpath
 import re
-import tomllib
 from typing import Any
 
 import tomli_w
 
+from etcd_agent.config.toml_table import parse_toml, read_text
 from etcd_agent.convert.calls import CONFD
-from etcd_agent.convert.conversion import Conversion, read_text
+from etcd_agent.convert.conversion import Conversion
 from etcd_agent.convert.names import jinja_name, resource_name
 from etcd_agent.errors import ConfigError
 
@@ -31,10 +30,14 @@ _LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "
 
 def convert(directory: str) -> Conversion:
     """Raises ConfigError if the folder has no resources, or confd.toml cannot be read."""
-    paths = sorted(glob.glob(f"{glob.escape(directory)}/conf.d/**/*.toml", recursive=True))
+    conversion = Conversion()
+    found = conversion.files_below(f"{directory}/conf.d")
+    paths = [path for path in found if path.endswith("toml")]  # confd asks for no dot before it
     if not paths:
         raise ConfigError(f"{directory}: expected the folder of confd, with conf.d/*.toml and templates/")
-    conversion = Conversion()
+    conversion.notes += [
+        f"{path}: is left out; confd does not read it either" for path in found if not path.endswith("toml")
+    ]
     main = os.path.join(directory, "confd.toml")
     settings = _toml(main)[1] if os.path.exists(main) else {}
     agent = _agent_settings(conversion, main, settings)
@@ -47,15 +50,15 @@ def convert(directory: str) -> Conversion:
             conversion.problems.append(f"{error}; {os.path.basename(path)} is left out")
         else:
             conversion.files[f"conf.d/{resource_name(stem, conversion.files)}.toml"] = text
+    for path in conversion.files_below(f"{directory}/templates"):
+        if not conversion.is_template(path):
+            conversion.notes.append(f"{path}: is left out; no converted resource uses it")
     return conversion
 
 
 def _toml(path: str) -> tuple[str, dict[str, Any]]:
-    text = read_text(path).removeprefix("\ufeff")
-    try:
-        return text, tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: not TOML: {error}") from error
+    text = read_text(path)
+    return text, dict(parse_toml(text, path).raw)
 
 
 def _agent_settings(conversion: Conversion, path: str, settings: dict[str, Any]) -> dict[str, Any]:
@@ -90,7 +93,7 @@ def _agent_settings(conversion: Conversion, path: str, settings: dict[str, Any])
 
 def _resource(conversion: Conversion, directory: str, path: str, agent: dict[str, Any]) -> str:
     text, data = _toml(path)
-    table = data.get("template")
+    table = {name.lower(): value for name, value in data.items()}.get("template")
     table = {name.lower(): value for name, value in table.items()} if isinstance(table, dict) else {}
     src, line = table.get("src"), _SRC.search(text)
     if not isinstance(src, str) or line is None:
@@ -113,7 +116,8 @@ def _add_templates(conversion: Conversion, directory: str, src: str) -> bool:
     names, needs_interval = [src], False
     for name in names:
         origin = os.path.join(directory, "templates", name)
-        translation = conversion.add_template(name, origin, read_text(origin), CONFD, is_included=name != src)
+        text = conversion.read_template(origin)
+        translation = conversion.add_template(name, origin, text, CONFD, is_included=name != src)
         names += [each for each in dict.fromkeys(translation.includes) if each not in names]
         needs_interval |= translation.needs_interval
     return needs_interval

@@ -6,34 +6,44 @@ constant parts of the keys in the template.
 
 from __future__ import annotations
 
-import json
 import os
+import re
 from collections.abc import Iterator
 from typing import Any
 
 import tomli_w
 
+from etcd_agent.config.toml_table import read_text
 from etcd_agent.convert import hcl
 from etcd_agent.convert.calls import CONSUL_TEMPLATE
-from etcd_agent.convert.conversion import Conversion, read_text
+from etcd_agent.convert.conversion import Conversion
 from etcd_agent.convert.go_lexer import DELIMITERS, SourceError
 from etcd_agent.convert.names import jinja_name, resource_name
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import minimal_ranges
+from etcd_client import textfiles
 
 _INTERVAL = "10m"
 _OWNERS = {"user": "owner", "uid": "owner", "group": "group", "gid": "group"}
 
 
 def convert(path: str) -> Conversion:
-    """``path`` is a file, or a folder with files ``*.hcl`` and ``*.json``. Raises ConfigError."""
+    """``path`` is a file, or a folder whose files are all read, whatever their names. Raises ConfigError."""
     conversion = Conversion()
     agent: dict[str, Any] = {}
-    for file in _files(path):
-        settings = _settings(file)
+    files = _configurations(conversion, path)
+    delimiters: dict[str, Any] = {}
+    for settings in files.values():  # they apply to the templates of all files
+        for block in _blocks(settings.pop("default_delimiters", [])):
+            delimiters |= block
+    destinations: set[str] = set()
+    for file, settings in files.items():
         for block in _blocks(settings.pop("template", [])):
             try:
-                _add_resource(conversion, file, block)
+                if (dest := str(block.get("destination"))) in destinations:
+                    raise ConfigError(f"{file}: an earlier template writes {dest} too")
+                _add_resource(conversion, file, block, delimiters)
+                destinations.add(dest)
             except ConfigError as error:
                 conversion.problems.append(f"{error}; the resource is left out")
         if "wait" in settings:
@@ -47,19 +57,52 @@ def convert(path: str) -> Conversion:
     return conversion
 
 
-def _files(path: str) -> list[str]:
+def _configurations(conversion: Conversion, path: str) -> dict[str, dict[str, Any]]:
+    """The settings of each file. The others are templates, or are named as left out. Raises ConfigError."""
     if not os.path.isdir(path):
-        return [path]
-    found = (os.path.join(folder, name) for folder, _, names in os.walk(path) for name in names)
-    return sorted(file for file in found if file.endswith((".hcl", ".json")))
+        return {path: _settings(path)}
+    found: dict[str, dict[str, Any]] = {}
+    errors: dict[str, ConfigError] = {}
+    for file in conversion.files_below(path):
+        try:
+            if os.path.exists(file) and not os.path.isfile(file):  # reading a pipe would never end
+                conversion.notes.append(f"{file}: not a regular file; it is left out")
+            else:
+                found[file] = _settings(file)
+        except ConfigError as error:
+            errors[file] = error
+    sources = {
+        os.path.realpath(_source_path(file, block["source"]))
+        for file, settings in found.items()
+        for block in _blocks(settings.get("template", []))
+        if isinstance(block.get("source"), str)
+    }
+    for file, reason in errors.items():
+        if os.path.realpath(file) in sources:
+            continue
+        if file.endswith((".hcl", ".json")):
+            raise reason
+        is_configuration = file.endswith((".cfg", ".conf", ".config")) or _has_template_block(file)
+        (conversion.problems if is_configuration else conversion.notes).append(
+            f"{reason}; the file is left out"
+        )
+    return {file: settings for file, settings in found.items() if os.path.realpath(file) not in sources}
+
+
+def _has_template_block(path: str) -> bool:
+    """True also if that is not known."""
+    try:
+        return bool(re.search(r"""^[\s{]*"?template"?\s*[{=:]""", read_text(path), re.MULTILINE))
+    except ConfigError:
+        return True
 
 
 def _settings(path: str) -> dict[str, Any]:
-    text = read_text(path).removeprefix("\ufeff")
+    text = read_text(path)
     try:
-        return dict(json.loads(text)) if text.lstrip().startswith("{") else hcl.parse(text)
-    except json.JSONDecodeError as error:
-        raise ConfigError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
+        return dict(textfiles.parse_json(text)) if text.lstrip().startswith("{") else hcl.parse(text)
+    except textfiles.TextError as error:
+        raise ConfigError(error.located(path)) from error
     except SourceError as error:
         raise ConfigError(f"{path}:{error.line}: not HCL: {error}") from error
 
@@ -78,17 +121,19 @@ def _wait(value: Any) -> dict[str, str]:
     return {name: str(block[name]) for block in _blocks(value) for name in ("min", "max") if name in block}
 
 
-def _add_resource(conversion: Conversion, file: str, block: dict[str, Any]) -> None:
+def _add_resource(
+    conversion: Conversion, file: str, block: dict[str, Any], delimiters: dict[str, Any]
+) -> None:
     dest, source, contents = (block.pop(name, None) for name in ("destination", "source", "contents"))
     if not isinstance(dest, str) or not isinstance(source or contents, str):
         raise ConfigError(f"{file}: expected destination, and source or contents, in each template block")
     name = resource_name(os.path.basename(dest), conversion.files)
     origin = _source_path(file, source) if source else f"{file}: contents for {dest}"
     left, right = (
-        str(block.pop(f"{side}_delimiter", "") or default)
+        str(block.pop(f"{side}_delimiter", "") or delimiters.get(side) or default)
         for side, default in zip(("left", "right"), DELIMITERS, strict=True)
     )
-    text = read_text(origin) if source else contents
+    text = conversion.read_template(origin) if source else contents
     translation = conversion.add_template(name, origin, text, CONSUL_TEMPLATE, (left, right))
     head: dict[str, Any] = {
         "keys": [key or "/" for key in minimal_ranges(each.rstrip("/") for each in translation.keys)]

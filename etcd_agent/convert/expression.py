@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_agent.templates.go_format import quote
 
@@ -24,7 +24,7 @@ FIELDS: dict[str, dict[str, tuple[str, str]]] = {
     "service": {"Name": ("Name", STRING), "Tags": ("Tags", LIST + STRING)},
     "instance": {name: (name, STRING) for name in ("Name", "Node", "Address")}
     | {"ID": ("Node", STRING), "NodeAddress": ("Address", STRING), "Port": ("Port", INT)}
-    | {"Tags": ("Tags", LIST + STRING), "ServiceMeta": ("ServiceMeta", MAP + ANY)},
+    | {"Tags": ("Tags", LIST + STRING), "ServiceMeta": ("ServiceMeta", MAP + STRING)},
     "time": {"Format": ("Format()", STRING), "UTC": ("UTC()", "time")}
     | {name: (f"{name}()", INT) for name in ("Unix", "UnixNano", "Year", "Day", "Hour", "Minute", "Second")},
     "scratch": {"Key": ("Key()", BOOL), "Get": ("Get()", ANY), "MapValues": ("MapValues()", LIST + ANY)}
@@ -85,8 +85,26 @@ def common_kind(values: Iterable[Expression]) -> str:
     return kinds.pop() if len(kinds) == 1 else ANY
 
 
+def printable(value: Expression) -> Expression:
+    """The value, if it has the same text as in Go. Raises Untranslatable."""
+    if value.kind.lstrip(LIST + MAP) in ("leaf", "instance", "service", "scratch"):
+        raise Untranslatable(
+            "this structure has other fields in consul-template; print each field by its name"
+        )
+    return value
+
+
+def element_of(target: Expression, name: Expression) -> Expression:
+    """The value of a name in a map of one kind. For a missing name Go gives the empty value of that kind."""
+    empty = '""' if target.element == STRING else target.element[:2] * target.element.startswith((LIST, MAP))
+    arguments = f"{name}, {empty}" if empty else name.code
+    return Expression(f"{target:atom}.get({arguments})", target.element, noun=name.start)
+
+
 def entry(target: Expression, name: str) -> Expression:
     """The value of a name in a map, or in what may be one."""
+    if target.kind.startswith(MAP) and target.element != ANY:
+        return element_of(target, literal(name))
     key, base = literal(name), target.shortened()
     is_plain = re.fullmatch(r"[A-Za-z]\w*", name, re.ASCII) and not hasattr(dict, name)
     # For a missing name Jinja2 would fall back to the method of that name.
@@ -106,6 +124,10 @@ def field(target: Expression, name: str, arguments: list[Expression]) -> Express
         name == "Contains" and len(arguments) == 1
     ):  # of the tags of a service, in old versions of consul-template
         return Expression(f"{arguments[0]:sum} in {target:sum}", BOOL, "compare")
+    if (
+        target.kind == ANY and name == "ServiceMeta"
+    ):  # of a service that a macro or the scratchpad has passed on
+        target = replace(target.shortened(), kind="instance")
     if (target.kind == ANY or target.kind.startswith(MAP)) and not arguments:
         return entry(target, name)
     attribute, kind = FIELDS.get(target.kind, {}).get(name, ("", ANY))

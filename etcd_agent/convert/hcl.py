@@ -9,6 +9,7 @@ import re
 from typing import Any, NoReturn
 
 from etcd_agent.convert.go_lexer import SourceError, unquoted
+from etcd_client.textfiles import look_alike
 
 _MAX_DEPTH = 20
 _TOKEN = re.compile(
@@ -38,7 +39,7 @@ class _Parser:
         while (token := _TOKEN.match(self._source, self._at)) and token["skip"]:
             self._at = token.end()
         if token is None and self._at < len(self._source):
-            self._fail(f"unexpected {self._source[self._at]!r}")
+            self._fail(look_alike(self._source[self._at]) or f"unexpected {self._source[self._at]!r}")
         return token
 
     def _take(self, text: str) -> bool:

@@ -46,6 +46,10 @@ _CALLED = re.compile(r"(?<![.\w])(\w+)\(")
 _GIVEN = frozenset(
     {*FUNCTIONS, *outside.FUNCTIONS, *consul.READERS, "exists", "get", "gets", "getv", "getvs", "ls", "lsdir"}
 )
+_PRINTERS = (
+    "print", "printf", "println", "toJSON", "toJSONPretty", "toTOML", "toUnescapedJSON",
+    "toUnescapedJSONPretty", "toYAML",
+)  # fmt: skip
 _KEY_READERS = ("key", "keyExists", "keyOrDefault", "ls", "safeLs", "tree", "safeTree")
 
 
@@ -245,6 +249,10 @@ class _Pass:
             return []
         if (included := self._printed_include(value)) is not None:
             return [Tag(included, action.indent, is_silent=False)]
+        try:
+            expression.printable(value)
+        except Untranslatable as error:
+            value = self._mark(action, str(error))
         is_text = value.kind in (STRING, INT, "time") or value.code.startswith("untranslated(")
         return [Output(value.code if is_text else f"{value:filter} | text")]
 
@@ -376,6 +384,8 @@ class _Pass:
             return run(arguments[0].start, (*arguments, literal(None))[1])
         if name not in self._rules:
             raise Untranslatable(f"the function {name} has no equivalent")
+        if name in _PRINTERS:
+            arguments = [expression.printable(each) for each in arguments]
         value = self._rules[name](arguments)
         if self._rules is CONSUL_TEMPLATE and name in ("service", "services"):
             self._keys.append(consul.SERVICES)

@@ -6,11 +6,15 @@ A service is what the agents register (docs/fleet.md): the keys ``/services/NAME
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
+from types import ModuleType
 from typing import Any, NamedTuple
 
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import View
+from etcd_agent.templates.go_toml import to_toml
+from etcd_agent.templates.structures import from_json
 
 SERVICES = "/services"
 
@@ -32,6 +36,14 @@ class Instance(NamedTuple):
     Port: int
     Tags: list[str]
     ServiceMeta: Mapping[str, Any]
+
+    @property
+    def ID(self) -> str:
+        return self.Node
+
+    @property
+    def NodeAddress(self) -> str:
+        return self.Address
 
 
 class Service(NamedTuple):
@@ -136,6 +148,25 @@ def _by_tag(services: Iterable[Instance | Service]) -> dict[str, list[Instance |
     return groups
 
 
+def _split_trimmed(text: str, separator: str) -> list[str]:
+    text = text.strip()
+    return text.split(separator) if text and separator else list(text)
+
+
+def _is_in(value: Any, within: Any) -> bool:
+    """In a text or a list, and only with the same type. Nothing is in a map, or in a missing field."""
+    if isinstance(within, str):
+        return isinstance(value, str) and value in within
+    is_searched = isinstance(within, list | range) and type(value) in (str, int, float)
+    return is_searched and any(type(each) is type(value) and each == value for each in within)
+
+
+def _go_yaml() -> ModuleType:
+    from etcd_agent.templates import go_yaml  # imported on first use: it is slow to load
+
+    return go_yaml
+
+
 READERS: Mapping[str, Callable[..., Any]] = {
     "children": lambda view, directory: [leaf for leaf in _tree(view, directory) if "/" not in leaf.Key],
     "service": _instances,
@@ -147,6 +178,12 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "byKey": _by_key,
     "byTag": _by_tag,
     "explode": _explode,
+    "indentLines": lambda spaces, text: re.sub("(?m)^(?=.)", " " * spaces, text),
+    "isIn": _is_in,
+    "parseJSON": lambda text: from_json(text or "{}", parse_int=float),
+    "parseYAML": lambda text: _go_yaml().parse_yaml(text),
     "scratchpad": lambda: Scratch(),
-    "splitTrimmed": lambda text, separator: text.strip().split(separator) if text.strip() else [],
+    "splitTrimmed": _split_trimmed,
+    "toTOML": to_toml,
+    "toYAML": lambda value: _go_yaml().to_yaml(value),
 }

@@ -29,6 +29,8 @@ def is_nil(value: Any) -> bool:
 
 def text(value: Any) -> str:
     """What a Go template prints for the value: ``true``, ``[a b]``, ``map[a:1]``, ``<no value>``."""
+    if isinstance(value, Undefined) and hasattr(value._undefined_obj, "_fields"):
+        raise RenderError(f"this structure has no field {value._undefined_name}")  # Go's may have it
     return "<no value>" if is_nil(value) else _formatted(value, "v")
 
 
@@ -111,6 +113,7 @@ def _formatted(value: Any, verb: str, flags: str = "", width: int = 0, precision
         body = _number(abs(value), verb, flags, precision)
     else:
         body = _string(str(value)[:precision], verb)
+        body = f"0{verb}{body}" if body and verb in "xX" and "#" in flags else body
     if body is None:
         return f"%!{verb}({_typed(value)})"
     if "-" in flags:
@@ -131,6 +134,8 @@ def _number(value: float, verb: str, flags: str, precision: int | None) -> str |
         if verb in "vdboxX":
             prefix = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}.get(verb, "") if "#" in flags else ""
             return prefix + format(value, verb.replace("v", "d")).zfill(precision or 0)
+        if verb == "q" and value < 0xD800:
+            return "'" + {"'": "\\'", '"': '"'}.get(chr(value), _escaped(chr(value))) + "'"
         if verb in "cU":
             return f"U+{value:04X}" if verb == "U" else chr(value) if value < 0x110000 else "\ufffd"
     if verb in "vgG" and precision is None:

@@ -16,6 +16,8 @@ from etcd_agent.errors import RenderError
 from etcd_agent.templates.go_format import sprint
 
 _HTML = str.maketrans({"<": "&lt;", ">": "&gt;", "&": "&amp;", "'": "&#39;", '"': "&#34;", "\0": "\ufffd"})
+_LETTERS = r"[^\W\u3040-\u30ff\u3400-\u9fff]+"  # each Chinese or Japanese character ends a word
+_WORD = re.compile(rf"{_LETTERS}(?:['.:\u2019\u00b7]{_LETTERS})*")
 _JAVASCRIPT = {"\\": "\\\\", "'": "\\'", '"': '\\"'} | {each: f"\\u{ord(each):04X}" for each in "<>&="}
 
 
@@ -72,13 +74,32 @@ def _camel_case(text: str) -> str:
     return "".join([*words[:1], *(word.capitalize() for word in words[1:])])
 
 
+def _upper(text: str) -> str:
+    """As in Go, each letter becomes one letter, whatever stands beside it: the sharp s stays."""
+    if text.isascii():
+        return text.upper()
+    return "".join(
+        next(form for form in (each.upper(), each.title(), each) if len(form) == 1) for each in text
+    )
+
+
+def _lower(text: str) -> str:
+    return text.lower() if text.isascii() else "".join(each.lower()[0] for each in text)
+
+
+def _title(word: re.Match[str]) -> str:
+    """The first letter that has a case is changed: 1st becomes 1St."""
+    at = next((at for at, each in enumerate(word[0]) if each.lower() != each.upper()), 0)
+    return word[0][:at] + word[0][at].title() + word[0][at + 1 :]
+
+
 def _indent(spaces: int, text: str) -> str:
     return text and " " * spaces + text.replace("\n", "\n" + " " * spaces)
 
 
 def _javascript(*values: Any) -> str:
     return "".join(
-        _JAVASCRIPT.get(each, each) if each.isprintable() else f"\\u{ord(each):04X}"
+        _JAVASCRIPT.get(each, each) if each.isprintable() or each == "\x7f" else f"\\u{ord(each):04X}"
         for each in sprint(*values)
     )
 
@@ -112,9 +133,9 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "snakecase": lambda text: "_".join(_words(text)),
     "split": lambda text, separator: text.split(separator) if separator else list(text),
     "squote": lambda text: "'" + text.replace("'", "''") + "'",
-    "toLower": lambda text: text.lower(),
-    "toTitle": lambda text: re.sub(r"\w+(?:['.:]\w+)*", lambda word: word[0][0].title() + word[0][1:], text),
-    "toUpper": lambda text: text.upper(),
+    "toLower": _lower,
+    "toTitle": lambda text: _WORD.sub(_title, text),
+    "toUpper": _upper,
     "trimPrefix": lambda text, prefix: text.removeprefix(prefix),
     "trimSuffix": lambda text, suffix: text.removesuffix(suffix),
     "urlquery": lambda *values: quote_plus(sprint(*values)),

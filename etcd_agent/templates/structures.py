@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from decimal import Decimal
 from typing import Any
 
 from etcd_agent.errors import RenderError
@@ -73,9 +74,9 @@ def _is_empty(value: Any) -> bool:
     return is_nil(value) or not value
 
 
-def _from_json(text: str) -> Any:
+def from_json(text: str, parse_int: Callable[[str], Any] = int) -> Any:
     try:
-        return json.loads(text)
+        return json.loads(text, parse_int=parse_int)
     except json.JSONDecodeError as error:
         raise RenderError(
             f"json: not JSON at line {error.lineno} column {error.colno}: {error.msg}"
@@ -84,7 +85,7 @@ def _from_json(text: str) -> Any:
 
 def _json_of(kind: type, otherwise: str) -> Callable[[str], Any]:
     def parse(text: str) -> Any:
-        value = _from_json(text)
+        value = from_json(text)
         if value is not None and not isinstance(value, kind):
             raise RenderError(otherwise)
         return value or kind()
@@ -117,7 +118,7 @@ def _plain(value: Any) -> Any:
     if callable(value) and not is_nil(value):
         raise RenderError("a function has no text: call it")
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
-        return int(value)
+        return int(Decimal(repr(value)))  # the shortest digits, and then zeros
     return None if is_nil(value) else value if isinstance(value, int | float) else str(value)
 
 
@@ -159,7 +160,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "dict": _dict,
     "empty": _is_empty,
     "entries": _entries,
-    "fromJson": _from_json,
+    "fromJson": lambda text: from_json(text),
     "fromYaml": _from_yaml,
     "hasKey": lambda values, name: name in values,
     "index": _index,
