@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,7 +25,7 @@ from etcd_client.arguments import all_of
 from etcd_client.connection.auth import Tokens, header_of, is_about_the_token
 from etcd_client.connection.endpoints import Endpoints, Find
 from etcd_client.connection.history import History
-from etcd_client.connection.runtime import THREADS, Runtime, blocking
+from etcd_client.connection.runtime import THREADS, Runtime, blocking, finish
 from etcd_client.connection.transport import (
     AsyncResponse,
     AsyncTransport,
@@ -416,6 +416,23 @@ class Session(BaseSession):
     preferred = blocking(BaseSession.preferred_async)
     rotate = blocking(BaseSession.rotate_async)
 
+    def try_all(self, path: str, bodies: Sequence[Json], gap_s: float = 0.0) -> list[Json | None]:
+        """Sends calls to one endpoint without waiting for each answer, if the transport can: `send_all`.
+
+        Returns the answers of the first calls, those that were sent; None for one that has failed or whose
+        outcome is unknown. The caller makes these and the others by `call`. gap_s: between two calls.
+        """
+        send_all = getattr(self._blocking_transport, "send_all", None)
+        if send_all is None or len(bodies) < 2 or self.closed:
+            return []
+        try:
+            endpoint = self.preferred()
+            headers = header_of(finish(self.token(endpoint)))
+        except EtcdError:
+            return []
+        request = Request(endpoint + path, b"", self._connect_timeout_s, self.timeout_s, headers=headers)
+        return list(send_all(request, bodies, gap_s))
+
     def open_page(
         self, endpoint: str, method: str, target: str, body: Json, *, idle_timeout_s: float | None = None
     ) -> Response:
@@ -513,8 +530,9 @@ def _error_answer(status: int, content: bytes, endpoint: str, *, repeatable: boo
         text = str(document.get("message") or document.get("error") or f"HTTP status {status}")
         return from_status(int(document["code"]), text, endpoint=endpoint, repeatable=repeatable)
     words = content[:_EXCERPT_BYTES].decode("utf-8", "replace").strip() or "no text"
-    if status == 413 and isinstance(document, dict):
-        words = str(document.get("message", words))
+    if isinstance(document, dict):  # a limit of the server, or the only message of a stream
+        inner = document.get("error")
+        words = str((inner if isinstance(inner, dict) else document).get("message", words))
     if _REFUSED_NAME in words:
         text = (
             "with authentication on, the JSON gateway refuses client certificates that have a common name: "

@@ -25,7 +25,8 @@ from typing import Any, Generic, TypeVar
 
 from etcd_client import compare, ops
 from etcd_client.client import Client
-from etcd_client.copies.mirror import portions, until_answered
+from etcd_client.copies.calls import until_answered
+from etcd_client.copies.mirror import portions
 from etcd_client.errors import EtcdError, NotFound, NotNow, PermissionDenied
 from etcd_client.follow import Follow, Listing
 from etcd_client.lease import Lease

@@ -11,16 +11,15 @@ the revisions.
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
-from random import Random
 from typing import TypeVar
 
 from etcd_client import ops
 from etcd_client.client import Client
-from etcd_client.connection.session import Backoff
-from etcd_client.errors import Compacted, EtcdError, InputError, NotNow, OutcomeUnknown, PermissionDenied
+from etcd_client.copies.calls import share_their_state, until_answered
+from etcd_client.copies.changes import by_revision
+from etcd_client.errors import Compacted, EtcdError, InputError, PermissionDenied
 from etcd_client.ops import Operation
 from etcd_client.types import BytesLike, Event, EventKind, RangeResult, to_bytes
 
@@ -92,7 +91,9 @@ class Mirror:
         except PermissionDenied:
             return False
         source = self._tried(lambda: self._source.range(self._prefix or b"\0", keys_only=True))
-        return source.cluster_id == copy.cluster_id
+        if source.cluster_id != copy.cluster_id:
+            return False
+        return self._tried(lambda: share_their_state(self._source, self._destination))
 
     def _copy(self) -> None:
         """Copies all keys at the present revision. Raises Compacted if that takes too long for the source."""
@@ -135,29 +136,6 @@ class Mirror:
 
     def _tried(self, call: Callable[[], T]) -> T:
         return until_answered(call, self._source.random, self._on_trouble)
-
-
-def until_answered(call: Callable[[], T], random: Random, on_trouble: Callable[[EtcdError], object]) -> T:
-    """The result of a call that is repeated until its cluster responds. Raises all other errors."""
-    backoff = Backoff(random)
-    while True:
-        try:
-            return call()
-        except (NotNow, OutcomeUnknown) as error:
-            on_trouble(error)
-            threading.Event().wait(backoff.next_s())
-
-
-def by_revision(events: Iterable[Event]) -> Iterator[list[Event]]:
-    """The events of each revision."""
-    found: list[Event] = []
-    for event in events:
-        if found and found[0].kv.mod_revision != event.kv.mod_revision:
-            yield found
-            found = []
-        found.append(event)
-    if found:
-        yield found
 
 
 def portions(operations: list[Operation], most: int) -> Iterator[list[Operation]]:

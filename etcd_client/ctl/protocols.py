@@ -7,7 +7,7 @@ the imports take longer than most commands.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
@@ -74,6 +74,10 @@ class Protocols:
         response = self._grpc.send(request)
         self._without_gateway.add(request.url)
         return response
+
+    def send_all(self, request: Request, bodies: Sequence[Json], gap_s: float) -> list[Json | None]:
+        """See GrpcTransport."""
+        return self._grpc.send_all(request, bodies, gap_s)
 
     def request_progress(self, tell: Callable[[Json], None]) -> int:
         """See GrpcTransport."""

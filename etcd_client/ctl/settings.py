@@ -9,7 +9,7 @@ import functools
 import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 import click
@@ -159,6 +159,11 @@ class Settings:
 
         with self.client() as client:
             yield Users(client)
+
+    def with_password(self) -> Settings:
+        """The same, after a missing password has been asked for."""
+        user, password = self._user()
+        return replace(self, user=user, password=password)
 
     def _user(self) -> tuple[str | None, str]:
         """The user's name and password, as etcdctl takes them; asked for on a terminal if it is missing."""

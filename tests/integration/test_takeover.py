@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import re
+import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -116,6 +119,13 @@ def until(condition: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
+def keeper_of(output: str) -> int:
+    """The ID of the process that the command has left."""
+    found = re.search(r"process (\d+) keeps", output)
+    assert found, output
+    return int(found[1])
+
+
 def content(server: Server, revision: int) -> tuple[int, list[rpc_pb2.RangeResponse]]:
     """The hash of all keys with their history, and every past state."""
     with Calls(server.address) as calls:
@@ -135,6 +145,7 @@ def test_no_acknowledged_write_is_lost(
     done = run_ctl(source.url, "make-mirror", "--move", copy.url)
     writer.moved.set()
     assert done.returncode == 0, done.stderr
+    os.kill(keeper_of(done.stdout), signal.SIGTERM)
     assert "has replaced the source at revision" in done.stdout
     writer.join(LIMIT_S)
     assert not writer.is_alive() and writer.pause_s

@@ -8,15 +8,32 @@ from __future__ import annotations
 import json
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from urllib.parse import urlsplit
 
 from etcd_client.admin.gateway import decode, methods
-from etcd_client.connection.grpc import INVALID_ARGUMENT, PREFIX, Connection, Options, Status, framed
+from etcd_client.connection.grpc import (
+    INVALID_ARGUMENT,
+    PREFIX,
+    Connection,
+    Options,
+    Status,
+    framed,
+    request_headers,
+)
 from etcd_client.connection.tls import LiveContext, Tls
-from etcd_client.connection.transport import Answer, ConnectionLost, Request, Response
+from etcd_client.connection.transport import (
+    Answer,
+    ConnectFailed,
+    ConnectionLost,
+    OtherProtocol,
+    Request,
+    Response,
+)
 from etcd_client.ctl.grpc.messages import document, encoded, parts
+from etcd_client.ctl.grpc.pipeline import Pipeline
 from etcd_client.types import Json
 
 _NAMES = {method.path: name for name, method in methods().items()}
@@ -40,6 +57,8 @@ class GrpcTransport:
         self._options = options
         self._lock = threading.Lock()
         self._idle: dict[str, list[Connection]] = defaultdict(list)
+        self._pipelines: dict[str, list[Pipeline]] = defaultdict(list)
+        self._without_grpc: set[str] = set()
         self._watches: set[_Stream] = set()
         self._closed = False
 
@@ -69,6 +88,45 @@ class GrpcTransport:
         self._give_back(endpoint, connection)
         return answer
 
+    def send_all(self, request: Request, bodies: Sequence[Json], gap_s: float) -> list[Json | None]:
+        """The same request with each of these bodies, on one connection; see `Session.try_all`."""
+        path = urlsplit(request.url).path
+        name, endpoint = _NAMES[path], request.url.removesuffix(path)
+        kind, contents = methods()[name].request, []
+        with suppress(Status):  # One is too large: those before it are sent.
+            for body in bodies:
+                contents.append(framed(encoded(kind, decode(kind, body)), self._options))
+        pipeline = self._pipeline(endpoint, request.connect_timeout_s)
+        if pipeline is None:
+            return []
+        metadata = [(_METADATA[header], value) for header, value in request.headers.items()]
+        headers = request_headers(endpoint, path_of(name), metadata)
+        try:
+            answers = pipeline.call_all(headers, contents, gap_s, request.read_timeout_s)
+        except BaseException:
+            pipeline.close()
+            raise
+        with self._lock:
+            if pipeline.is_usable and not self._closed:
+                self._pipelines[endpoint].append(pipeline)
+            else:
+                pipeline.close()
+        return [None if answer is None else _parsed_or_none(name, answer) for answer in answers]
+
+    def _pipeline(self, endpoint: str, timeout_s: float) -> Pipeline | None:
+        with self._lock:
+            if self._pipelines[endpoint]:
+                return self._pipelines[endpoint].pop()
+        if endpoint in self._without_grpc:
+            return None
+        context = self._context.current() if endpoint.startswith("https:") else None
+        try:
+            return Pipeline(endpoint, self._tls, context, timeout_s)
+        except ConnectFailed as error:
+            if isinstance(error, OtherProtocol):
+                self._without_grpc.add(endpoint)
+            return None
+
     def request_progress(self, tell: Callable[[Json], None]) -> int:
         """Ask the server of each open watch for its revision; returns how many were asked.
 
@@ -83,8 +141,10 @@ class GrpcTransport:
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            idle = [connection for found in self._idle.values() for connection in found]
+            idle: list[Connection | Pipeline] = [each for found in self._idle.values() for each in found]
+            idle += [each for found in self._pipelines.values() for each in found]
             self._idle.clear()
+            self._pipelines.clear()
         for connection in idle:
             connection.close()
 
@@ -139,6 +199,12 @@ def _parsed(name: str, message: bytes) -> Json:
         return document(methods()[name].response, message)
     except ValueError as error:
         raise ConnectionLost(f"the answer is no message of etcd: {error}") from error
+
+
+def _parsed_or_none(name: str, message: bytes) -> Json | None:
+    with suppress(ConnectionLost):
+        return _parsed(name, message)
+    return None
 
 
 def _line(found: Json) -> bytes:

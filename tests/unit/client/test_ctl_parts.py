@@ -15,7 +15,8 @@ import click
 import pytest
 
 from etcd_client import Client, Event, EventKind, KeyValue, ops
-from etcd_client.copies.mirror import by_revision, portions
+from etcd_client.copies.changes import by_revision
+from etcd_client.copies.mirror import portions
 from etcd_client.ctl import commands, main
 from etcd_client.ctl.cluster.metrics import parsed
 from etcd_client.ctl.commandline import Failure
