@@ -502,16 +502,21 @@ class Machine:
 
     # --- hashes -----------------------------------------------------------------------------------
 
-    def begin_hash(self, revision: int, *, with_facts: bool = False) -> KeySpaceHash:
+    def begin_hash(self, revision: int, *, with_facts: bool = False, as_before: bool = False) -> KeySpaceHash:
         """Start a hash of the key space at `revision` (0: the current one); `hash_step` computes it.
 
-        with_facts: includes the current leases, alarms and members. Raises Compacted, FutureRevision.
+        with_facts: includes the current leases, alarms and members. as_before: at the compacted revision,
+        the hash from before the compaction, if it is known. Raises Compacted, FutureRevision.
         """
         seed = facts_hash(self.leases, self.alarms, self.members, self.auth, self.v2) if with_facts else 0
-        return KeySpaceHash(self._store, revision, seed)
+        return KeySpaceHash(self._store, revision, seed, self._compaction.before if as_before else None)
+
+    def can_continue(self, unfinished: KeySpaceHash) -> bool:
+        """Whether the rows that a hash needs are still there."""
+        return unfinished.can_continue(self._store, self._compaction.before)
 
     def hash_step(self, unfinished: KeySpaceHash, limit_rows: int, limit_bytes: int) -> bool:
-        """Continue a hash; returns whether there is more to do. After a compaction,
+        """Continue a hash; returns whether there is more to do. Unless `can_continue`,
         start a new one instead."""
         return unfinished.step(self._store, limit_rows, limit_bytes)
 

@@ -9,15 +9,21 @@ superseded. So the work is proportional to the number of changes since the last 
 of keys. A tombstone is removed if its main revision is below the compacted one: a watch that starts exactly
 there must still see the deletion (etcd issues 18089, 19179).
 
+A step first adds the rows to the hash from before the compaction (`hashing.py`), which is kept in memory.
+
 Invariant: keys can be read at the compacted revision and later ones at any time, whatever the progress.
 """
 
 from __future__ import annotations
 
 from etcd_server.api import errors
+from etcd_server.machine.hashing import BeforeCompaction
 from etcd_server.machine.mvcc import Store, key_of
 from etcd_server.storage.schema import last_of, main_revision, pack
 from etcd_server.storage.tables.facts import FactTables, Meta
+
+HASHED_ROW_BYTES = 64 * 1024
+"""A step has fewer rows if they are larger than this on average."""
 
 
 class Compaction:
@@ -28,6 +34,8 @@ class Compaction:
         self._facts = facts
         self._finished = meta.finished_compaction
         self._position = meta.compaction_position
+        self.before: BeforeCompaction | None = None
+        """Of the latest compaction, if it was applied since the state was loaded."""
 
     @property
     def pending(self) -> bool:
@@ -44,6 +52,7 @@ class Compaction:
         # Start at the previous compacted revision at the latest: its tombstones were
         # kept and are removed now.
         self._position = min(self._position, pack(max(store.compacted_revision, 0)))
+        self.before = BeforeCompaction(store, revision)
         store.compacted_revision = revision
         self._save()
 
@@ -55,7 +64,10 @@ class Compaction:
         """
         store, tables = self._store, self._store.tables
         compacted = store.compacted_revision
-        rows = tables.superseding(self._position, last_of(compacted), limit_rows)
+        end = last_of(compacted)
+        if self.before is not None:
+            end = self.before.step(store, limit_rows, limit_rows * HASHED_ROW_BYTES)
+        rows = tables.superseding(self._position, end, limit_rows)
         revisions = []
         history = []
         for packed, previous, is_tombstone, kv in rows:
@@ -68,10 +80,10 @@ class Compaction:
         tables.delete_revisions(revisions)
         store.operations.compacted += len(revisions)
         tables.delete_history(history)
-        if len(rows) < limit_rows:
+        if len(rows) < limit_rows and end == last_of(compacted):
             self._finished = compacted
             self._position = pack(compacted)
-        else:
+        elif rows:
             self._position = rows[-1][0] + 1
         self._save()
         return self.pending

@@ -12,11 +12,16 @@ The revision and the compacted revision determine which rows are included, not t
 So members with the same history and the same two revisions have the same hash, even after
 replays, snapshots and restarts.
 
+etcd hashes all keys during a compaction, and until its restart answers with this hash for the compacted
+revision. Here a compaction hashes only the rows since the previous one (`BeforeCompaction`). The older rows
+of that hash are the ones that the compaction keeps, so they are read only if someone asks for it.
+
 Source: etcd server/storage/mvcc/hash.go (kvHasher), kvstore.go (hashByRev), key_index.go (keep).
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from struct import Struct
 
 from google_crc32c import extend
@@ -34,50 +39,139 @@ from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, SUB_REVISION_BI
 _BUCKET = b"key"
 _REVISION = Struct(">QcQ")
 _SUB_REVISION = MAX_CHANGES_PER_REVISION - 1
+_POLYNOMIAL = 0x82F63B78
+"""Of CRC-32C. The highest bit is the coefficient of x^0."""
+_X_TO_THE_8 = 1 << 23
+
+
+@dataclass(slots=True)
+class _Rows:
+    """The CRC of the rows from `position` to `end`, and their size. Of those up to `compacted_end` it has
+    only the ones that are live at `live_at`. All four are packed revisions."""
+
+    position: int
+    end: int
+    compacted_end: int
+    live_at: int
+    value: int = 0
+    size_bytes: int = 0
+
+    def step(self, store: Store, limit_rows: int, limit_bytes: int) -> bool:
+        """Add rows until a limit is reached; returns whether there were any."""
+        tables = store.tables
+        rows = tables.some_revisions(self.position, self.end, limit_rows, limit_bytes)
+        parts: list[bytes] = []
+        for packed, is_tombstone, kv in rows:
+            if packed <= self.compacted_end:
+                if is_tombstone:
+                    continue
+                superseded = tables.superseded_by(key_of(kv), packed)
+                if superseded is not None and superseded <= self.live_at:
+                    continue
+            parts += etcd_row(packed, is_tombstone, kv)
+        data = b"".join(parts)
+        self.value = extend(self.value, data)
+        self.size_bytes += len(data)
+        self.position = rows[-1][0] + 1 if rows else self.end + 1
+        return bool(rows)
+
+
+def _rows_at(store: Store, revision: int) -> _Rows:
+    """All rows of the hash at a revision."""
+    end, compacted_end = last_of(max(revision, -1)), last_of(store.compacted_revision)
+    any_live = store.tables.is_any_live_at(max(revision, -1))
+    return _Rows(0, end, compacted_end, end if any_live else compacted_end)
+
+
+class BeforeCompaction:
+    """The part of the hash at `revision` that a compaction there destroys. Make it before the compaction, and
+    remove only rows that `step` has passed."""
+
+    def __init__(self, store: Store, revision: int) -> None:
+        self.compacted_revision = store.compacted_revision
+        self.rows = rows = _rows_at(store, revision)
+        # If no key is live at the revision, the hash has older rows that the compaction removes.
+        if rows.live_at == rows.end:
+            rows.position = rows.compacted_end + 1
+        self._kept_end = rows.position - 1
+
+    def step(self, store: Store, limit_rows: int, limit_bytes: int) -> int:
+        """Hash further rows; returns the packed revision up to which all are hashed."""
+        rows = self.rows
+        rows.step(store, limit_rows, limit_bytes)
+        is_complete = not store.tables.some_revisions(rows.position, rows.end, 1, 0)
+        return rows.end if is_complete else rows.position - 1
+
+    def kept_rows(self) -> _Rows:
+        """The rows of the hash before `rows`."""
+        return _Rows(0, self._kept_end, self.rows.compacted_end, self.rows.live_at)
 
 
 class KeySpaceHash:
     """A hash of `store` at `revision` (0: the current one); `step` computes it.
 
-    seed: the hash of the data that precedes the key space.
+    seed: the hash of the data that precedes the key space. before: of the latest compaction; for its
+    revision, the hash and `compacted_revision` are then those from before it.
     """
 
-    def __init__(self, store: Store, revision: int, seed: int = 0) -> None:
+    def __init__(
+        self, store: Store, revision: int, seed: int = 0, before: BeforeCompaction | None = None
+    ) -> None:
         """Raises Compacted, FutureRevision."""
-        self.compacted_revision = store.compacted_revision
-        if 0 < revision < self.compacted_revision:
+        if 0 < revision < store.compacted_revision:
             raise errors.Compacted
         if revision > store.revision:
             raise errors.FutureRevision
         self.revision = revision or store.revision
-        self.value: int = extend(seed, _BUCKET)
-        self._position = 0
-        self._end = last_of(max(self.revision, -1))
-        self._compacted_end = last_of(self.compacted_revision)
-        any_live = store.tables.is_any_live_at(max(self.revision, -1))
-        self._live_at = self._end if any_live else self._compacted_end
+        self.compacted_revision = self._stored_compaction = store.compacted_revision
+        self._before = before if 0 < revision == store.compacted_revision else None
+        self._seed: int = extend(seed, _BUCKET)
+        if self._before is not None:
+            self.compacted_revision = self._before.compacted_revision
+            self._parts = [self._before.kept_rows(), self._before.rows]
+        else:
+            self._parts = [_rows_at(store, self.revision)]
+
+    def can_continue(self, store: Store, before: BeforeCompaction | None) -> bool:
+        """False after a compaction, and if the state that kept rows for this hash was replaced."""
+        return store.compacted_revision == self._stored_compaction and self._before in (None, before)
+
+    @property
+    def value(self) -> int:
+        value = self._seed
+        for part in self._parts:
+            value = _shifted(value, part.size_bytes) ^ part.value
+        return value
 
     def step(self, store: Store, limit_rows: int, limit_bytes: int) -> bool:
         """Add rows until a limit is reached; returns whether there may be more.
 
         The store must not have been compacted since the start.
         """
-        assert store.compacted_revision == self.compacted_revision
-        tables = store.tables
-        rows = tables.some_revisions(self._position, self._end, limit_rows, limit_bytes)
-        parts: list[bytes] = []
-        for packed, is_tombstone, kv in rows:
-            if packed <= self._compacted_end:
-                if is_tombstone:
-                    continue
-                superseded = tables.superseded_by(key_of(kv), packed)
-                if superseded is not None and superseded <= self._live_at:
-                    continue
-            parts += etcd_row(packed, is_tombstone, kv)
-        self.value = extend(self.value, b"".join(parts))
-        if rows:
-            self._position = rows[-1][0] + 1
-        return bool(rows)
+        assert store.compacted_revision == self._stored_compaction
+        return any(part.step(store, limit_rows, limit_bytes) for part in self._parts)
+
+
+def _shifted(crc: int, size_bytes: int) -> int:
+    """What the CRC of some data contributes to the CRC of these data and `size_bytes` more: its product with
+    x^(8 * size_bytes), as in zlib's crc32_combine. google_crc32c has no such function."""
+    factor = _X_TO_THE_8
+    while size_bytes:
+        if size_bytes & 1:
+            crc = _product(crc, factor)
+        factor = _product(factor, factor)
+        size_bytes >>= 1
+    return crc
+
+
+def _product(first: int, second: int) -> int:
+    """Of two polynomials, modulo that of the CRC."""
+    product = 0
+    for bit in range(31, -1, -1):
+        if first >> bit & 1:
+            product ^= second
+        second = (second >> 1) ^ (_POLYNOMIAL if second & 1 else 0)
+    return product
 
 
 def etcd_row(packed: int, is_tombstone: bool, kv: bytes) -> tuple[bytes, bytes]:

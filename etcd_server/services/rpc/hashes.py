@@ -6,6 +6,9 @@ calls for the same hash share a job.
 
 Hash covers all replicated data: the key space at the current revision, leases, alarms and members. etcd
 hashes the replicated part of its database file, so hashes of etcd and etcd-py cannot be compared.
+
+A client that names the compacted revision gets the hash from before the compaction, as in etcd. A member
+forgets that with a restart, so the checks between members ask for the hash of what is stored now.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.hashing import KeySpaceHash
 from etcd_server.services.service import Calls, Handler, Parts, Service, always
+from etcd_server.services.turn.caller import CallerKind
 
 STEP_ROWS = 500
 STEP_BYTES = 1024 * 1024
@@ -25,9 +29,11 @@ STEP_BYTES = 1024 * 1024
 
 @dataclass(slots=True)
 class Job:
-    """A hash and the calls that it answers. revision: of HashKV; None for Hash."""
+    """A hash and the calls that it answers. revision: of HashKV; None for Hash. as_before: see
+    `Machine.begin_hash`."""
 
     revision: int | None
+    as_before: bool
     call_ids: list[int]
     begun_s: float = 0.0
     hash: KeySpaceHash | None = None
@@ -42,21 +48,23 @@ class Hashes(Service):
 
     def hash_kv(self, calls: Calls) -> None:
         """The hash of the key space at a revision; 0: the revision at the call's arrival."""
-        for call_id, request, _ in calls:
-            self._add(call_id, request.revision or self._core.machine.revision)
+        for call_id, request, caller in calls:
+            as_before = request.revision > 0 and caller.kind not in (CallerKind.MEMBER, CallerKind.SELF)
+            self._add(call_id, request.revision or self._core.machine.revision, as_before=as_before)
 
     def hash(self, calls: Calls) -> None:
         """The hash of all replicated data."""
         for call_id, _, _ in calls:
             self._add(call_id, None)
 
-    def _add(self, call_id: int, revision: int | None) -> None:
+    def _add(self, call_id: int, revision: int | None, *, as_before: bool = False) -> None:
         for job in self._jobs:
             # A running Hash covers an older state; do not join it.
-            if job.revision == revision and (revision is not None or job.hash is None):
+            is_same = (job.revision, job.as_before) == (revision, as_before)
+            if is_same and (revision is not None or job.hash is None):
                 job.call_ids.append(call_id)
                 return
-        self._jobs.append(Job(revision, [call_id]))
+        self._jobs.append(Job(revision, as_before, [call_id]))
 
     def step(self) -> None:
         """Continue the first job; answer its calls when it is done."""
@@ -83,8 +91,10 @@ class Hashes(Service):
         machine = self._core.machine
         if job.hash is None:
             job.begun_s = self._core.turn.now
-        if job.hash is None or job.hash.compacted_revision != machine.compacted_revision:
-            job.hash = machine.begin_hash(job.revision or 0, with_facts=job.revision is None)
+        if job.hash is None or not machine.can_continue(job.hash):
+            job.hash = machine.begin_hash(
+                job.revision or 0, with_facts=job.revision is None, as_before=job.as_before
+            )
         return job.hash
 
     def _answer(self, job: Job, finished: KeySpaceHash) -> None:

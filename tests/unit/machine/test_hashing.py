@@ -9,6 +9,7 @@ import pytest
 from google_crc32c import value
 
 from etcd_server.api import errors
+from etcd_server.machine import compaction
 from etcd_server.machine.hashing import KeySpaceHash
 from tests.unit.machine.auth_commands import add_user
 from tests.unit.machine.machines import ALL, Lab
@@ -54,6 +55,36 @@ def test_the_hash_equals_that_of_etcds_database(lab: Lab) -> None:
     lab.delete(b"k")
     assert hashed(lab) == value(kept + at(3) + b"t" + b"\x0a\x01k")
     assert hashed(lab, 2) == value(kept)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_hash_from_before_a_compaction_is_known_at_any_progress(
+    lab: Lab, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also if no key is live, and if the previous compaction is not finished."""
+    monkeypatch.setattr(compaction, "HASHED_ROW_BYTES", 50)
+    draw, machine = random.Random(seed), lab.machine
+    lab.grant(7)
+    for _ in range(40):
+        lab.put(b"a", b"")
+        for _ in range(draw.randrange(12)):
+            change(lab, draw)
+        revision = draw.randint(max(machine.compacted_revision, 0) + 1, machine.revision)
+        expected = (hashed(lab, revision), machine.compacted_revision)
+        lab.compact(revision)
+        for _ in range(draw.choice([0, 1, 3, 100])):
+            machine.compact_step(draw.randint(1, 3))
+        for _ in range(draw.randrange(3)):
+            found = machine.begin_hash(revision, as_before=True)
+            while machine.hash_step(found, 2, MANY):
+                machine.compact_step(draw.randint(1, 3))
+            assert (found.value, found.compacted_revision) == expected
+    found = machine.begin_hash(revision, as_before=True)
+    assert machine.can_continue(found)
+    machine.commit()
+    machine.reload()
+    assert not machine.can_continue(found)
+    assert machine.begin_hash(revision, as_before=True).compacted_revision == revision
 
 
 @pytest.mark.parametrize("seed", range(5))

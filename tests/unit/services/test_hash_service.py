@@ -11,7 +11,9 @@ import pytest
 from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.rpc import hashes
+from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.events import Batch
+from etcd_server.services.turn.forwarding import BY_ITSELF
 from tests.cluster import Cluster, ClusterMember
 
 HASH_KV, HASH = "/etcdserverpb.Maintenance/HashKV", "/etcdserverpb.Maintenance/Hash"
@@ -73,6 +75,21 @@ def test_members_have_equal_hashes_after_crashes_and_snapshots(cluster: Cluster,
             numbers(member, 49)
         with pytest.raises(errors.FutureRevision):
             numbers(member, 102)
+
+
+def test_clients_get_the_hash_from_before_a_compaction_and_members_do_not(
+    cluster: Cluster, small_steps: None
+) -> None:
+    member = cluster.leader
+    put(member, 30)
+    before = everywhere(cluster, 31)
+    compact(member, 31)
+    assert everywhere(cluster, 31) == before
+    after = everywhere(cluster)
+    assert after[0] != before[0] and after[1:] == (31, 31)
+    for caller in (SELF, BY_ITSELF):
+        answer = member.call(HASH_KV, rpc_pb2.HashKVRequest(revision=31), caller=caller)
+        assert (answer.hash, answer.compact_revision) == after[:2]
 
 
 def test_changes_between_the_steps_do_not_affect_the_hash(cluster: Cluster, small_steps: None) -> None:
