@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from etcd_server.api.encoding import integer_field
+from etcd_server.api.encoding import integer_field, read_varint, tag
 from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import MORE, Store
@@ -21,6 +21,7 @@ from etcd_server.storage.tables.keys import ChunkLimit
 FIRST_ROWS = 10
 """Key-values in the first message."""
 UNLIMITED = (1 << 63) - 1
+_KEY_VALUE = tag(2, 2)  # of RangeResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,18 @@ def begin(
         limit_bytes=limit_bytes,
         limit_rows=limit_rows,
     )
+
+
+def end_of_message(fields: bytes, start: int, limit_bytes: int) -> int:
+    """Where the message ends that begins at `start` of a whole response without its header. It has at least
+    one key-value; the last one also has the fields after them."""
+    end = start
+    while fields.startswith(_KEY_VALUE, end):
+        size, position = read_varint(fields, end + len(_KEY_VALUE))
+        if end > start and position + size - start > limit_bytes:
+            return end
+        end = position + size
+    return len(fields)
 
 
 def next_part(store: Store, rest: Rest) -> Part:

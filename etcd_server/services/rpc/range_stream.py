@@ -5,6 +5,9 @@ The main loop reads the first messages itself; when they take too long, the read
 one at a time (`machine/reading.py`). The next message is read only while the client keeps up, so that a slow
 client occupies no more memory than the wire's buffer for a stream.
 
+With a sort target and no order, the range is read as a whole, like one of Range, and sent one message in a
+turn. etcd sorts each message by itself, and then repeats and skips keys.
+
 The permission to read the range is checked at the beginning, and again before each message.
 """
 
@@ -32,7 +35,8 @@ _RANGE_RESPONSE = tag(1, 2)  # of RangeStreamResponse
 @dataclass(slots=True)
 class Stream:
     """One open stream. span: the whole range; None until the stream begins. rest: None if there is nothing to
-    read. revision: of the header. is_long: the reader threads read the messages."""
+    read. revision: of the header. is_long: the reader threads read the messages. whole: a
+    response that was read at once; whole_sent: how many of its bytes are sent."""
 
     caller: Caller
     span: Interval | None = None
@@ -41,6 +45,8 @@ class Stream:
     is_long: bool = False
     is_paused: bool = False
     is_reading: bool = False
+    whole: bytes = b""
+    whole_sent: int = 0
 
 
 class RangeStreams(Service):
@@ -50,12 +56,15 @@ class RangeStreams(Service):
         super().__init__(parts)
         self._access = parts.access
         self._open: dict[int, Stream] = {}
+        self._sending: dict[int, Stream] = {}
+        """Those with a whole response, of which a part is not sent."""
 
     def open(self, stream_id: int, caller: Caller) -> None:
         self._open[stream_id] = Stream(caller)
 
     def close(self, stream_id: int) -> None:
         self._open.pop(stream_id, None)
+        self._sending.pop(stream_id, None)
         self._core.reading.pop(stream_id, None)
 
     def request(self, stream_id: int, request: rpc_pb2.RangeRequest) -> None:
@@ -81,20 +90,42 @@ class RangeStreams(Service):
             except errors.EtcdError as error:
                 self._end(stream_id, error)
                 return
-        if request.count_only:
-            self._count(stream_id, stream, request)
+        if request.count_only or request.sort_target != rpc_pb2.RangeRequest.KEY:
+            self._read_whole(stream_id, stream, request)
         else:
             stream.rest = range_stream.begin(request, stream.revision, core.settings.max_request_bytes)
             self._continue(stream_id, stream)
 
-    def _count(self, stream_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
-        """A single message with the number of keys."""
+    def _read_whole(self, stream_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
+        """For the number of keys, and for keys that must be sorted."""
         try:
-            self._take(stream_id, Part(self._core.machine.range(request), None))
+            self._take_whole(stream_id, stream, self._core.machine.range(request))
         except errors.EtcdError as error:
             self._end(stream_id, error)
         except ReadTooLong:
             self._core.offload_read(stream_id, request, self._taker(stream_id, stream))
+
+    def _take_whole(self, stream_id: int, stream: Stream, fields: bytes) -> None:
+        stream.whole = fields
+        self._sending[stream_id] = stream
+        self._core.turn.effects.more_work = True
+
+    def step(self) -> None:
+        """Send the next message of each whole response."""
+        core = self._core
+        for stream_id, stream in list(self._sending.items()):
+            assert stream.span is not None
+            if stream.is_paused:
+                continue
+            if (refusal := self._access.may_read(stream.caller, stream.span)) is not None:
+                self._end(stream_id, refusal)
+                continue
+            start = stream.whole_sent
+            stream.whole_sent = end = range_stream.end_of_message(
+                stream.whole, start, core.settings.max_request_bytes
+            )
+            self._send(stream_id, stream.whole[start:end], is_last=end == len(stream.whole))
+            core.turn.effects.more_work |= stream_id in self._sending
 
     def _continue(self, stream_id: int, stream: Stream) -> None:
         """Read messages until the stream ends, the client is too slow, or another thread has to read."""
@@ -122,27 +153,33 @@ class RangeStreams(Service):
                 self._end(stream_id, refusal)
             elif isinstance(outcome, errors.EtcdError):
                 self._end(stream_id, outcome)
-            else:
-                # The number of keys comes as the outcome of an ordinary range.
-                assert not isinstance(outcome, LongRange)
-                self._take(stream_id, outcome if isinstance(outcome, Part) else Part(outcome[1], None))
+            elif isinstance(outcome, Part):
+                self._take(stream_id, outcome)
                 self._continue(stream_id, stream)
+            else:
+                assert not isinstance(outcome, LongRange)
+                stream.revision = outcome[0]
+                self._take_whole(stream_id, stream, outcome[1])
 
         return take
 
     def _take(self, stream_id: int, part: Part) -> None:
+        self._open[stream_id].rest = part.rest
+        self._send(stream_id, part.fields, is_last=part.rest is None)
+
+    def _send(self, stream_id: int, fields: bytes, *, is_last: bool) -> None:
         """Send a message; the last one has the header, and ends the stream."""
-        stream, core = self._open[stream_id], self._core
-        stream.rest = part.rest
-        header = b"" if part.rest is not None else core.header(stream.revision)
+        core = self._core
+        header = core.header(self._open[stream_id].revision) if is_last else b""
         # The fields are not copied, because the next read waits for this turn.
-        start = _RANGE_RESPONSE + varint(len(header) + len(part.fields)) + header
-        core.turn.effects.deliveries.append((stream_id, (start, part.fields)))
-        if part.rest is None:
+        start = _RANGE_RESPONSE + varint(len(header) + len(fields)) + header
+        core.turn.effects.deliveries.append((stream_id, (start, fields)))
+        if is_last:
             self._end(stream_id, None)
 
     def _end(self, stream_id: int, error: errors.EtcdError | None) -> None:
         self._open[stream_id].rest = None
+        self._sending.pop(stream_id, None)
         self._core.turn.effects.ended.append((stream_id, error))
 
     def pause(self, stream_id: int) -> None:

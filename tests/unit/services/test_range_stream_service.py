@@ -20,7 +20,7 @@ from tests.unit.services import secured as secured_support
 from tests.unit.services.secured import Secured
 
 STREAM, PUT = "/etcdserverpb.KV/RangeStream", "/etcdserverpb.KV/Put"
-COMPACT = "/etcdserverpb.KV/Compact"
+COMPACT, RANGE = "/etcdserverpb.KV/Compact", "/etcdserverpb.KV/Range"
 KEYS = 2_000
 EVERYTHING = rpc_pb2.RangeRequest(key=b"k", range_end=b"l")
 
@@ -56,6 +56,38 @@ def fill(member: Member, value: bytes = b"old" * 1000) -> None:
 
 def heard(member: Member, stream_id: int) -> list[Any]:
     return [message.range_response for message in member.heard(stream_id, STREAM)]
+
+
+@pytest.mark.parametrize("target", ["VERSION", "CREATE", "MOD", "VALUE"])
+def test_a_sort_target_without_an_order_sorts_all_messages(member: Separate, target: Any) -> None:
+    member.send(PUT, *(rpc_pb2.PutRequest(key=b"k%04d" % n, value=b"z%d" % -n) for n in (1500, 7, 7, 3)))
+    member.call(PUT, rpc_pb2.PutRequest(key=b"k"))
+    for options, messages in (({}, 4), ({"limit": 9}, 1), ({"keys_only": True}, 1), ({"revision": 1}, 1)):
+        request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_target=target, **options)
+        [call_id], stream_id = member.send(RANGE, request), member.open(STREAM, request)
+        member.read()
+        member.settle()
+        assert member.ended.pop(stream_id) is None
+        parts, joined = heard(member, stream_id), rpc_pb2.RangeResponse()
+        for part in parts:
+            assert part.HasField("header") == (part is parts[-1])
+            joined.MergeFrom(part)
+        assert (joined, len(parts)) == (member.result(RANGE, call_id), messages)
+        keys = [kv.key for kv in joined.kvs]
+        assert options or keys != sorted(keys)
+
+
+def test_a_sorted_stream_waits_for_a_slow_client(member: Separate) -> None:
+    request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_target="MOD")
+    stream_id = member.open(STREAM, request)
+    member.read()
+    member.turn(Batch(streams=[(STREAM_PAUSED, stream_id, None)]))
+    member.settle()
+    early = heard(member, stream_id)
+    assert stream_id not in member.ended
+    member.turn(Batch(streams=[(STREAM_RESUMED, stream_id, None)]))
+    member.settle()
+    assert sum(len(part.kvs) for part in early + heard(member, stream_id)) == KEYS
 
 
 def test_all_messages_are_of_one_revision(member: Separate) -> None:
