@@ -101,13 +101,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             == requests.delete(key_v2, timeout=60).status_code
             == 404
         )
-
-        def read() -> str:
-            """The first page has the keys counted, which the second one shows."""
-            text = requests.get(f"{server.url}/metrics", timeout=60).text
-            return text if "\netcd_debugging_mvcc_keys_total " in text else ""
-
-        yield wait_until(read, "the keys are counted")
+        yield requests.get(f"{server.url}/metrics", timeout=60).text
         stream.cancel()
     server.stop()
 

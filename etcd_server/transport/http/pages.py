@@ -41,7 +41,7 @@ RANGE = "/etcdserverpb.KV/Range"
 STATUS = "/etcdserverpb.Maintenance/Status"
 HEALTH_KEY = b"health"
 """The key that health checks read, as in etcd. It need not exist."""
-ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
+ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True, serializable=True)
 METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """The format of etcd's metrics page."""
 
@@ -83,11 +83,20 @@ class Pages:
         exchange.respond(health.version(versions))
 
     def metrics(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """/metrics. Another thread makes the page from the numbers, which takes milliseconds."""
-        keys = self._engine.machine.operations.keys
-        if keys.total is None and self._engine.core.leader_id:
-            self._transport.call(batch, RANGE, ALL_KEYS, self._take_key_count)
-        exchange.respond_beside(self._beside, partial(self._render, self._collector.snapshot()))
+        """/metrics. Another thread makes the page from the numbers, which takes milliseconds. The first
+        page waits until the keys are counted."""
+
+        def respond() -> None:
+            exchange.respond_beside(self._beside, partial(self._render, self._collector.snapshot()))
+
+        def counted(answer: bytes | EtcdError) -> None:
+            self._take_key_count(answer)
+            respond()
+
+        if self._engine.machine.operations.keys.total is None:
+            exchange.ask(batch, RANGE, ALL_KEYS, counted)
+        else:
+            respond()
 
     def _render(self, snapshot: MetricsSnapshot) -> HttpAnswer:
         if self._metrics is None:
