@@ -82,8 +82,9 @@ class RegistryV2:
     ) -> Iterator[Response]:
         """The answer to a request for a path below the token. Raises Outage."""
         settings = self._settings
+        scheme, _, rest = settings.url.rstrip("/").partition(":")
         request = Request(
-            url=settings.url.rstrip("/") + target,
+            url=f"{scheme.lower()}:{rest}{target}",
             body=urlencode(form).encode(),
             connect_timeout_s=settings.dial_timeout_s,
             read_timeout_s=limit_s or settings.request_timeout_s,
