@@ -1,75 +1,65 @@
-"""Rebuilds an earlier state from an archive: a base copy, and the entries after it, applied by the machine.
+"""Rebuilds an earlier state from an archive: a base copy, and the entries after it.
 
-An entry can have several revisions, because it has the requests of many clients. So the last one is applied
-only up to the revision that is wanted.
+Invariant: the result is the state that was asked for, from the newest base copy that can be used. If entries
+are lost on the way, it is an error; an earlier state is returned only on request, and says that it is one.
 """
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import NoReturn
 
-from google.protobuf.message import DecodeError
-
-from etcd_server.api.proto import command_pb2
-from etcd_server.machine.apply import Machine
+from etcd_server.api.proto import rpc_pb2
+from etcd_server.interchange.archive_checks import Findings, Inspection, Range
+from etcd_server.interchange.archive_replay import Replay, apply_entry
 from etcd_server.machine.changes import Change
-from etcd_server.machine.mvcc import Outcome
-from etcd_server.raft.messages import Entry, EntryKind
-from etcd_server.storage.archive import folder as archive
+from etcd_server.storage.archive.files import BaseFile
 from etcd_server.storage.archive.folder import Base, NotInArchive, shown
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
-from etcd_server.storage.checks.verify import problems_of_state
-from etcd_server.storage.database import StateDatabase
-from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
-from etcd_server.storage.errors import DamagedFile, StorageError
-from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 
-ENTRIES_PER_COMMIT = 500
+__all__ = ["Range", "Rebuilt", "apply_entry", "check", "inspecting", "last_change", "ranges", "rebuild"]
+
+_LATENESS_MS = 2000
+"""An entry can be archived with a time that is so much later than that of a base copy which has it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
     """The state that was rebuilt. time_ms: of its last change or later, a Unix time in milliseconds.
 
-    is_end: the archive has nothing after it.
+    is_end: the archive has nothing that continues it. is_earlier: it is, or may be, earlier than the one that
+    was asked for. problems: of the files that were looked at.
     """
 
     revision: int
     time_ms: int
     is_end: bool
+    is_earlier: bool = False
+    problems: tuple[str, ...] = ()
 
 
-def rebuild(folder: str, path: str, *, revision: int | None = None, time_ms: int | None = None) -> Rebuilt:
+def rebuild(
+    folder: str,
+    path: str,
+    *,
+    revision: int | None = None,
+    time_ms: int | None = None,
+    before_key: bytes | None = None,
+    allow_earlier: bool = False,
+) -> Rebuilt:
     """Write the latest state that is not after this revision and this time to a new state.db at `path`.
 
+    before_key: the state before the last change of this key until `time_ms` instead.
+    allow_earlier: if that state cannot be restored, write the latest one before it that can.
     Raises NotInArchive, DamagedFile, DiskFull, DiskFailed.
     """
-    copies = archive.bases(folder)
-    usable = [
-        each
-        for each in copies
-        if (revision is None or each.revision <= revision) and (time_ms is None or each.time_ms <= time_ms)
-    ]
-    if not copies:
-        raise NotInArchive(f"{folder}: nothing can be restored: there is no base copy")
-    if not usable:
-        begin = f"{shown(copies[0].time_ms)}, revision {copies[0].revision}"
-        raise NotInArchive(f"{folder}: no state from then: it begins at {begin}")
-    replay = _Replay(usable[-1], path)
-    try:
-        found = replay.run(folder, revision, time_ms)
-    finally:
-        replay.close()
-    if found.is_end and (
-        (revision is not None and found.revision < revision)
-        or (time_ms is not None and found.time_ms < time_ms)
-    ):
-        end = f"{shown(found.time_ms)}, revision {found.revision}"
-        raise NotInArchive(f"{folder}: no state from then: it ends, or has a gap, after {end}")
-    return found
+    search = _Search(folder, path, allow_earlier)
+    if before_key is not None:
+        revision, time_ms = search.last_change(before_key, time_ms) - 1, None
+    return search.rebuild(revision, time_ms)
 
 
 def last_change(folder: str, path: str, key: bytes, time_ms: int | None = None) -> int:
@@ -77,132 +67,153 @@ def last_change(folder: str, path: str, key: bytes, time_ms: int | None = None) 
 
     Raises as `rebuild` does; NotInArchive if no change of the key is in the archive.
     """
-    for base in reversed(archive.bases(folder)):
-        if time_ms is not None and base.time_ms > time_ms:
-            continue
-        revisions: list[int] = []
-
-        def note(changes: Sequence[Change], found: list[int] = revisions) -> None:
-            found += [revision for revision, events in changes if any(event[1] == key for event in events)]
-
-        replay = _Replay(base, path, note)
-        try:
-            replay.run(folder, None, time_ms)
-        finally:
-            replay.close()
-        if revisions:
-            return max(revisions)
-    raise NotInArchive(f"{folder}: it has no change of this key")
+    return _Search(folder, path, allow_earlier=False).last_change(key, time_ms)
 
 
-class Range(NamedTuple):
-    """Every state between these times can be restored. revision: of the first one."""
+@contextmanager
+def inspecting(folder: str) -> Iterator[Inspection]:
+    """The inspection of an archive, with a temporary folder for its replays. Raises StorageError, OSError."""
+    with tempfile.TemporaryDirectory(prefix="etcd-py-archive-") as work:
+        yield Inspection(folder, f"{work}/state.db")
 
-    begin_ms: int
-    end_ms: int
-    revision: int
+
+def check(folder: str) -> Findings:
+    """Read all files of an archive. Raises StorageError, OSError."""
+    with inspecting(folder) as inspection:
+        return inspection.read_all()
 
 
 def ranges(folder: str) -> tuple[list[Range], list[str]]:
-    """Read all files of an archive; returns what can be restored, and the problems of base copies.
-
-    Raises DiskFailed.
-    """
-    found: list[Range] = []
-    problems: list[str] = []
-    last_index = -1
-    for base in archive.bases(folder):
-        try:
-            damage = problems_of_state(base.path)
-        except StorageError as error:
-            damage = [str(error)]
-        problems += damage
-        if not damage and base.index > last_index:
-            end_ms, last_index = base.time_ms, base.index
-            for record in archive.records(folder, base.index):
-                end_ms, last_index = max(end_ms, record.time_ms), record.index
-            found.append(Range(base.time_ms, end_ms, base.revision))
-    return found, problems
+    """What `check` finds: what can be restored, and the problems of files."""
+    found = check(folder)
+    return found.ranges, found.problems
 
 
-class _Replay:
-    """A copy of a base at `path`, to which entries are applied."""
+class _Search:
+    """The search for one state in an archive."""
 
-    def __init__(
-        self, base: Base, path: str, changed: Callable[[Sequence[Change]], None] = lambda changes: None
-    ) -> None:
-        for name in (path, f"{path}-wal", f"{path}-shm"):
-            OPERATING_SYSTEM.remove(name)
-        with failures_of(path):
-            shutil.copyfile(base.path, path)
-        self._base = base
-        self._changed = changed
-        self._database = StateDatabase.open(path, STATE_SCHEMA, STATE_SCHEMA_VERSION)
-        self._machine = Machine(self._database)
+    def __init__(self, folder: str, path: str, allow_earlier: bool) -> None:
+        self._inspection = Inspection(folder, path)
+        self._survey = self._inspection.survey
+        self._path = path
+        self._allow_earlier = allow_earlier
+        self._is_earlier = False
 
-    def close(self) -> None:
-        self._database.close()
+    def rebuild(self, revision: int | None, time_ms: int | None) -> Rebuilt:
+        # An older base copy needs the same entries and more, so it gets no further.
+        base = next(self._bases(revision, time_ms))
+        with closing(Replay(base, self._path)) as replay:
+            is_end = not self._run(replay, revision, time_ms)
+            if is_end and not self._has_reached(replay, revision, time_ms):
+                is_latest = revision is None and time_ms is None
+                self._miss(
+                    "the latest state cannot be restored" if is_latest else "no state from then", replay
+                )
+            problems = tuple(self._inspection.problems())
+            return Rebuilt(replay.machine.revision, replay.time_ms, is_end, self._is_earlier, problems)
 
-    def run(self, folder: str, revision: int | None, time_ms: int | None) -> Rebuilt:
-        """Apply the entries up to this revision and this time."""
-        machine, reached_ms, is_end = self._machine, self._base.time_ms, True
-        uncommitted: list[Record] = []
-        for record in archive.records(folder, self._base.index):
-            if time_ms is not None and record.time_ms > time_ms:
-                is_end = False
+    def last_change(self, key: bytes, time_ms: int | None) -> int:
+        revisions: list[int] = []
+
+        def note(changes: Sequence[Change]) -> None:
+            revisions.extend(number for number, events in changes if any(event[1] == key for event in events))
+
+        searched: Base | None = None
+        for base in self._bases(None, time_ms):
+            with closing(Replay(base, self._path, note)) as replay:
+                machine = replay.machine
+                if searched is None:
+                    is_whole = self._run(replay, None, time_ms) or self._has_reached(replay, None, time_ms)
+                    is_whole = is_whole or self._inspection.is_latest(machine.applied_index)
+                else:
+                    replay.run(self._records_up_to(base.index, searched.index))
+                    is_whole = machine.applied_index == searched.index
+                if not is_whole:
+                    self._miss("the last change of this key can be among changes that are lost", replay)
+                found = rpc_pb2.RangeResponse.FromString(machine.range(rpc_pb2.RangeRequest(key=key)))
+            revisions += [kv.mod_revision for kv in found.kvs]
+            if revisions:
                 break
-            reached_ms = max(reached_ms, record.time_ms)
-            if record.kind == TIME_ONLY:
-                continue
-            uncommitted.append(record)
-            outcomes = self._apply(record)
-            if revision is not None and machine.revision > revision:
-                self._apply_again(uncommitted, _count_up_to(revision, outcomes))
-                is_end = False
-                break
-            self._take_changes()
-            if len(uncommitted) >= ENTRIES_PER_COMMIT:
-                machine.commit()
-                uncommitted.clear()
-        machine.commit()
-        return Rebuilt(machine.revision, reached_ms, is_end)
+            searched = base
+        if max(revisions, default=0) <= self._survey.known_bases[0].revision:
+            self._refuse("it has no change of this key")
+        return max(revisions)
 
-    def _apply_again(self, uncommitted: Sequence[Record], commands: int) -> None:
-        """Undo the last entry, which went too far, and apply only its first commands."""
-        self._database.rollback()
-        self._machine.reload()
-        for record in uncommitted[:-1]:
-            self._apply(record)
-        self._apply(uncommitted[-1], commands)
-        self._take_changes()
+    def _bases(self, revision: int | None, time_ms: int | None) -> Iterator[Base]:
+        """The usable base copies that are not later, the newest first; NotInArchive if there is none."""
 
-    def _apply(self, record: Record, commands: int | None = None) -> Sequence[Outcome]:
-        entry = Entry(record.index, record.term, EntryKind(record.kind), record.data)
-        try:
-            return apply_entry(self._machine, entry, commands)
-        except DecodeError as error:
-            raise DamagedFile(f"{self._base.path}: entry {record.index} after it cannot be read") from error
+        def fits(base: Base) -> bool:
+            return (revision is None or base.revision <= revision) and (
+                time_ms is None or base.time_ms <= time_ms
+            )
 
-    def _take_changes(self) -> None:
-        self._changed(self._machine.take_changes())
-        self._machine.take_lease_changes()
-        self._machine.auth.take_sessions()
+        known = self._survey.known_bases
+        if not known:
+            self._refuse("nothing can be restored: there is no base copy")
+        if not any(map(fits, known)):
+            begin = f"{shown(known[0].time_ms)}, revision {known[0].revision}"
+            self._refuse(f"no state from then: it begins at {begin}")
+        oldest = None
+        for file in reversed(self._survey.bases):
+            if fits(file.base) and not self._is_misdated(file, time_ms) and self._inspection.is_usable(file):
+                oldest = file.base
+                yield oldest
+        if oldest != known[0] and fits(known[0]) and (beginning := self._inspection.beginning()):
+            yield beginning
+        elif oldest is None:
+            self._refuse("this state cannot be restored: no base copy before it can be used")
 
+    def _is_misdated(self, file: BaseFile, time_ms: int | None) -> bool:
+        """Whether a base copy is later than this time, whatever its name says."""
+        if time_ms is None or file.is_proven:
+            return False
+        records = (record for _, record in self._survey.records(file.base.index - 1))
+        entry = next((record for record in records if record.kind != TIME_ONLY), None)
+        return entry is not None and entry.time_ms > max(time_ms, file.base.time_ms + _LATENESS_MS)
 
-def apply_entry(machine: Machine, entry: Entry, commands: int | None = None) -> Sequence[Outcome]:
-    """Apply an entry, or only this number of its commands. Raises DecodeError."""
-    if entry.kind is EntryKind.CONF_CHANGE:
-        machine.apply_conf_change(entry.index, entry.term, command_pb2.ConfChange.FromString(entry.data))
-        return ()
-    batch = command_pb2.Batch()
-    if entry.kind is EntryKind.NORMAL:
-        batch.ParseFromString(entry.data)
-    return machine.apply(entry.index, entry.term, batch.commands[:commands])
+    def _least_index(self, time_ms: int) -> int:
+        """The entries of a base copy were committed at its time, also if the way does not use it."""
+        unproven = {file.base for file in self._survey.bases if not file.is_proven}
+        proven = (base for base in self._survey.known_bases if base not in unproven)
+        return max((base.index for base in proven if base.time_ms <= time_ms), default=0)
 
+    def _records_up_to(self, after_index: int, last_index: int) -> Iterator[Record]:
+        for _, record in self._survey.records(after_index):
+            if record.index > last_index:
+                return
+            yield record
 
-def _count_up_to(revision: int, outcomes: Sequence[Outcome]) -> int:
-    """How many commands of an entry, from its beginning, do not exceed this revision."""
-    for count, outcome in enumerate(outcomes):
-        if isinstance(outcome, tuple) and outcome[0] > revision:
-            return count
-    return len(outcomes)
+    def _run(self, replay: Replay, revision: int | None, time_ms: int | None) -> bool:
+        """Apply the entries up to this revision and this time. Returns whether a later record follows."""
+        later: list[Record] = []
+
+        def records() -> Iterator[Record]:
+            least_index = 0 if time_ms is None else self._least_index(time_ms)
+            for _, record in self._survey.records(replay.machine.applied_index):
+                if time_ms is not None and record.time_ms > time_ms and record.after_index >= least_index:
+                    later.append(record)
+                    return
+                yield record
+
+        return replay.run(records(), revision) or bool(later)
+
+    def _has_reached(self, replay: Replay, revision: int | None, time_ms: int | None) -> bool:
+        """Whether the state at the end of the entries is the wanted one."""
+        index = replay.machine.applied_index
+        is_latest = self._inspection.is_latest(index)
+        if time_ms is None or replay.machine.revision == revision:
+            return is_latest if revision is None else replay.machine.revision == revision
+        if replay.time_ms < time_ms or index < self._least_index(time_ms):
+            return False
+        # Several entries can have the same time, and the next ones may be lost.
+        return is_latest or replay.last is None or replay.last.kind == TIME_ONLY
+
+    def _miss(self, text: str, replay: Replay) -> None:
+        """The entries end too early. Raises NotInArchive unless an earlier state is allowed."""
+        if not self._allow_earlier:
+            end = f"{shown(replay.time_ms)}, revision {replay.machine.revision}"
+            self._refuse(f"{text}: it ends, or has a gap, after {end}", "--allow-earlier accepts that end")
+        self._is_earlier = True
+
+    def _refuse(self, text: str, *cure: str) -> NoReturn:
+        raise NotInArchive("; ".join([f"{self._survey.folder}: {text}", *self._inspection.problems(), *cure]))

@@ -3,7 +3,8 @@
 It reads the entries from raft.db, so the main loop does nothing for it, and a killed server loses nothing:
 the next start continues where the archive ends. If the archive cannot be written, the server continues, and
 the thread tries again. If the log has been cut meanwhile, entries are missing in the archive: this is logged
-and counted, and a new base copy is made, from which on every state can be restored again.
+and counted, and a new base copy is made, from which on every state can be restored again. The same
+follows damage at the end of the archive.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import suppress
 
-from etcd_server.raft.messages import Entry
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.storage.archive import folder as archive
-from etcd_server.storage.archive.segments import TIME_ONLY, Record, Writer
+from etcd_server.storage.archive.appender import Appender
+from etcd_server.storage.archive.claim import Claim
+from etcd_server.storage.archive.segments import Record
 from etcd_server.storage.archive.source import LogReader
-from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
+from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshots.snapshot import SnapshotFile
 from etcd_server.transport.metrics.tables import ArchiveMetrics
@@ -37,7 +39,6 @@ IDLE_INTERVAL_S = 10.0
 """Without new entries, the time is written this often."""
 RETRY_S = 5.0
 REMINDER_S = 600.0
-SEGMENT_BYTES = 64 * 1024 * 1024
 READ_BYTES = 4 * 1024 * 1024
 MOST_TIMES = 36_000
 
@@ -76,6 +77,7 @@ class Archiver:
         self,
         folder: str,
         raft_log_path: str,
+        claim_path: str,
         times: Times,
         applied_index: Callable[[], int],
         has_leader: Callable[[], bool],
@@ -86,20 +88,19 @@ class Archiver:
         applied_index, has_leader: of the member, called by this thread."""
         self._folder = folder
         self._raft_log_path = raft_log_path
+        self._claim_path = claim_path
         self._times = times
         self._applied_index = applied_index
         self._has_leader = has_leader
         self._snapshot_worker = snapshot_worker
         self._source: LogReader | None = None
         self._lock = -1
-        self._writer: Writer | None = None
-        self._last_index = -1
-        """Of the last archived entry; -1: not known yet."""
-        self._last_term = 0
-        self._last_ms = 0
+        self._appender: Appender | None = None
         self._gap_index = 0
         """Of the last entry that is missing in the archive."""
         self._is_copying = False
+        self._copy: tuple[SnapshotFile, int] | None = None
+        """A finished copy and its time. It becomes a base copy when the archive has all its entries."""
         self._retry_s = 0.0
         self._copy_at_s = 0.0
         self._failed_since_s: float | None = None
@@ -124,6 +125,7 @@ class Archiver:
         )
 
     def _run(self) -> None:
+        claim = Claim(self._claim_path, self._times.start_index)
         write_s = 0.0
         is_caught_up = is_stopping = False
         while not is_stopping:
@@ -135,18 +137,21 @@ class Archiver:
             if not is_caught_up and applied_index >= self._times.start_index:
                 # Write at once: if the server is killed again, the time of its former entries is lost.
                 is_caught_up, write_s = True, 0.0
-            if is_stopping or (now_s - write_s >= WRITE_INTERVAL_S and now_s >= self._retry_s):
+            is_due = now_s - write_s >= WRITE_INTERVAL_S or self._copy is not None
+            if is_stopping or (is_due and now_s >= self._retry_s):
                 write_s = now_s
-                self._try_to_write(now_s)
+                self._try_to_write(claim, now_s, is_stopping)
         self._release()
 
-    def _try_to_write(self, now_s: float) -> None:
+    def _try_to_write(self, claim: Claim, now_s: float, is_last: bool) -> None:
         try:
-            if self._last_index < 0:
-                self._open()
-            self._copy_if_wanted(now_s)
-            self._write()
+            appender = self._appender or self._open(claim)
+            appender.check()
+            self._write(appender, is_last)
+            self._add_copy(appender)
+            self._copy_if_wanted(appender, now_s)
         except StorageError as error:
+            claim.keep_limit()
             self._fail(error, now_s)
             return
         if self._failed_since_s is not None:
@@ -168,11 +173,10 @@ class Archiver:
 
     def _release(self) -> None:
         """Close all files; the next attempt reads again where the archive ends."""
-        self._last_index = -1
         with suppress(StorageError):
-            if self._writer is not None:
-                self._writer.close()
-        self._writer = None
+            if self._appender is not None:
+                self._appender.close()
+        self._appender = None
         if self._source is not None:
             self._source.close()
             self._source = None
@@ -181,7 +185,7 @@ class Archiver:
                 os.close(self._lock)
             self._lock = -1
 
-    def _open(self) -> None:
+    def _open(self, claim: Claim) -> Appender:
         """Find the end of the archive. Raises StorageError."""
         with failures_of(self._folder):
             # It is not created: below a mount point that has lost its device, that would fill another one.
@@ -193,83 +197,61 @@ class Archiver:
             except BlockingIOError as error:
                 raise StorageError(f"{self._folder}: another server writes its archive there") from error
         self._source = LogReader(self._raft_log_path)
-        entry, self._last_ms = archive.last_entry(self._folder)
-        if entry is None:
-            # What was cut off after a base copy is missing.
-            copies = archive.bases(self._folder)
-            last_index = min([self._source.first_index() - 1, *(each.index for each in copies[-1:])])
-            self._last_term = 0
-        else:
-            self._check_history(self._source, entry)
-            self._last_term, last_index = entry.term, entry.index
-        self._last_index = last_index
+        self._appender = appender = Appender(self._folder, self._source, claim)
+        if appender.problems:
+            log.warning("the archive is damaged", extra={"error": "; ".join(appender.problems)})
+        if appender.is_broken:
+            self._request_base(appender.last_index)
+        return appender
 
-    def _check_history(self, source: LogReader, last: Record) -> None:
-        """Raises StorageError if the last entry of the archive is not the one of this member's log."""
-        own: list[Entry] = []
-        if last.index < source.first_index():
-            return  # It was cut off. Missing entries after it are noticed.
-        if last.index <= source.last_index():
-            own = source.entries(last.index, last.index + 1, 0)
-        if not own or (own[0].term, own[0].data) != (last.term, last.data):
-            raise StorageError(
-                f"{self._folder}: holds entry {last.index} of another cluster, or of this one before it was "
-                "restored; use an empty directory for --archive-dir"
-            )
-
-    def _write(self) -> None:
+    def _write(self, appender: Appender, is_last: bool) -> None:
         """Archive the committed entries. Raises StorageError."""
         assert self._source is not None, "opened"
         committed_index = self._times.committed_index
-        while self._last_index < committed_index:
-            entries = self._source.entries(self._last_index + 1, committed_index + 1, READ_BYTES)
+        while appender.last_index < committed_index:
+            entries = self._source.entries(appender.last_index + 1, committed_index + 1, READ_BYTES)
             if not entries:
-                self._skip(self._source.first_index() - 1)
+                self._skip(appender, self._source.first_index() - 1)
                 continue
-            found = []
+            found, time_ms = [], appender.last_ms
             for entry in entries:
-                self._last_ms = max(self._last_ms, self._times.of(entry.index))
-                found.append(Record(entry.index, entry.term, self._last_ms, entry.kind.value, entry.data))
-            self._append(found)
-            self._last_index, self._last_term = found[-1].index, found[-1].term
-            self._times.forget(self._last_index)
+                time_ms = max(time_ms, self._times.of(entry.index))
+                found.append(Record(entry.index, entry.term, time_ms, entry.kind.value, entry.data))
+            appender.append(found)
+            self._times.forget(appender.last_index)
         now_ms = time.time_ns() // 1_000_000
-        is_current = self._last_index == self._applied_index() and self._has_leader()
-        if now_ms - self._last_ms >= IDLE_INTERVAL_S * 1000 and is_current:
-            self._last_ms = now_ms
-            self._append([Record(self._last_index, self._last_term, now_ms, TIME_ONLY, b"")])
-        self._complete_ms = self._last_ms
+        is_current = appender.last_index == self._applied_index() and self._has_leader()
+        if is_current and (is_last or now_ms - appender.last_ms >= IDLE_INTERVAL_S * 1000):
+            appender.note_time(now_ms)
+        if is_last:
+            appender.end_segment()
+        self._complete_ms = appender.last_ms
 
-    def _append(self, records: list[Record]) -> None:
-        if self._writer is None or self._writer.size_bytes >= SEGMENT_BYTES:
-            if self._writer is not None:
-                self._writer.close()
-            self._writer = Writer(archive.segment_path(self._folder, self._last_index + 1))
-            OPERATING_SYSTEM.sync_directory(self._folder)
-        elif not OPERATING_SYSTEM.exists(self._writer.path):
-            raise StorageError(f"{self._writer.path}: the file was removed")
-        self._writer.append(records)
-
-    def _skip(self, last_missing_index: int) -> None:
+    def _skip(self, appender: Appender, last_missing_index: int) -> None:
         """The log does not have the next entries any more: continue after them, with a new base copy."""
         # The request is on disk before the gap exists, so that it is closed after a crash, too.
-        OPERATING_SYSTEM.write_synced(f"{self._folder}/{archive.REQUEST}", b"")
-        self._gaps += 1
-        missing = f"{self._last_index + 1}..{last_missing_index}"
-        log.warning(
-            "entries are missing in the archive; a new base copy is made",
-            extra={"path": self._folder, "entries": missing},
-        )
-        if self._writer is not None:
-            self._writer.close()
-            self._writer = None
-        self._last_index = self._gap_index = last_missing_index
+        self._request_base(last_missing_index)
+        if appender.base is not None:  # Otherwise the archive only begins later, as for a member that joins.
+            self._gaps += 1
+            missing = f"{appender.last_index + 1}..{last_missing_index}"
+            log.warning(
+                "entries are missing in the archive; a new base copy is made",
+                extra={"path": self._folder, "entries": missing},
+            )
+        appender.skip(last_missing_index)
 
-    def _copy_if_wanted(self, now_s: float) -> None:
-        """Start a base copy if there is none, or one is requested. Raises StorageError."""
+    def _request_base(self, gap_index: int) -> None:
+        if not OPERATING_SYSTEM.exists(request := f"{self._folder}/{archive.REQUEST}"):
+            OPERATING_SYSTEM.write_synced(request, b"")
+        self._gap_index = gap_index
+
+    def _copy_if_wanted(self, appender: Appender, now_s: float) -> None:
+        """Start a base copy if the newest one is not there, or one is requested."""
         if self._is_copying or now_s < self._copy_at_s or self._stopping.is_set():
             return
-        if OPERATING_SYSTEM.exists(f"{self._folder}/{archive.REQUEST}") or not archive.bases(self._folder):
+        has_base = appender.base is not None and OPERATING_SYSTEM.exists(appender.base.path)
+        is_wanted = not has_base or OPERATING_SYSTEM.exists(f"{self._folder}/{archive.REQUEST}")
+        if is_wanted and self._times.committed_index >= max(self._gap_index, 1):
             self._is_copying = True
             self._snapshot_worker.copy_to(f"{self._folder}/{archive.UNFINISHED_BASE}", self._copied)
 
@@ -278,12 +260,20 @@ class Archiver:
         try:
             if isinstance(copy, StorageError):
                 raise copy
-            base = archive.add_base(self._folder, copy, int(time_s * 1000) + 1)
-            if base.index >= self._gap_index:
-                OPERATING_SYSTEM.remove(f"{self._folder}/{archive.REQUEST}")
-            log.info("added a base copy to the archive", extra={"path": base.path, "revision": base.revision})
+            sync_file(copy.path)  # Here, because the thread of the archive has to note the times meanwhile.
+            self._copy = copy, int(time_s * 1000) + 1
         except StorageError as error:
             self._failures += 1
             self._copy_at_s = time.monotonic() + RETRY_S
             log.warning("cannot add a base copy to the archive", extra={"error": str(error)})
-        self._is_copying = False
+            self._is_copying = False
+
+    def _add_copy(self, appender: Appender) -> None:
+        """Make the finished copy a base copy, unless a gap follows it. Raises StorageError."""
+        if self._copy is None or self._copy[0].contents.applied_index > appender.last_index:
+            return
+        (copy, time_ms), self._copy, self._is_copying = self._copy, None, False
+        if copy.contents.applied_index >= self._gap_index:
+            base = appender.add_base(copy, time_ms)
+            OPERATING_SYSTEM.remove(f"{self._folder}/{archive.REQUEST}")
+            log.info("added a base copy to the archive", extra={"path": base.path, "revision": base.revision})

@@ -9,6 +9,7 @@ from etcd_server.config.settings import Config
 from etcd_server.runtime.archiver import Archiver, Times
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.member.engine import Engine
+from etcd_server.storage.archive.claim import CLAIM_FILE
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.transport.metrics.tables import ArchiveMetrics
@@ -32,6 +33,7 @@ def open_archive(
     archiver = Archiver(
         config.archive_dir,
         directory.raft_log_path,
+        str(directory.path / CLAIM_FILE),
         Times(raft_log.last_index(), int(directory.log_written_s * 1000)),
         lambda: raft_log.synced_part(machine.applied_index),
         lambda: core.leader_id != 0,

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import os
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import click
 
-from etcd_server.utl.options import check_bump, make_member, member_options
+from etcd_server.utl.options import member_options, new_member
 
 POLL_S = 0.2
 DAY_MS = 24 * 3600 * 1000
@@ -55,13 +53,15 @@ def backup() -> None:
 def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     """Have the server add a base copy to its archive, and wait until it is complete.
 
-    A restore then has fewer changes to apply, and older copies can be removed.
+    A restore then has fewer changes to apply, and older copies can be removed. Nothing is
+    removed that a later state needs because a newer copy is damaged.
 
     \b
     Example:
       etcd-pyutl backup create /var/backups/etcd-py --keep-days 30
     """
     from etcd_client.ctl.progress import waiting
+    from etcd_server.interchange.archive import inspecting
     from etcd_server.storage.archive import folder
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 
@@ -73,14 +73,17 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
             time.sleep(POLL_S)
     if os.path.exists(request):
         raise click.ClickException(f"{archive}: no base copy in {limit_s} s; does a server write there?")
-    copies = folder.bases(archive)
-    if not copies:
-        raise click.ClickException(f"{archive}: the base copy was removed")
-    made = copies[-1]
-    click.echo(f"{made.path}: revision {made.revision}, {folder.shown(made.time_ms)}")
-    if keep_days is not None:
-        removed = folder.expire(archive, int(time.time() * 1000) - keep_days * DAY_MS)
-        click.echo(f"{len(removed)} old files removed")
+    with inspecting(archive) as inspection:
+        copies = inspection.survey.bases
+        if not copies:
+            raise click.ClickException(f"{archive}: the base copy was removed")
+        made = copies[-1]
+        if not inspection.is_usable(made):
+            raise click.ClickException(f"{made.path}: {made.damage or made.dispute}; nothing was removed")
+        click.echo(f"{made.path}: revision {made.base.revision}, {folder.shown(made.base.time_ms)}")
+        if keep_days is not None:
+            removed = inspection.expire(int(time.time() * 1000) - keep_days * DAY_MS)
+            click.echo(f"{len(removed)} old files removed")
 
 
 @backup.command(name="list")
@@ -88,36 +91,46 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
 def list_copies(archive: str) -> None:
     """List the base copies with their times, revisions and sizes.
 
-    Every state since the first one can be restored, unless `verify` reports a gap.
+    It warns of files that are missing or not of this archive. Only `verify` reads everything.
     """
     from etcd_client.ctl.formats.go import size
-    from etcd_server.storage.archive import folder
+    from etcd_server.storage.archive.folder import shown
+    from etcd_server.storage.archive.survey import Survey
 
-    for base in folder.bases(archive):
+    survey = Survey(archive)
+    for base in (file.base for file in survey.bases):
         size_text = size(os.path.getsize(base.path))
-        click.echo(f"{folder.shown(base.time_ms)}  revision {base.revision}  {size_text}  {base.path}")
+        click.echo(f"{shown(base.time_ms)}  revision {base.revision}  {size_text}  {base.path}")
+    _warn(survey.evident_problems())
 
 
 @backup.command()
 @archive_argument
-def verify(archive: str) -> None:
+@click.option("--allow-gaps", is_flag=True, help="accept changes that the server could not archive")
+def verify(archive: str, allow_gaps: bool) -> None:
     """Read everything in an archive, and print which times can be restored.
 
-    The exit status is 1 if a base copy is damaged, or nothing can be restored.
+    The exit status is 0 only if every state from the first base copy on can be restored, and no file
+    is damaged, missing, doubled or of another history.
     """
     from etcd_client.ctl.progress import waiting
-    from etcd_server.interchange.archive import ranges
-    from etcd_server.storage.archive import folder
+    from etcd_server.interchange.archive import check
+    from etcd_server.storage.archive.folder import shown
 
     with waiting(f"reading {archive}"):
-        found, problems = ranges(archive)
-    for each in found:
-        begin, end = folder.shown(each.begin_ms), folder.shown(each.end_ms)
-        click.echo(f"complete from {begin} (revision {each.revision}) until {end}")
-    if problems:
-        raise click.ClickException("; ".join(problems))
-    if not found:
-        raise click.ClickException(f"{archive}: nothing can be restored: there is no base copy")
+        found = check(archive)
+    for each in found.ranges:
+        click.echo(
+            f"complete from {shown(each.begin_ms)} (revision {each.revision}) until {shown(each.end_ms)}"
+        )
+    if found.problems or not found.has_latest or (found.losses and not allow_gaps):
+        raise click.ClickException("; ".join([*found.problems, *(found.losses or ["no state is lost"])]))
+    _warn(found.losses)
+
+
+def _warn(texts: Iterable[str]) -> None:
+    for text in texts:
+        click.echo(f"Warning: {text}", err=True)
 
 
 @backup.command()
@@ -125,9 +138,15 @@ def verify(archive: str) -> None:
 @click.option("--to-revision", type=click.IntRange(min=1), help="restore the state of this revision")
 @click.option("--to-time", "time_ms", type=Moment(), help="restore the state of this time")
 @click.option("--before-key-change", "key", help="restore the state before the last change of this key")
+@click.option("--allow-earlier", is_flag=True, help="if that state is lost, restore the latest one before it")
 @member_options
 def restore(
-    archive: str, to_revision: int | None, time_ms: int | None, key: str | None, **member: Any
+    archive: str,
+    to_revision: int | None,
+    time_ms: int | None,
+    key: str | None,
+    allow_earlier: bool,
+    **member: Any,
 ) -> None:
     """Make the data directory of a new member from an archive, as of any time.
 
@@ -140,25 +159,37 @@ def restore(
       etcd-pyutl backup restore /var/backups/etcd-py --before-key-change /app/config --data-dir new
     """
     from etcd_client.ctl.progress import waiting
-    from etcd_server.interchange.archive import last_change, rebuild
+    from etcd_server.interchange.archive import rebuild
     from etcd_server.storage.archive.folder import shown
 
     if to_revision is not None and (time_ms is not None or key is not None):
         raise click.UsageError("--to-revision cannot be combined with --to-time or --before-key-change")
-    with _new_member(member) as state:
+    if key == "":
+        raise click.UsageError("--before-key-change: expected a key")
+    with new_member(member) as state:
         with waiting(f"reading {archive}"):
-            if key is not None:
-                to_revision = last_change(archive, state, key.encode(), time_ms) - 1
             rebuilt = rebuild(
-                archive, state, revision=to_revision, time_ms=None if key is not None else time_ms
+                archive,
+                state,
+                revision=to_revision,
+                time_ms=time_ms,
+                before_key=None if key is None else os.fsencode(key),
+                allow_earlier=allow_earlier,
             )
+        _warn(rebuilt.problems)
+        if rebuilt.is_earlier:
+            _warn(["the state that was asked for cannot be restored; this is the latest one before it"])
         click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
 
 
 @backup.command()
 @click.argument("source", type=click.Path(path_type=Path))
+@click.option("--data-key-file", default="", help="the key of SOURCE, if it is encrypted; needs --decrypt")
+@click.option(
+    "--decrypt", is_flag=True, help="accept that the copy is not encrypted; `etcd-py rekey` encrypts it"
+)
 @member_options
-def copy(source: Path, **member: Any) -> None:
+def copy(source: Path, data_key_file: str, decrypt: bool, **member: Any) -> None:
     """Make the data directory of a new member from that of another one, which may be running.
 
     It needs no archive. The rest is as for `snapshot restore`.
@@ -169,26 +200,11 @@ def copy(source: Path, **member: Any) -> None:
     """
     from etcd_client.ctl.progress import waiting
     from etcd_server.interchange.member import copy_state
+    from etcd_server.storage.encryption import DataKey
 
-    with _new_member(member) as state, waiting(f"reading {source}"):
-        copy_state(source, state)
-
-
-@contextmanager
-def _new_member(member: dict[str, Any]) -> Iterator[str]:
-    """The path for a temporary state.db, of which a member with these options is made at the end."""
-    from etcd_client.ctl.progress import waiting
-    from etcd_server.interchange import export
-    from etcd_server.version import CLUSTER_VERSION
-
-    check_bump(member["bump_revision"], member["mark_compacted"])
-    data_dir = Path(member["data_dir"] or f"{member['name']}.etcd").absolute()
-    if (data_dir / "state.db").exists():
-        raise click.ClickException(f'data-dir "{data_dir}" not empty or could not be read')
-    # Beside the data directory, where there is space for the state.
-    with tempfile.TemporaryDirectory(prefix=".restore-", dir=data_dir.parent) as work:
-        state, saved = f"{work}/state.db", Path(work, "snapshot.db")
-        yield state
-        with saved.open("w+b") as file, waiting("converting the state"):
-            export.write(state, file, CLUSTER_VERSION)
-        click.echo(make_member(saved, None, **member))
+    if bool(data_key_file) != decrypt:
+        raise click.UsageError(
+            "--data-key-file and --decrypt must be given together: the copy is not encrypted"
+        )
+    with new_member(member) as state, waiting(f"reading {source}"):
+        copy_state(source, state, DataKey.read(data_key_file) if data_key_file else None)

@@ -1,8 +1,9 @@
 """The folder of an archive: base copies of state.db, and segments with the log entries since then.
 
 A state can be restored if there is a base copy before it, and all entries from there on. Names have the index
-of the first entry, or of the last one that the copy includes, so that a listing is enough to find the files:
+of the first entry, or of the last one that the copy includes, and `survey.py` checks what they say:
 
+    archive.manifest              lists the files that the server has written (`manifest.py`)
     base-INDEX-REVISION-TIME.db   a copy of state.db; TIME in milliseconds since 1970
     log-INDEX.segment             entries from INDEX on
     create                        asks the server for a new base copy; it removes the file afterwards
@@ -13,16 +14,19 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import NamedTuple
 
-from etcd_server.storage.archive.segments import TIME_ONLY, Record, read
+from etcd_server.storage.archive import manifest
+from etcd_server.storage.archive.segments import TIME_ONLY, Record, read, scan
+from etcd_server.storage.checks.verify import problems_of_state
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.snapshots.snapshot import SnapshotFile
+from etcd_server.storage.snapshots.snapshot import SnapshotFile, inspect
 
 REQUEST, LOCK = "create", "lock"
 UNFINISHED_BASE = "base.part"
@@ -57,19 +61,30 @@ def shown(time_ms: int) -> str:
     return text.replace("+00:00", "Z")
 
 
+def base_at(path: str) -> Base | None:
+    """What the name of a base copy says; None for any other name."""
+    name = _BASE.fullmatch(os.path.basename(path))
+    return Base(int(name[1]), int(name[2]), int(name[3]), path) if name else None
+
+
+def segment_at(path: str) -> Segment | None:
+    """What the name of a segment says; None for any other name."""
+    name = _SEGMENT.fullmatch(os.path.basename(path))
+    return Segment(int(name[1]), path) if name else None
+
+
 def bases(folder: str) -> list[Base]:
-    """The base copies, the oldest first. Raises DiskFailed."""
-    found = ((_BASE.fullmatch(name), f"{folder}/{name}") for name in _names(folder))
-    return sorted(Base(int(name[1]), int(name[2]), int(name[3]), path) for name, path in found if name)
+    """The files with the name of a base copy, the oldest first. Raises DiskFailed."""
+    return sorted(filter(None, (base_at(f"{folder}/{name}") for name in names(folder))))
 
 
 def segments(folder: str) -> list[Segment]:
-    """The segments, the oldest first. Raises DiskFailed."""
-    found = ((_SEGMENT.fullmatch(name), f"{folder}/{name}") for name in _names(folder))
-    return sorted(Segment(int(name[1]), path) for name, path in found if name)
+    """The files with the name of a segment, the oldest first. Raises DiskFailed."""
+    return sorted(filter(None, (segment_at(f"{folder}/{name}") for name in names(folder))))
 
 
-def _names(folder: str) -> list[str]:
+def names(folder: str) -> list[str]:
+    """The names in the folder. Raises DiskFailed."""
     with failures_of(folder):
         return os.listdir(folder)
 
@@ -79,28 +94,34 @@ def segment_path(folder: str, first_index: int) -> str:
     return f"{folder}/log-{first_index:020d}.segment"
 
 
+def base_of(folder: str, copy: SnapshotFile, time_ms: int) -> Base:
+    """The base copy that a copy of state.db becomes."""
+    index, revision = copy.contents.applied_index, copy.contents.revision
+    return Base(index, revision, time_ms, f"{folder}/base-{index:020d}-{revision}-{time_ms}.db")
+
+
 def add_base(folder: str, copy: SnapshotFile, time_ms: int) -> Base:
     """Sync a copy of state.db and give it its name in the archive. Raises StorageError."""
-    index, revision = copy.contents.applied_index, copy.contents.revision
-    path = f"{folder}/base-{index:020d}-{revision}-{time_ms}.db"
+    base = base_of(folder, copy, time_ms)
     sync_file(copy.path)
-    OPERATING_SYSTEM.rename(copy.path, path)
+    OPERATING_SYSTEM.rename(copy.path, base.path)
     OPERATING_SYSTEM.sync_directory(folder)
-    return Base(index, revision, time_ms, path)
+    return base
 
 
-def records(folder: str, after_index: int) -> Iterator[Record]:
-    """The entries after `after_index` without a gap, and the times in between. Raises DiskFailed."""
-    found = segments(folder)
-    first = max((at for at, each in enumerate(found) if each.first_index <= after_index + 1), default=0)
-    last_index = after_index
-    for segment in found[first:]:
-        for record in read(segment.path):
-            if record.index > last_index + (record.kind != TIME_ONLY):
-                return
-            if record.index == last_index + 1 or (record.kind == TIME_ONLY and record.index == last_index):
-                last_index = record.index
-                yield record
+def problem_of(base: Base) -> str:
+    """Read all of a base copy; returns what is wrong with it, or nothing."""
+    try:
+        contents = inspect(base.path)
+        problems = problems_of_state(base.path)
+    except StorageError as error:
+        # The advice behind the semicolon is for the files of a member.
+        return str(error).removeprefix(f"{base.path}: ").partition("; ")[0]
+    if problems:
+        return f"the file is damaged: {problems[0].removeprefix(f'{base.path}: ')}"
+    if (contents.applied_index, contents.revision) != (base.index, base.revision):
+        return f"it holds entry {contents.applied_index} and revision {contents.revision}, unlike its name"
+    return ""
 
 
 def last_entry(folder: str) -> tuple[Record | None, int]:
@@ -117,18 +138,32 @@ def last_entry(folder: str) -> tuple[Record | None, int]:
     return None, time_ms
 
 
-def expire(folder: str, before_ms: int) -> list[str]:
+def expire(
+    folder: str, before_ms: int, is_usable: Callable[[Base], bool] = lambda base: not problem_of(base)
+) -> list[str]:
     """Remove what is only needed to restore states from before this time; returns the paths.
 
-    The newest base copy that is older is kept, because the states after it need it. Raises DiskFailed.
+    The newest usable base copy that is older is kept, because the states after it need it. If there is none,
+    nothing is removed. Nor is a file that the manifest does not list. Raises StorageError.
     """
-    copies = bases(folder)
-    if not copies:
+    listed = manifest.load(folder)
+    rows = {} if listed is None else listed.rows
+    paths = [f"{folder}/{name}" for name in (names(folder) if listed is None else rows)]
+    copies = sorted(filter(None, map(base_at, paths)))
+    needed = next((each for each in reversed(copies) if each.time_ms <= before_ms and is_usable(each)), None)
+    if needed is None:
         return []
-    needed = max((each for each in copies if each.time_ms <= before_ms), default=copies[0])
-    found = segments(folder)
-    removed = [each.path for each in copies if each < needed]
-    removed += [each.path for each, following in pairwise(found) if following.first_index <= needed.index + 1]
-    for path in removed:
-        OPERATING_SYSTEM.remove(path)
+    removed = [each.path for each in copies if each < needed and each.time_ms <= before_ms]
+    for each, following in pairwise(sorted(filter(None, map(segment_at, paths)))):
+        if following.first_index <= needed.index + 1 and not _has_entry_after(each.path, needed.index):
+            removed.append(each.path)
+    with nullcontext() if listed is None else manifest.removing(folder, map(os.path.basename, removed)):
+        for path in removed:
+            OPERATING_SYSTEM.remove(path)
+        OPERATING_SYSTEM.sync_directory(folder)
     return removed
+
+
+def _has_entry_after(path: str, index: int) -> bool:
+    """Names alone must not decide what is removed: a file can have a wrong one."""
+    return OPERATING_SYSTEM.exists(path) and any(run.last.index > index for run in scan(path).runs)
