@@ -123,12 +123,13 @@ def test_traffic_follows(store: Computer, web: Computer) -> None:
 
 
 def test_a_value_that_nginx_rejects(store: Computer, web: Computer) -> None:
-    """Only `nginx -t` rejects it: the host name does not resolve. Traffic and files stay unchanged."""
+    """Only `nginx -t` rejects it: the regular expression is wrong. Traffic and files stay unchanged."""
     before = web.read("/etc/nginx/conf.d/etcd-py-agent.conf")
-    put(store, "/nginx/upstreams/app/servers/a", "nowhere.invalid:80")
-    web.wait_for("journalctl -u etcd-py-agent -o cat | grep 'nowhere.invalid'")
+    put(store, "/nginx/servers/web/locations/bad", '{"regex": "unclosed(", "upstream": "app"}')
+    web.wait_for("journalctl -u etcd-py-agent -o cat | grep -F 'unclosed('")
     assert web.shell(PAGE) == "two"
     assert web.read("/etc/nginx/conf.d/etcd-py-agent.conf") == before
+    store.shell("etcdctl del /nginx/servers/web/locations/bad")
     put(store, "/nginx/upstreams/app/servers/a", "127.0.0.1:8081")
     web.wait_for(f"{PAGE} | grep -x one")
 
