@@ -4,6 +4,7 @@
       format      the format of the directory; written first, so that a partly created directory is recognised
       identity    the IDs of the member and its cluster; written after the log has been created
       origin      the revision that it was restored at, and the marks of the members' directories
+      archive.claim  which archive holds the history of this member, with --archive-dir
       discovery   the ID with which the member has registered at a discovery service
       lock        locked (flock) by the process that uses the directory
       proxy       the peers of the cluster, if --discovery-fallback has made this a gateway

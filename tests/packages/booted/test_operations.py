@@ -263,16 +263,29 @@ def test_restoring_a_snapshot(computers: list[Computer], processes: list[subproc
 
 
 def test_moving_from_etcd(computers: list[Computer]) -> None:
-    """On the machine of the removed member, with a unit and a data directory as those of EL's etcd."""
-    computer = computers[3]
+    """The machine of the removed member runs etcd, with a unit and a data directory as those of EL. The other
+    three, which have their settings from the last test, import a copy of that directory."""
+    old = computers[3]
     program = shutil.which("etcd")
     assert program is not None, "etcd is missing; scripts/setup.sh names its package"
-    shutil.copy(program, computer.root / "usr/bin/etcd")
-    computer.write("/etc/systemd/system/etcd.service", ETCD_UNIT)
-    computer.shell("rm -r /var/lib/etcd-py && systemctl start etcd && etcdctl put /message moved")
-    follow(computer, "Moving from etcd, and back")
-    assert computer.shell("etcdctl get --print-value-only /message") == "moved\n"
-    assert "active" in computer.shell("systemctl is-active etcd-py")
+    shutil.copy(program, old.root / "usr/bin/etcd")
+    old.write("/etc/systemd/system/etcd.service", ETCD_UNIT)
+    old.shell("systemctl start etcd && etcdctl put /message moved")
+    stop, *take_over = commands("Moving from etcd, and back")[:4]
+    do(old, stop)
+    for computer in computers[:3]:
+        computer.shell("systemctl stop etcd-py && rm -r /var/lib/etcd-py")
+        shutil.copytree(old.root / "var/lib/etcd/default.etcd", computer.root / "backup/default.etcd")
+
+    def move(number: int) -> None:
+        computers[number - 1].shell(" && ".join(for_member(command, number) for command in take_over))
+
+    ran.update(take_over)
+    with ThreadPoolExecutor() as at_once:
+        list(at_once.map(move, (1, 2, 3)))
+    assert members(computers[2]).keys() == {"m1", "m2", "m3"}
+    for computer in computers[:3]:
+        assert computer.shell("etcdctl get --print-value-only /message") == "moved\n"
 
 
 def test_every_command_was_run() -> None:
