@@ -31,7 +31,7 @@ def check_flags(config: Config, own_id: int, members: Members, *, is_restored: b
     if own is None:
         return  # The directory is new, or its member was removed.
     try:
-        named = parse_initial_cluster(config.initial_cluster)
+        named = parse_initial_cluster(config.initial_cluster) if config.has_initial_cluster else {}
     except BootstrapError:
         named = {}  # The flag has no effect here, so it need not be valid.
     is_first_start = is_restored and not own.clientURLs

@@ -88,6 +88,7 @@ def test_the_directory_of_another_member(make: Make) -> None:
         (flags(), []),
         (flags(initial_cluster_token="another", initial_cluster_state="existing"), []),
         (flags("nonsense"), []),
+        (flags(""), []),
         (flags(THREE.replace("a=", "z="), name="z"), [NAME]),
         (flags(url=D), [URLS]),
         (flags(url=A.replace("2380", "2381")), [URLS]),
