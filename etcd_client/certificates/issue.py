@@ -156,9 +156,9 @@ def extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
 
 
 def name_of(subject: x509.Name) -> str:
-    """The common name, or the unit where there is none, or the whole subject."""
+    """The last common name, as in etcd, or the unit where there is none, or the whole subject."""
     for attribute in (NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME):
-        for found in subject.get_attributes_for_oid(attribute):
+        for found in reversed(subject.get_attributes_for_oid(attribute)):
             return str(found.value)
     return subject.rfc4514_string()
 

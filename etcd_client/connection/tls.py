@@ -37,9 +37,9 @@ class Tls:
 
     def context(self) -> ssl.SSLContext:
         """For new connections. Raises ValueError with the file and the reason if one cannot be used."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.hostname_checks_common_name = False  # as in etcd's clients
+        from etcd_client.certificates.context import VerifyingContext  # A slow import, needed only for TLS.
+
+        context = VerifyingContext()
         if self.insecure_skip_verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -116,5 +116,6 @@ def _file_problem(what: str, path: str, error: OSError) -> str:
     """Only ssl's own errors are about the content; they rarely say more than that it is not PEM."""
     if not isinstance(error, ssl.SSLError):
         return f"{what} {path}: {error.strerror}"
-    reason = error.strerror if "encrypted" in str(error.strerror) else "expected PEM"
+    is_explained = "encrypted" in str(error.strerror) or "issue it again" in str(error.strerror)
+    reason = error.strerror if is_explained else "expected PEM"
     return f"{what} {path}: {reason}"

@@ -10,6 +10,16 @@ from dataclasses import dataclass
 from typing import Any
 
 VERSIONS = ("TLS1.2", "TLS1.3")
+LACKING_SUITES = frozenset(
+    f"TLS_{exchange}_WITH_{cipher}"
+    for exchange, ciphers in {
+        "RSA": ("3DES_EDE_CBC_SHA", "AES_128_GCM_SHA256", "AES_256_GCM_SHA384"),
+        "ECDHE_RSA": ("3DES_EDE_CBC_SHA",),
+        "ECDHE_ECDSA": (),
+    }.items()
+    for cipher in (*ciphers, "RC4_128_SHA", "AES_128_CBC_SHA", "AES_256_CBC_SHA", "AES_128_CBC_SHA256")
+)
+"""The cipher suites that Go knows and the wire does not have: those without forward secrecy or AEAD."""
 
 
 @dataclass(frozen=True, slots=True)

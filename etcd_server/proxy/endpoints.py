@@ -127,7 +127,9 @@ def in_order(members: Sequence[Endpoint], turn: int, random: Random) -> list[End
 
 def trusting(flag: str, ca_file: str) -> ssl.SSLContext:
     """A context that verifies members by this file, or by the host's authorities. Raises ConfigError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    from etcd_client.certificates.context import VerifyingContext  # A slow import, needed only for TLS.
+
+    context = VerifyingContext()
     try:
         if ca_file:
             context.load_verify_locations(ca_file)

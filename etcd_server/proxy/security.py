@@ -5,13 +5,15 @@ from __future__ import annotations
 import logging
 import ssl
 from functools import partial
+from pathlib import Path
 
+from etcd_client.certificates.fields import blocks_of, parse
 from etcd_server.config import tls
 from etcd_server.config.settings import ConfigError
 from etcd_server.proxy import endpoints
 from etcd_server.proxy.flags import Values
 from etcd_server.proxy.pool import Security
-from etcd_server.runtime.tls.certificates import CLIENT_TLS, TlsUse, listener_use
+from etcd_server.runtime.tls.certificates import CLIENT_TLS, TlsUse, listener_use, warn_of_lacking_suites
 from etcd_server.runtime.tls.generated_certificates import generated
 from etcd_server.transport.grpc import Transport
 
@@ -42,7 +44,10 @@ def for_clients(values: Values, transport: Transport, url: str) -> list[TlsUse]:
     if files.auto and not values["self-signed-cert-validity"]:
         raise ConfigError("--self-signed-cert-validity: expected at least 1 year")
     files = generated(files, values["data-dir"], "proxy", [url], values["self-signed-cert-validity"])
-    return [listener_use(transport, CLIENT_TLS, files, protocols)] if files.is_given else []
+    if not files.is_given:
+        return []
+    warn_of_lacking_suites(protocols)
+    return [listener_use(transport, CLIENT_TLS, files, protocols)]
 
 
 def is_wanted_to_members(values: Values) -> bool:
@@ -70,18 +75,10 @@ def _context(values: Values) -> ssl.SSLContext:
     if path := values["cert"]:
         try:
             context.load_cert_chain(path, values["key"], password="")
-            name = _common_name(path)
-        except (OSError, ValueError) as error:
+            name = parse(blocks_of(Path(path).read_bytes())[0]).common_name
+        except (OSError, ValueError, IndexError) as error:
             raise ConfigError(f"--cert, --key: cannot load {path} and {values['key']}: {error}") from None
         if name:
             risk = "members would take each client without a token for this user"
             raise ConfigError(f'--cert: {path} has the common name "{name}", expected none: {risk}')
     return context
-
-
-def _common_name(path: str) -> str:
-    from cryptography import x509
-
-    with open(path, "rb") as file:
-        subject = x509.load_pem_x509_certificate(file.read()).subject
-    return "".join(str(each.value) for each in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME))

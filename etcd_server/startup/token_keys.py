@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import encodebytes
 from pathlib import Path
 
 from etcd_server.config.auth_token import parse
@@ -15,12 +16,26 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
     if options is None:
         return None
     try:
-        keys = [_read(path) for path in (options.private_key_path, options.public_key_path)]
-        return JsonWebTokens(options.sign_method, keys[0], keys[1], options.ttl_s)
+        private_key, public_key = _read(options.private_key_path), _read(options.public_key_path)
+        if not options.sign_method.startswith("HS"):
+            public_key = _key_of_certificate(public_key, options.public_key_path) or public_key
+        return JsonWebTokens(options.sign_method, private_key, public_key, options.ttl_s)
     except OSError as error:
         raise ConfigError(f"--auth-token: {error.filename}: {error.strerror}") from None
     except ValueError as error:
         raise ConfigError(f"--auth-token: {error}") from None
+
+
+def _key_of_certificate(content: bytes, path: str) -> bytes | None:
+    """The public key of the first certificate of a file, in PEM. As in etcd, nothing else in it counts."""
+    from etcd_client.certificates import fields  # Most members never import the client.
+
+    try:
+        certificates = fields.blocks_of(content)
+        key = encodebytes(fields.parse(certificates[0]).key) if certificates else None
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None
+    return key and b"-----BEGIN PUBLIC KEY-----\n" + key + b"-----END PUBLIC KEY-----\n"
 
 
 def _read(path: str) -> bytes:

@@ -18,7 +18,7 @@ from typing import Any
 
 from etcd_server.config.flag_values import is_tls
 from etcd_server.config.settings import Config, ConfigError
-from etcd_server.config.tls import TlsFiles, TlsProtocols
+from etcd_server.config.tls import LACKING_SUITES, TlsFiles, TlsProtocols
 from etcd_server.runtime.reports import Post, start_thread
 from etcd_server.transport.grpc import Transport, WireError
 
@@ -97,9 +97,20 @@ def uses(config: Config, transport: Transport) -> list[TlsUse]:
             found.append(listener_use(transport, name, files, config.tls_protocols))
     if config.peer_tls.is_given or "https://" in config.initial_cluster:
         arguments = _arguments(config.tls_protocols) | {"server_name": config.peer_tls.server_name or None}
+        if not config.peer_tls.auto:
+            arguments |= _allowed_names(config.peer_tls)
         configure = partial(transport.configure_client_tls, **arguments)
         found.append(TlsUse(outgoing_files(config.peer_tls), configure))
+    if found:
+        warn_of_lacking_suites(config.tls_protocols)
     return found
+
+
+def warn_of_lacking_suites(protocols: TlsProtocols) -> None:
+    """One line for the suites of a list that are left out."""
+    lacking = [name for name in protocols.cipher_suites if name in LACKING_SUITES]
+    if 0 < len(lacking) < len(protocols.cipher_suites):
+        log.warning("ignoring cipher suites that are not supported", extra={"cipher-suites": lacking})
 
 
 def listener_use(transport: Transport, name: str, files: TlsFiles, protocols: TlsProtocols) -> TlsUse:
@@ -108,18 +119,26 @@ def listener_use(transport: Transport, name: str, files: TlsFiles, protocols: Tl
         transport.configure_tls,
         name,
         **_arguments(protocols),
-        allowed_common_names=list(files.allowed_common_names),
-        allowed_hostnames=list(files.allowed_hostnames),
+        **_allowed_names(files),
         check_address=not files.skip_address_check,
     )
     return TlsUse(_listener_files(files), configure)
 
 
+def _allowed_names(files: TlsFiles) -> dict[str, Any]:
+    return {
+        "allowed_common_names": list(files.allowed_common_names),
+        "allowed_hostnames": list(files.allowed_hostnames),
+    }
+
+
 def _arguments(protocols: TlsProtocols) -> dict[str, Any]:
+    # If none is left, the wire refuses the list and names its suites; an empty one would allow them all.
+    suites = [name for name in protocols.cipher_suites if name not in LACKING_SUITES]
     return {
         "min_version": protocols.min_version,
         "max_version": protocols.max_version,
-        "cipher_suites": list(protocols.cipher_suites),
+        "cipher_suites": suites or list(protocols.cipher_suites),
     }
 
 

@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_server.config import flag_values
@@ -33,8 +34,46 @@ def with_generated(config: Config) -> Config:
     return replace(
         config,
         client_tls=generated(config.client_tls, data_dir, "client", client_urls, years),
-        peer_tls=generated(config.peer_tls, data_dir, "peer", config.listen_peer_urls, years),
+        peer_tls=_without_checks(
+            generated(config.peer_tls, data_dir, "peer", config.listen_peer_urls, years)
+        ),
     )
+
+
+def _without_checks(files: TlsFiles) -> TlsFiles:
+    """No authority has issued generated certificates, so etcd asks its peers for none (`PeerSelfCert`).
+
+    The checks stay where members can pass them: with a certificate of their own for outgoing connections, or
+    if the generated ones have been put into the trusted file.
+    """
+    if not files.auto or not files.requires_certificate or files.client_cert_file or _is_pinned(files):
+        return files
+    log.warning(
+        "--peer-auto-tls does not identify members: ignoring --peer-client-cert-auth, "
+        "--peer-trusted-ca-file, --peer-crl-file and --peer-cert-allowed-*"
+    )
+    return TlsFiles(cert_file=files.cert_file, key_file=files.key_file, auto=True)
+
+
+def _is_pinned(files: TlsFiles) -> bool:
+    """Whether the trusted file has generated certificates. Raises ConfigError."""
+    if not files.trusted_ca_file:
+        return False
+    from etcd_client.certificates.fields import (  # Most members never import the client.
+        blocks_of,
+        parse,
+        readable,
+    )
+
+    try:
+        own, trusted = (
+            blocks_of(Path(path).read_bytes()) for path in (files.cert_file, files.trusted_ca_file)
+        )
+        return parse(own[0]).subject in {each.subject for each in readable(trusted) if not each.is_authority}
+    except OSError as error:
+        raise ConfigError(f"cannot read {error.filename}: {error.strerror}") from None
+    except ValueError as error:
+        raise ConfigError(f"{files.trusted_ca_file}: {error}") from None
 
 
 def generated(files: TlsFiles, data_dir: str, kind: str, urls: Iterable[str], years: int) -> TlsFiles:

@@ -6,19 +6,16 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::pki_types::ServerName;
+use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
-use rustls::{
-    ClientConfig, ProtocolVersion, RootCertStore, ServerConfig, SupportedCipherSuite,
-    SupportedProtocolVersion,
-};
+use rustls::{ClientConfig, ProtocolVersion, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::tls::certificate::Revoked;
-use crate::tls::verifier::{ClientVerifier, Rules, ServerVerifier};
+use crate::tls::files::{read_authorities, read_identity};
+use crate::tls::revoked::Revoked;
+use crate::tls::verifier::{Rules, Verifier};
 
 /// A certificate with its key, in PEM.
 pub struct Identity {
@@ -94,17 +91,14 @@ pub fn server(identity: &Identity, trust: Trust, protocols: &Protocols) -> Resul
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(protocols)?)
         .map_err(|error| format!("cipher_suites: {error}"))?;
-    let (certificates, key) = read_identity(identity)?;
-    let builder = if let Some(ca) = &trust.ca {
-        let roots = Arc::new(read_roots(ca)?);
-        let chain = WebPkiClientVerifier::builder_with_provider(roots, provider)
-            .build()
-            .map_err(|error| format!("ca: {error}"))?;
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier { chain, rules: read_rules(&trust)? }))
+    let verifier = verifier(&trust, &provider)?;
+    let own = read_identity(&identity.certificate, &identity.key, verifier.authorities.as_ref(), &provider)?;
+    let builder = if verifier.authorities.is_some() {
+        builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_single_cert(certificates, key).map_err(|error| mismatch(&error))?;
+    let mut config = builder.with_cert_resolver(own);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -119,70 +113,31 @@ pub fn client(
     protocols: &Protocols,
 ) -> Result<ClientConfig, String> {
     let provider = provider(protocols)?;
-    let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(protocols)?)
         .map_err(|error| format!("cipher_suites: {error}"))?;
-    let chain = match &trust.ca {
-        None => None,
-        Some(ca) => {
-            let roots = Arc::new(read_roots(ca)?);
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider)
-                .build()
-                .map_err(|error| format!("ca: {error}"))?;
-            Some(verifier as Arc<dyn rustls::client::danger::ServerCertVerifier>)
-        }
-    };
-    let server_name = trust.server_name.clone().map(ServerName::try_from).transpose();
-    let server_name = server_name.map_err(|_| "server_name: expected a domain name".to_owned())?;
-    let verifier = ServerVerifier { chain, server_name, rules: read_rules(&trust)?, algorithms };
+    let verifier = verifier(&trust, &provider)?;
+    let own = identity
+        .map(|own| read_identity(&own.certificate, &own.key, verifier.authorities.as_ref(), &provider))
+        .transpose()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match identity {
+    let mut config = match own {
         None => builder.with_no_client_auth(),
-        Some(identity) => {
-            let (certificates, key) = read_identity(identity)?;
-            builder.with_client_auth_cert(certificates, key).map_err(|error| mismatch(&error))?
-        }
+        Some(own) => builder.with_client_cert_resolver(own),
     };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-fn mismatch(error: &rustls::Error) -> String {
-    match error {
-        rustls::Error::InconsistentKeys(_) => "key: it does not belong to the certificate".to_owned(),
-        rustls::Error::InvalidCertificate(_) => format!("certificate: {error}"),
-        _ => format!("key: {error}; expected RSA, ECDSA or Ed25519"),
-    }
-}
-
-fn read_identity(
-    identity: &Identity,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
-    let certificates = read_certificates("certificate", &identity.certificate)?;
-    // The error of the parser could quote a part of the key.
-    let key = PrivateKeyDer::from_pem_slice(&identity.key)
-        .map_err(|_| "key: expected a private key in PEM, not encrypted".to_owned())?;
-    Ok((certificates, key))
-}
-
-fn read_certificates(what: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let certificates = read.map_err(|error| format!("{what}: not PEM: {error}"))?;
-    if certificates.is_empty() {
-        return Err(format!("{what}: expected a certificate in PEM"));
-    }
-    Ok(certificates)
-}
-
-fn read_roots(ca: &[u8]) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(read_certificates("ca", ca)?);
-    if added == 0 {
-        return Err("ca: none of its certificates can be read".to_owned());
-    }
-    Ok(roots)
+fn verifier(trust: &Trust, provider: &CryptoProvider) -> Result<Verifier, String> {
+    let server_name = trust.server_name.clone().map(ServerName::try_from).transpose();
+    Ok(Verifier {
+        authorities: trust.ca.as_deref().map(read_authorities).transpose()?,
+        server_name: server_name.map_err(|_| "server_name: expected a domain name".to_owned())?,
+        rules: read_rules(trust)?,
+        algorithms: provider.signature_verification_algorithms,
+    })
 }
 
 fn read_rules(trust: &Trust) -> Result<Rules, String> {

@@ -2,11 +2,9 @@
 
 use std::io;
 
-use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
-use x509_parser::time::ASN1Time;
 
-use crate::tls::verifier::NameNotAllowed;
+use crate::tls::certificate::date;
 
 /// The reason, in one line. "It" is the other side.
 pub fn reason_of(error: &io::Error) -> String {
@@ -31,6 +29,9 @@ pub fn reason_of(error: &io::Error) -> String {
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "it offers no cipher suite that is allowed here".to_owned()
         }
+        Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon) => {
+            "it offers no kind of signature that the key of this side can make".to_owned()
+        }
         Error::NoApplicationProtocol => "it offers neither HTTP/2 nor HTTP/1.1".to_owned(),
         other => other.to_string(),
     }
@@ -40,11 +41,11 @@ fn of_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired => "its certificate has expired".to_owned(),
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("its certificate expired on {}", date(not_after))
+            format!("its certificate expired on {}", date(*not_after))
         }
         CertificateError::NotValidYet => "its certificate is not valid yet".to_owned(),
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("its certificate is valid only from {}", date(not_before))
+            format!("its certificate is valid only from {}", date(*not_before))
         }
         CertificateError::Revoked => "its certificate is revoked".to_owned(),
         CertificateError::UnknownIssuer => "its certificate was issued by an unknown authority".to_owned(),
@@ -52,27 +53,15 @@ fn of_certificate(error: &CertificateError) -> String {
             "its certificate was issued by another authority with a known name".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            // The names are in Rust's notation of a value: DnsName("a").
-            let names: Vec<&str> =
-                presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name)).collect();
-            format!("its certificate is for {}, not for {}", names.join(", "), expected.to_str())
+            format!("its certificate is for {}, not for {}", presented.join(", "), expected.to_str())
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its certificate is not for this purpose (extended key usage)".to_owned()
         }
-        CertificateError::Other(other) => match other.0.downcast_ref::<NameNotAllowed>() {
-            Some(text) => text.to_string(),
-            None => format!("its certificate is invalid: {other}"),
-        },
+        CertificateError::BadEncoding => "its certificate cannot be read".to_owned(),
+        CertificateError::Other(sentence) => sentence.to_string(),
         other => format!("its certificate is invalid: {other}"),
     }
-}
-
-fn date(time: &UnixTime) -> String {
-    i64::try_from(time.as_secs())
-        .ok()
-        .and_then(|seconds| ASN1Time::from_timestamp(seconds).ok())
-        .map_or_else(|| "an unknown date".to_owned(), |time| time.to_datetime().date().to_string())
 }
 
 /// The other side has ended the connection with an alert (RFC 8446, section 6.2).

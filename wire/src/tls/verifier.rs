@@ -1,33 +1,17 @@
-//! Checks the certificate of the other side: first as rustls does (chain, dates, purpose, and for a server its name),
-//! then against the revocation lists and the allowed names.
-
-use std::fmt;
-use std::sync::Arc;
+//! Checks the certificate of the other side for rustls: its chain, for a server its name, then the revocation lists
+//! and the allowed names, and that the other side has its key.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::tls::certificate::{Names, Revoked};
-
-/// A certificate is valid, but its names are not allowed here; the text says which names it has.
-#[derive(Debug)]
-pub struct NameNotAllowed(pub String);
-
-impl fmt::Display for NameNotAllowed {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for NameNotAllowed {}
+use crate::tls::certificate::{Certificate, Purpose};
+use crate::tls::chain::{Authorities, refusal};
+use crate::tls::restated::Restated;
+use crate::tls::revoked::Revoked;
 
 /// What a valid certificate must also fulfil.
 #[derive(Debug, Default)]
@@ -40,41 +24,44 @@ pub struct Rules {
 }
 
 impl Rules {
-    fn check(&self, certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Result<(), Error> {
-        if self.revoked.contains(certificate) || others.iter().any(|other| self.revoked.contains(other)) {
-            return Err(CertificateError::Revoked.into());
+    fn check(&self, leaf: &Certificate, others: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
+        if self.revoked.contains(&leaf.der) || others.iter().any(|other| self.revoked.contains(other)) {
+            return Err(CertificateError::Revoked);
         }
-        if self.common_names.is_empty() && self.hosts.is_empty() {
+        let common_name = leaf.names.common_name.as_deref().unwrap_or_default();
+        if (self.common_names.is_empty() && self.hosts.is_empty())
+            || self.common_names.iter().any(|allowed| allowed == common_name)
+            || self.hosts.iter().any(|host| leaf.names.include(host))
+        {
             return Ok(());
         }
-        let names = Names::of(certificate).ok_or(CertificateError::BadEncoding)?;
-        let common_name = names.common_name.as_deref().unwrap_or_default();
-        if self.common_names.iter().any(|allowed| allowed == common_name) {
-            return Ok(());
-        }
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        if self.hosts.iter().any(|host| verify_server_name(&parsed, host).is_ok()) {
-            return Ok(());
-        }
-        let text = if self.hosts.is_empty() {
+        Err(refusal(if self.hosts.is_empty() {
             format!("the common name {common_name:?} of its certificate is not allowed")
         } else {
-            format!("its certificate is for {}, none of which is allowed", names.listed())
-        };
-        Err(CertificateError::Other(OtherError(Arc::new(NameNotAllowed(text)))).into())
+            format!("its certificate is for {}, none of which is allowed", leaf.names.listed())
+        }))
     }
 }
 
-/// Checks the certificates of clients.
+/// Checks the certificates of clients, or those of servers.
 #[derive(Debug)]
-pub struct ClientVerifier {
-    pub chain: Arc<dyn ClientCertVerifier>,
+pub struct Verifier {
+    /// None accepts any server: `--peer-auto-tls` encrypts, but does not identify the other member.
+    pub authorities: Option<Authorities>,
+    /// What the certificate of a server must be valid for, instead of the host of the URL.
+    pub server_name: Option<ServerName<'static>>,
     pub rules: Rules,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for ClientVerifier {
+/// The certificate in a form from which rustls can take the key.
+fn readable(certificate: &CertificateDer<'_>) -> Result<CertificateDer<'static>, Error> {
+    Ok(Restated::of(certificate, true).ok_or(CertificateError::BadEncoding)?.der)
+}
+
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
+        self.authorities.as_ref().map_or(&[], |authorities| &authorities.subjects)
     }
 
     fn verify_client_cert(
@@ -83,9 +70,11 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chain.verify_client_cert(certificate, others, now)?;
-        self.rules.check(certificate, others)?;
-        Ok(verified)
+        let leaf = Certificate::parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let authorities = self.authorities.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        authorities.verify(&leaf, others, Purpose::Client, now, self.algorithms.all)?;
+        self.rules.check(&leaf, others)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -94,7 +83,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, &readable(certificate)?, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -103,39 +92,33 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, &readable(certificate)?, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
-/// Checks the certificates of servers.
-#[derive(Debug)]
-pub struct ServerVerifier {
-    /// None accepts any certificate: `--peer-auto-tls` encrypts, but does not identify the other member.
-    pub chain: Option<Arc<dyn ServerCertVerifier>>,
-    /// What the certificate must be valid for, instead of the host of the URL.
-    pub server_name: Option<ServerName<'static>>,
-    pub rules: Rules,
-    pub algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for ServerVerifier {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(chain) = &self.chain {
+        let leaf = Certificate::parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        if let Some(authorities) = &self.authorities {
+            authorities.verify(&leaf, others, Purpose::Server, now, self.algorithms.all)?;
             let name = self.server_name.as_ref().unwrap_or(name);
-            chain.verify_server_cert(certificate, others, name, ocsp_response, now)?;
+            if !leaf.names.include(name) {
+                let (expected, presented) = (name.to_owned(), vec![leaf.names.listed()]);
+                return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
+            }
         }
-        self.rules.check(certificate, others)?;
+        self.rules.check(&leaf, others)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -145,7 +128,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &readable(certificate)?, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -154,7 +137,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &readable(certificate)?, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
