@@ -27,7 +27,8 @@ _WORDS = {
 
 def refusal(sentence: str, code: int = UNSPECIFIED) -> ssl.SSLCertVerificationError:
     """The error that `ssl` raises for a certificate that it refuses. "It" is the certificate."""
-    error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"certificate verify failed: {sentence}")
+    text = f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {sentence}"
+    error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, text)
     error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
     error.verify_code, error.verify_message = code, sentence
     return error
