@@ -46,7 +46,7 @@ class _Kept:
 
 
 class Leases:
-    """`len` is the number of leases that are kept alive."""
+    """`start`, then `grant` and `align` during the move, then `outlast_source` or `stop`."""
 
     def __init__(self, source: Client, copy: Client, on_trouble: Trouble) -> None:
         self._source = source
@@ -55,13 +55,14 @@ class Leases:
         self._kept: dict[int, _Kept] = {}
         self._ended = threading.Event()
 
-    def __len__(self) -> int:
-        return len(self._kept)
+    @property
+    def ids(self) -> tuple[int, ...]:
+        """Of the leases that are kept alive."""
+        return tuple(self._kept)
 
-    def start(self, *, only_shared: bool = False) -> None:
-        """Renews the leases of the destination, now and from then on. only_shared: those of the source."""
-        ids = self._listed(self._copy)
-        self._renew(ids & self._listed(self._source) if only_shared else ids, is_first=True)
+    def start(self, ids: Iterable[int]) -> None:
+        """Renews these leases, if the destination has them, now and from then on."""
+        self._renew(ids, is_first=True)
         threading.Thread(target=self._keep, name="leases", daemon=True).start()
 
     def stop(self) -> None:
@@ -86,7 +87,7 @@ class Leases:
         compares_ttls: also finds those that were granted again with the same ID. Raises InputError if such a
         lease has keys, and would end earlier than its owner expects.
         """
-        ids = self._listed(self._source)
+        ids = set(until_answered(self._source.leases, self._source.random, self._on_trouble))
         kept = dict(self._kept)
         wrong = kept.keys() - ids
         ttls_s = {}
@@ -200,9 +201,6 @@ class Leases:
                     kept.renewed_s = sent_s
                 elif self._kept.get(each) is kept:
                     self.forget([each])
-
-    def _listed(self, client: Client) -> set[int]:
-        return set(until_answered(client.leases, client.random, self._on_trouble))
 
     def _look_up(
         self, client: Client, ids: Collection[int], *, keys: bool = False, on_trouble: Trouble | None = None

@@ -57,7 +57,7 @@ class Takeover:
     """One takeover. revision: of the last copied change. pause_s: how long neither cluster took changes.
 
     After `run` a thread keeps the leases alive at the copy for as long as their owners can renew them at the
-    source: keep both clients open until `wait` returns. kept_leases: how many these are.
+    source: keep both clients open until `wait` returns. kept_leases: their IDs.
     """
 
     def __init__(
@@ -89,8 +89,8 @@ class Takeover:
         self._is_refusing = False
 
     @property
-    def kept_leases(self) -> int:
-        return len(self._leases)
+    def kept_leases(self) -> tuple[int, ...]:
+        return self._leases.ids
 
     def run(self) -> None:
         """Copies all changes since the snapshot, and ends the source's service for changes.
@@ -129,7 +129,7 @@ class Takeover:
             raise InputError("source and destination are the same cluster: expected another one")
         self.revision = min(copied.revision, present.revision)
         has_moved = was_refusing and copied.revision > present.revision
-        self._leases.start(only_shared=has_moved)
+        self._leases.start(self._tried((self._source if has_moved else self._copy).leases))
         try:
             if copied.revision < present.revision:
                 check_history(self._source, self.revision, self._trouble)
@@ -191,7 +191,7 @@ class Takeover:
                 self._end(changes, replay, was_refusing)
             except BaseException:
                 # The source may refuse changes although the answer was an error.
-                if not was_refusing:
+                if self._is_refusing and not was_refusing:
                     self._deadline_s = time.monotonic() + LONGEST_PAUSE_S
                     self._tried(self._source.accept_changes)
                     self._is_refusing = False
@@ -214,7 +214,12 @@ class Takeover:
             revision_s = (time.monotonic() - begun_s) / done if done else inf
 
     def _end(self, changes: Changes, replay: Replay, was_refusing: bool) -> None:
-        last = self._tried(self._source.refuse_changes)
+        try:
+            last = self._tried(self._source.refuse_changes)
+        except PermissionDenied as error:
+            self._is_refusing = was_refusing
+            text = f"{error.text}: only a user with the role root can make the source refuse changes"
+            raise PermissionDenied(text, code=error.code, endpoint=error.endpoint) from None
         self._follow(changes, replay, last, self._deadline_s)
         if self.revision < last:
             raise _too_long(f"{last - self.revision} revisions were left")

@@ -22,7 +22,7 @@ from tests.ctl import Done, run_ctl
 from tests.etcd_programs import newest_utility
 from tests.integration.test_restore_etcd import flags_of, run
 from tests.integration.test_takeover import keeper_of, until
-from tests.servers import EtcdPy, RealEtcd, Server, available_servers
+from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports
 
 ETCD = newest_utility()
 FLAGS = ("--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4")
@@ -185,7 +185,7 @@ def test_a_lease_lives_while_it_is_renewed_at_the_source(stack: ExitStack, tmp_p
         patch.setattr("etcd_client.copies.leases.GONE_S", 0.0)
         takeover = Takeover(pair.old, pair.new)
         takeover.run()
-        assert takeover.kept_leases == 1
+        assert takeover.kept_leases == (held.lease_id,)
         held.stop_keeping_alive()
         pair.source.kill()
         waiting = threading.Thread(target=takeover.wait, daemon=True)
@@ -315,3 +315,36 @@ def test_two_clusters_with_one_id_are_not_the_same(stack: ExitStack, tmp_path: P
     assert new.get("a") == old.get("a")
     with pytest.raises(Corrupt):
         old.put("a", "2")
+
+
+def test_certificates_as_users_and_waiting_in_the_foreground(stack: ExitStack, tmp_path: Path) -> None:
+    """The gateway refuses certificates with a name, so each call of the move must work over gRPC."""
+
+    def fill(client: Client) -> None:
+        for name in ("root", "app"):
+            Users(client).add_user(name, "first")
+        Users(client).enable()
+
+    pair = started(stack, tmp_path, "py>py", fill, user="root")
+    urls, files = [], []
+    for server, side in ((pair.source, "--"), (pair.copy, "--dest-")):
+        pki = server.folder / "pki"
+        for words in ("init-ca", "server --hosts 127.0.0.1 --name server", "client --cn root"):
+            made = run_ctl("", "cert", *words.split(), "--dir", str(pki))
+            assert made.returncode == 0, made.stderr
+        urls.append(f"https://127.0.0.1:{free_ports(1)[0]}")
+        files += [f"{side}cacert={pki}/ca.crt", f"{side}cert={pki}/root.crt", f"{side}key={pki}/root.key"]
+        server.stop()
+        server.add_flags(
+            f"--listen-client-urls={server.url},{urls[-1]}", f"--cert-file={pki}/server.crt",
+            f"--key-file={pki}/server.key", f"--trusted-ca-file={pki}/ca.crt", "--client-cert-auth",
+        )  # fmt: skip
+        server.start()
+    for number in range(20):
+        pair.old.put("a", str(number))
+    words = ("make-mirror", "--move", "--wait", urls[1])
+    assert "--dest-cacert" in run_ctl(urls[0], *words, *files[:3], "--command-timeout=1s").stderr
+    pair.old.lease(5)
+    done = run_ctl(urls[0], *words, *files, "--command-timeout=60s")
+    assert done.returncode == 0 and "process" not in done.stdout, done.stderr
+    pair.assert_equal()

@@ -9,28 +9,32 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from dataclasses import asdict, replace
+from math import inf
 
 from etcd_client.copies.leases import Leases
 from etcd_client.ctl.commandline import Failure, drop_output
 from etcd_client.ctl.settings import Settings
+from etcd_client.errors import EtcdError
 
 _READY = b"ready\n"
+_START_S = 30.0
+"""How long the destination is waited for at the start, while the command waits for this process."""
 
 
 class Keeper:
     """The process, from the side of the command. It outlives the command and its terminal."""
 
-    def __init__(self, source: Settings, destination: Settings) -> None:
+    def __init__(self, source: Settings, destination: Settings, ids: tuple[int, ...]) -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", __name__],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True,
         )  # fmt: skip
         assert self._process.stdin is not None
+        both = [asdict(replace(each, debug=False)) for each in (source, destination)]
         with self._process.stdin as file:
-            file.write(
-                json.dumps([asdict(replace(each, debug=False)) for each in (source, destination)]).encode()
-            )
+            file.write(json.dumps([*both, ids]).encode())
 
     def wait_until_ready(self) -> int:
         """Its process ID, once it has renewed each lease. Raises Failure."""
@@ -45,10 +49,18 @@ class Keeper:
 
 
 def main() -> None:
-    source, destination = (Settings(**fields) for fields in json.load(sys.stdin))
+    *both, ids = json.load(sys.stdin)
+    source, destination = (Settings(**fields) for fields in both)
+    ready_by_s = time.monotonic() + _START_S
+
+    def wait(error: EtcdError) -> None:
+        if time.monotonic() > ready_by_s:
+            raise error
+
     with source.client(lasting=True) as old, destination.client(lasting=True) as new:
-        leases = Leases(old, new, lambda error: None)
-        leases.start(only_shared=True)
+        leases = Leases(old, new, wait)
+        leases.start(ids)
+        ready_by_s = inf
         try:
             sys.stdout.buffer.write(_READY)
             sys.stdout.flush()

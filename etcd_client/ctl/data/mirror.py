@@ -155,10 +155,11 @@ def _move(takeover: Takeover, source: Settings, destination: Settings, *, waits:
     # After an exception the source accepts changes again. A signal that is ignored, as by nohup, stays so.
     with interrupted_by(number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN):
         takeover.run()
-        count, keeper = takeover.kept_leases, None
+        ids, keeper = takeover.kept_leases, None
+        count = len(ids)
         try:
             # The first process of a container takes all others with it when it ends.
-            keeper = Keeper(source, destination) if count and not waits and os.getpid() != 1 else None
+            keeper = Keeper(source, destination, ids) if count and not waits and os.getpid() != 1 else None
             write(
                 f"{destination.endpoints} has replaced the source at revision {takeover.revision}, after a "
                 f"pause of {takeover.pause_s:.2f} s: let the clients use it, and stop all members of the "
