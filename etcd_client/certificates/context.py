@@ -103,7 +103,8 @@ def _check_early(
 
 
 class VerifyingContext(ssl.SSLContext):
-    """Used as `ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)`, but `getpeercert()` returns only the binary form.
+    """Used as `ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)`, but `getpeercert()` returns only the binary form,
+    and a resumed session is refused if it has not kept the server's certificates.
 
     objection: called with the verified certificates of a server; a sentence refuses them.
     """

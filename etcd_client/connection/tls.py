@@ -103,7 +103,7 @@ def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> No
     try:
         context.load_cert_chain(certificate, key, password=_no_password)
     except OSError as error:
-        if isinstance(error, ssl.SSLError) and error.reason == "KEY_VALUES_MISMATCH":
+        if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
             raise ValueError(f"the key {key} does not belong to the certificate {certificate}") from error
         raise ValueError(_file_problem("certificate and key", f"{certificate}, {key}", error)) from error
 
