@@ -24,7 +24,6 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import Config
 from etcd_server.config.tls import TlsFiles
 from etcd_server.machine.members import cluster_id
-from etcd_server.runtime.tls.certificates import outgoing_files
 from etcd_server.startup.bootstrap import BootstrapError, check_members, parse_initial_cluster
 from etcd_server.storage.directory.identity import Identity
 
@@ -123,19 +122,14 @@ def _secure(session: requests.Session, tls: TlsFiles) -> None:
     """Use the certificates that links to other members use."""
     import urllib3
 
-    files = outgoing_files(tls)
-    session.verify = files.get("ca", False)
-    if "certificate" in files:
-        session.cert = (files["certificate"], files["key"])
-    if tls.server_name:
-        from etcd_client.connection.over_requests import TlsAdapter
-        from etcd_client.connection.tls import Tls
+    from etcd_client.connection.over_requests import TlsAdapter
+    from etcd_server.runtime.tls.peer_context import peer_context
 
-        pair = (files["certificate"], files["key"]) if "certificate" in files else None
-        try:
-            session.mount("https://", TlsAdapter(Tls(files["ca"], pair).context(), tls.server_name))
-        except ValueError as error:
-            raise FetchFailed(str(error)) from None
+    session.verify = not tls.auto
+    try:
+        session.mount("https://", TlsAdapter(peer_context(tls), tls.server_name or None))
+    except ValueError as error:
+        raise FetchFailed(str(error)) from None
     # --peer-auto-tls does not identify members; docs/security.md says so.
     urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
 
@@ -156,6 +150,11 @@ def _member(told: Mapping[str, object]) -> rpc_pb2.Member:
 
 
 def _reason(error: Exception) -> str:
+    from etcd_client.connection.transport import causes_of
+
+    for cause in causes_of(error):
+        if refusal := getattr(cause, "verify_message", ""):
+            return f"TLS: its certificate is not valid: {refusal}"
     text = " ".join(str(error).split())
     if of_tls := _TLS_REASON.search(text):
         return f"TLS: {of_tls[1]}"
