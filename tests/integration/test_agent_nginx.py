@@ -288,9 +288,9 @@ def test_a_changed_key_moves_traffic_and_a_bad_value_never_reaches_nginx(world: 
     assert world.output.read_text() == good and world.answer() == "two"
 
     # `nginx -t` on the staged files rejects an error that only nginx can find.
-    only_backup = json.dumps({"address": world.one.address, "backup": True})
-    world.client.put("/demo/nginx/upstreams/app/servers/a", only_backup)
-    wait_for(lambda: "nginx -t: no servers in upstream" in str(world.status()["error"]), "nginx -t refuses")
+    too_short = json.dumps({"address": world.one.address, "fail_timeout": "5ms"})
+    world.client.put("/demo/nginx/upstreams/app/servers/a", too_short)
+    wait_for(lambda: "nginx -t: invalid parameter" in str(world.status()["error"]), "nginx -t refuses")
     assert world.output.read_text() == good and world.answer() == "two"
 
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.one.address)
@@ -492,12 +492,12 @@ def test_once_plan_render_and_exit_statuses(world: World) -> None:
     refused = world.agent("plan", "--set", f"{key}=evil; }}")
     assert (refused.returncode, refused.stdout) == (3, "Plan: 1 of 1 resource would fail.\n")
     assert refused.stderr.count("\n") == 1 and "address: expected host:port" in refused.stderr
-    only_backup = json.dumps({"address": world.one.address, "backup": True})
-    held = world.agent("plan", "--set", f"{key}={only_backup}")
-    assert held.returncode == 3 and "nginx -t: no servers in upstream" in held.stderr
+    too_short = json.dumps({"address": world.one.address, "fail_timeout": "5ms"})
+    held = world.agent("plan", "--set", f"{key}={too_short}")
+    assert held.returncode == 3 and "nginx -t: invalid parameter" in held.stderr
     assert f"{world.output}:" in held.stderr, "nginx reports the real path, not that of the tested copy"
     deleted = world.agent("plan", "--delete", key)
-    assert deleted.returncode == 3 and "names upstream 'app', which is not there" in deleted.stderr
+    assert deleted.returncode == 6 and "upstream app has no servers" in deleted.stdout + deleted.stderr
 
     rendered = world.agent("render", "nginx")
     assert rendered.returncode == 0 and rendered.stdout.startswith(f"# {world.output}\n")
