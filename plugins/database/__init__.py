@@ -25,7 +25,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import extra_lines
+from .. import envfile, extra_lines
 from . import drivers, formats, model, pool
 
 AGENT_API = ">=1,<2"
@@ -51,6 +51,7 @@ class Settings:
     require_running: bool
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
+    env_reader: str = "any"
 
     @property
     def console(self) -> pool.Console:
@@ -75,6 +76,7 @@ def settings_of(resource: Resource) -> Settings | None:
         require_running=table.take("require_running", tables.boolean, False),
         extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
+        env_reader=table.take("env_reader", envfile.READER, "any"),
     )
     table.finish()
     return settings
@@ -113,11 +115,12 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def single(form: Callable[[model.Database], str]) -> Callable[..., str]:
         return lambda view, name="": form(one(view, name))
 
+    for_dotenv = settings.env_reader == "any"
     return {
         "database": one_or_default(one),
         "libpq_uri": single(formats.libpq_uri),
         "libpq_dsn": single(formats.libpq_dsn),
-        "libpq_env": single(formats.libpq_env),
+        "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), for_dotenv=for_dotenv),
         "pgpass": lambda view: formats.pgpass(model.databases(view)),
         "pgbouncer_ini": lambda view: pool.ini(model.databases(view), model.pool(view)),
         "pgbouncer_userlist": lambda view: pool.userlist(model.databases(view), model.pool(view)),
@@ -135,7 +138,9 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "dotnet_settings": single(drivers.dotnet_settings),
         "rails_yaml": lambda view, name="": drivers.rails_yaml(one(view, name), settings.environment),
         "php_array": single(formats.php_array),
-        "database_env": lambda view, name="": formats.database_env(one(view, name), settings.env_prefix),
+        "database_env": lambda view, name="": formats.database_env(
+            one(view, name), settings.env_prefix, for_dotenv=for_dotenv
+        ),
         "database_json": single(formats.as_json),
     }
 
