@@ -191,7 +191,7 @@ class View:
         return self._error_on_missing_key and not is_read
 
     def exists(self, key: str) -> bool:
-        return self._watched(key) in self._entries
+        return self._watched(key) in self._entries and not self._is_directory(key)
 
     def get(self, key: str) -> Pair:
         """The pair of one key. RenderError if it does not exist."""
@@ -205,7 +205,7 @@ class View:
         if len(default) > 1:
             raise RenderError(f"getv takes a key and one default, not {len(default)}")
         entry = self._entries.get(self._watched(key))
-        if entry is not None:
+        if entry is not None and not (default and self._is_directory(key)):
             return self._text(key, entry)
         if default:
             return default[0]
@@ -233,7 +233,7 @@ class View:
         """The names directly below ``key``, sorted; its own name too if it has a value itself."""
         top = self._watched_above(key)
         names = set(self._children.get(top, ()))
-        if top in self._entries:
+        if top in self._entries and not self._is_directory(key):
             names.add(posixpath.basename(top))
         return sorted(names)
 
@@ -264,6 +264,10 @@ class View:
             raise RenderError(
                 f"the value of {self._absolute(key)} is not UTF-8 (byte {error.start})"
             ) from error
+
+    def _is_directory(self, key: str) -> bool:
+        """In confd a name with a slash at its end is never that of a key."""
+        return self._resource.is_confd and key != "/" and key.endswith("/")
 
     def _absolute(self, key: str) -> str:
         return self._resource.prefix + key if key.startswith("/") else repr(key)
