@@ -232,7 +232,7 @@ def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
     if not store_known and (present is None or present.srv is None):
         nodes = ",".join(present.nodes) if present else _LOCAL_STORE
         ask("store", "Members of the store, with commas", nodes, _checked(_members))
-    secure = any(url.startswith("https:") for url in options["store"] or ())
+    secure = any(url.lower().startswith("https:") for url in options["store"] or ())
     if secure and (present is None or present.credentials.client_cakeys is None):
         ask("cacert", "File of the certificate authority (empty: those of the system)", "", _FILE)
         ask("cert", "File of this agent's certificate (empty: none)", "", _FILE)

@@ -305,7 +305,10 @@ def _mock(path: str) -> Snapshot:
         raise ConfigError(error.located(path)) from error
     if not isinstance(data, dict) or not all(isinstance(value, str) for value in data.values()):
         raise ConfigError(f"{path}: expected one JSON object whose values are strings")
-    return Snapshot(0, 1, {key: Entry(value.encode(), 1) for key, value in data.items()})
+    try:
+        return Snapshot(0, 1, {key: Entry(value.encode(), 1) for key, value in data.items()})
+    except UnicodeEncodeError as error:
+        raise ConfigError(f"{path}: an escape from \\ud800 to \\udfff is no character") from error
 
 
 def _interrupt(number: int, frame: object) -> NoReturn:

@@ -92,7 +92,7 @@ class _Dumper(yaml.SafeDumper):
         return _PLAIN
 
     def analyze_scalar(self, scalar: str) -> Any:
-        found = super().analyze_scalar(scalar)  # type: ignore[no-untyped-call]
+        found = super().analyze_scalar(scalar)
         if _UNPRINTABLE.search(scalar):
             found.allow_block_plain = found.allow_single_quoted = found.allow_block = False
         return found
@@ -103,21 +103,21 @@ class _Dumper(yaml.SafeDumper):
 
     def write_double_quoted(self, scalar: str, split: bool = True) -> None:
         """Folds only at spaces."""
-        self.write_indicator('"', True)  # type: ignore[no-untyped-call]
+        self.write_indicator('"', True)
         for found in re.finditer(" +|[^ ]+", scalar):
             part = _ESCAPED.sub(_escape, found[0])
             is_inside = found.start() > 0 and found.start() < len(scalar) - 1
             if part[0] == " " and split and is_inside and self.column > _WIDTH:
-                self.write_indent()  # type: ignore[no-untyped-call]
+                self.write_indent()
                 part = "\\" * (len(part) > 1) + part[1:]
             self.column += len(part)
             self.stream.write(part)
             self.whitespace = self.indention = False
-        self.write_indicator('"', False)  # type: ignore[no-untyped-call]
+        self.write_indicator('"', False)
 
     def expect_document_start(self, first: bool = False) -> None:
         self.open_ended = False  # no "..." after the document
-        super().expect_document_start(first)  # type: ignore[no-untyped-call]
+        super().expect_document_start(first)
 
 
 def _escape(found: re.Match[str]) -> str:

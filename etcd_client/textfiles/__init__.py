@@ -134,6 +134,10 @@ def parse_json(text: str, **options: Any) -> Any:
         return json.loads(text, **options)
     except json.JSONDecodeError as error:
         reason = look_alike(text[error.pos : error.pos + 1]) or error.msg.removesuffix(" at")
+        if text.startswith(("//", "/*", "#"), error.pos):
+            reason = "JSON has no comments"
+        elif text.startswith(("]", "}"), error.pos) and text[: error.pos].rstrip().endswith(","):
+            reason = "a comma stands before this bracket"
         raise error_at(text, error.pos, f"not JSON: {reason}") from None
     except RecursionError:
         raise TextError("not JSON: nested too deeply") from None

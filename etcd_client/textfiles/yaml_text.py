@@ -53,7 +53,7 @@ class _Loader(yaml.SafeLoader):
 
     def scan_line_break(self) -> str:
         """Keeps U+0085, which PyYAML writes as it is, and would read as a space."""
-        is_next_line = self.peek() == "\x85"  # type: ignore[no-untyped-call]
+        is_next_line = self.peek() == "\x85"
         found: str = super().scan_line_break()  # type: ignore[no-untyped-call]
         return "\x85" if is_next_line else found
 
@@ -110,7 +110,7 @@ def parse_yaml(text: str, warn: Callable[[TextError], object]) -> Any:
         loader = _Loader("")
         for doubt in (*(slip.error for slip in slips), *_changed(root, loader, set())):
             warn(doubt)
-        return loader.construct_document(root)  # type: ignore[no-untyped-call]
+        return loader.construct_document(root)
 
 
 def _changed(node: yaml.Node, loader: _Loader, seen: set[int]) -> Iterator[TextError]:
@@ -161,9 +161,14 @@ def _explained(error: Any, text: str) -> TextError:
         problem = f"* begins an alias; {_CURE}"
     elif "tag" in problem or "tag" in context:
         problem = f"! begins a tag; {_CURE}"
+    elif "'\\t'" in problem:
+        problem = "a tab; expected spaces"
     elif "single document" in context:
         problem = "expected one document, but --- begins another"
-    start = text.rfind("\n", 0, mark.index) + 1
-    if cause := look_alike(text[start:].partition("\n")[0]):
-        problem = f"{problem}; the line has {cause}"
+    lines = text.split("\n")
+    # A line whose colon is not recognized is noticed only at the colon of the next one.
+    for number in (mark.line, mark.line - 1)[: 2 if "mapping values" in problem else 1]:
+        if cause := look_alike("".join(lines[number : number + 1])):
+            problem = f"{problem}; line {number + 1} has {cause}"
+            break
     return TextError(problem, mark.line + 1, mark.column + 1)

@@ -112,7 +112,7 @@ def _parse(path: str, warn: Callable[[str], object]) -> dict[str, Any]:
     except TextError as error:
         raise ConfigFileError(f"configuration file {path} is not UTF-8 text: {error}") from error
     doubts: list[TextError] = []
-    is_toml = path.endswith(".toml")
+    is_toml = path.lower().endswith(".toml")
     try:
         if is_toml:
             from etcd_client.textfiles.toml_text import parse_toml

@@ -68,7 +68,7 @@ class DataKey:
         forbidden = 0o027 if status.st_uid == 0 else 0o077
         if stat.S_IMODE(status.st_mode) & forbidden:
             raise WrongKey(f"{path}: other users can read or change the data key; run: chmod 600 {path}")
-        digits = content.decode("ascii", "replace").strip()
+        digits = content.decode("utf-8-sig", "replace").strip()
         if not _DIGITS.fullmatch(digits):
             raise WrongKey(
                 f"{path}: expected a data key of 64 hexadecimal digits and nothing else; "

@@ -117,15 +117,19 @@ def apply(
 def _files(path: Path) -> list[Path]:
     if not path.is_dir():
         return [path]
-    files = sorted(each for each in path.iterdir() if each.suffix[1:] in PARSERS)
+    files = sorted(each for each in path.iterdir() if each.suffix[1:].lower() in PARSERS)
     if not files:
         raise InputError(f"{path}: expected files with the suffix {', '.join(PARSERS)}")
     return files
 
 
+def _form(file: Path) -> str:
+    return "env" if file.name == ".env" else file.suffix[1:].lower()
+
+
 def read(file: Path) -> dict[bytes, bytes]:
     """The keys of a file, as they are written. Raises InputError with the name of the file."""
-    form = file.suffix[1:]
+    form = _form(file)
     if form not in PARSERS:
         raise InputError(f"{file}: expected the suffix {', '.join(PARSERS)}")
     try:
@@ -146,7 +150,7 @@ def _wanted(
     found: dict[bytes, bytes] = {}
     for file, keys in files.items():
         # `export` cuts the prefix from the names of variables, and from no other keys.
-        is_relative = kind == "relative" or file.suffix == ".env"
+        is_relative = kind == "relative" or _form(file) == "env"
         is_whole = not is_relative and (kind == "whole" or _are_whole(client, file, keys, prefix))
         for key, value in keys.items():
             name = key if is_whole else prefix + key

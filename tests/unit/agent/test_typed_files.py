@@ -8,6 +8,7 @@ import pytest
 
 from etcd_agent.apply.formats import problem
 from etcd_agent.errors import ConfigError
+from etcd_agent.store import follower
 from tests.unit.agent.command import run
 from tests.unit.agent.support import load_config
 
@@ -45,3 +46,8 @@ def test_mock_data_and_templates(tmp_path: Path, codec: str) -> None:
         (tmp_path / "templates/a").write_bytes("\u4e2d\n".encode(codec))
         status, _, said = run(*command)
         assert status and "a:1: " in said and codec.upper() in said
+
+
+def test_a_mark_is_no_part_of_the_password(tmp_path: Path) -> None:
+    (tmp_path / "password").write_bytes(b"\xef\xbb\xbfsecret\r\n")
+    assert follower._password(str(tmp_path / "password")) == "secret"

@@ -12,9 +12,11 @@ import yaml
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from etcd_client.admin.access import Change, User
 from etcd_client.ctl.data.edit import edited
 from etcd_client.ctl.data.files import PARSERS, WRITERS, parse_env, parse_yaml
 from etcd_client.ctl.data.transfer import read
+from etcd_client.ctl.security.access import passwords
 from etcd_client.errors import InputError
 from etcd_client.textfiles import TextError
 
@@ -144,3 +146,16 @@ def test_quotes_are_read_as_by_a_shell() -> None:
 def test_what_an_editor_adds_is_dropped() -> None:
     assert edited("a\nb", b"\xef\xbb\xbfa\r\nc\r\n") == b"a\nc"
     assert edited("\ufeffa\r\n", b"\xef\xbb\xbfb\r\n") == b"\xef\xbb\xbfb\r\n"
+
+
+@pytest.mark.parametrize("name", [".env", "KEYS.ENV"])
+def test_other_names_of_a_file(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text("A=1\n")
+    assert read(tmp_path / name) == {b"A": b"1"}
+
+
+def test_a_space_in_a_new_password_is_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "password").write_text("secret \n")
+    change = Change("add_user", ("app", User(password_file="password")), "")
+    assert passwords([change], tmp_path) == {"app": "secret "}
+    assert "spaces or curly quotes" in capsys.readouterr().err

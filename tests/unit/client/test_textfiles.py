@@ -148,3 +148,18 @@ def test_a_doubt_in_yaml_is_a_warning(text: str, expected: str) -> None:
     warnings: list[TextError] = []
     parse_yaml(f"first: &used '\u201cx\u201d' # fine\n{text}\nlast: *used\n", warnings.append)
     assert [(each.line, expected in each.reason) for each in warnings] == [(2, True)]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a:\u00a01\nb: 2\n", "line 1 has an invisible character"),
+        ("a:\n\tb: 2\n", "line 2: a tab"),
+        ('{"a": 1,\n}', "line 2: not JSON: a comma"),
+        ("{\n// note\n}", "line 2: not JSON: JSON has no comments"),
+        ("{\n\u201ca\u201d: 1}", "line 2: not JSON: a curly quote"),
+    ],
+)
+def test_the_cause_is_named_in_yaml_and_json(text: str, expected: str) -> None:
+    with pytest.raises(TextError, match=expected):
+        parse_json(text) if text.startswith("{") else parse_yaml(text, lambda _: None)
