@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from functools import cache
 from typing import NoReturn
 
 from etcd_server.api.proto import rpc_pb2
@@ -73,8 +74,14 @@ def last_change(folder: str, path: str, key: bytes, time_ms: int | None = None) 
 @contextmanager
 def inspecting(folder: str) -> Iterator[Inspection]:
     """The inspection of an archive, with a temporary folder for its replays. Raises StorageError, OSError."""
-    with tempfile.TemporaryDirectory(prefix="etcd-py-archive-") as work:
-        yield Inspection(folder, f"{work}/state.db")
+    with ExitStack() as stack:
+
+        @cache
+        def work_path() -> str:
+            """Most archives need no replay, and can be checked where nothing can be written."""
+            return f"{stack.enter_context(tempfile.TemporaryDirectory(prefix='etcd-py-archive-'))}/state.db"
+
+        yield Inspection(folder, work_path)
 
 
 def check(folder: str) -> Findings:
@@ -93,7 +100,7 @@ class _Search:
     """The search for one state in an archive."""
 
     def __init__(self, folder: str, path: str, allow_earlier: bool) -> None:
-        self._inspection = Inspection(folder, path)
+        self._inspection = Inspection(folder, lambda: path)
         self._survey = self._inspection.survey
         self._path = path
         self._allow_earlier = allow_earlier

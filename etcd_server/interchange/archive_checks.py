@@ -8,8 +8,8 @@ disputed, and is not used.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import groupby, islice, takewhile
 from typing import NamedTuple
@@ -23,7 +23,7 @@ from etcd_server.storage.archive.folder import Base, expire, shown
 from etcd_server.storage.archive.survey import Survey
 from etcd_server.storage.directory.files import abandon
 from etcd_server.storage.encryption import open_file
-from etcd_server.storage.errors import translated
+from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import last_of, main_revision
 
 File = BaseFile | SegmentFile
@@ -61,8 +61,8 @@ class _Verdict(NamedTuple):
 class Inspection:
     """An archive whose files are checked when they are needed. All methods raise StorageError."""
 
-    def __init__(self, folder: str, work_path: str) -> None:
-        """work_path: for a temporary state.db, which is overwritten."""
+    def __init__(self, folder: str, work_path: Callable[[], str]) -> None:
+        """work_path: returns the path for a temporary state.db, which is overwritten, or raises OSError."""
         self.survey = Survey(folder)
         self.survey.compare_segments()
         self._work_path = work_path
@@ -143,7 +143,8 @@ class Inspection:
             found.ranges.append(Range(first.time_ms, end_ms, first.revision))
             found.has_latest = not usable and self.is_latest(index)
             if not found.has_latest:
-                found.losses.append(self._lost_after(within[-1], end_ms, usable[0] if usable else None))
+                following = usable[0] if usable else None
+                found.losses.append(self._lost_after(within[-1], index, end_ms, following))
         return found
 
     def _lost_beginning(self, first: Base) -> list[str]:
@@ -157,13 +158,14 @@ class Inspection:
             return []
         return [f"the states from {begin} until {shown(first.time_ms)} (revision {first.revision}) are lost"]
 
-    def _lost_after(self, base: Base, end_ms: int, following: Base | None) -> str:
-        """The states between the last one that `base` leads to, and the next base copy or the end."""
+    def _lost_after(self, base: Base, index: int, end_ms: int, following: Base | None) -> str:
+        """The states between entry `index`, to which `base` leads, and the next base copy or the end."""
         survey = self.survey
-        with closing(Replay(base, self._work_path)) as replay:
+        text = f"the states after {shown(end_ms)}"
+        # Only a replay shows the revision. Without room for one, the loss must still be reported.
+        with suppress(StorageError, OSError), closing(Replay(base, self._work_path())) as replay:
             replay.run(record for _, record in survey.records(base.index))
-            index, revision = replay.machine.applied_index, replay.machine.revision
-        text = f"the states after {shown(end_ms)} (revision {revision})"
+            text += f" (revision {replay.machine.revision})"
         if following is not None:
             text += f" and before {shown(following.time_ms)} (revision {following.revision})"
         elif index >= survey.last_index:
@@ -203,7 +205,7 @@ class Inspection:
         files: list[File] = [*filter(None, [earlier]), *dict.fromkeys(each.file for each in pieces), later]
         if len(files) == 1 or all(file.is_proven for file in files):
             return _Verdict(True, ())
-        with closing(Replay(earlier.base if earlier else None, self._work_path)) as replay:
+        with closing(Replay(earlier.base if earlier else None, self._work_path())) as replay:
             machine = replay.machine
             spans: dict[File, range] = {earlier: range(machine.revision + 1)} if earlier else {}
             records = takewhile(lambda found: found[1].index <= end, self.survey.records(begin))

@@ -178,7 +178,7 @@ def restore(
             )
         _warn(rebuilt.problems)
         if rebuilt.is_earlier:
-            _warn(["the state that was asked for cannot be restored; this is the latest one before it"])
+            _warn(["this is the latest state within reach; the one that was asked for can be later"])
         click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
 
 

@@ -6,7 +6,7 @@ import random
 from collections.abc import Mapping
 from pathlib import Path
 
-from etcd_server.storage.archive.segments import Record, Writer, read
+from etcd_server.storage.archive.segments import Record, Writer, read, scan
 from tests.fuzz.frame import Fault
 
 
@@ -43,6 +43,9 @@ class ArchiveFiles:
         found = list(read(str(self._path)))
         if found != self._records[: len(found)]:
             raise Fault("a record was read that was not written")
+        for run in scan(str(self._path)).runs:
+            if run.first not in self._records or run.last not in self._records:
+                raise Fault("a record was found behind damage that was not written")
         self._cut += len(found) < len(self._records)
         return kind, position
 

@@ -88,6 +88,23 @@ def test_verify_names_the_file_and_the_span(member: Member) -> None:
     assert command("verify", member.archive, "--allow-gaps").exit_code == 1
 
 
+def test_verify_needs_no_temporary_folder(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(member.archive / "missing"))
+    assert command("verify", member.archive).exit_code == 0
+    member.files("log-*")[2].unlink()
+    assert "are lost: entries 21..34" in command("verify", member.archive).stderr
+
+
+def test_pruning_keeps_the_evidence_against_a_foreign_copy(tmp_path: Path) -> None:
+    member = Member(tmp_path / "own", 1, is_former=True).live(2).live(1)
+    foreign = Member(tmp_path / "other", 2, is_former=True).live(2).live(1).files("base-*")[-1]
+    shutil.copy(foreign, member.files("base-*")[-1])
+    with inspecting(str(member.archive)) as inspection:
+        inspection.expire(member.now_ms)
+    assert "are not of one history" in command("verify", member.archive).stderr
+    assert restored(member.archive, tmp_path / "work", revision=30)[1] == keys_of(member.lab, 30)
+
+
 def test_entries_of_one_time_are_not_restored_in_part(member: Member, tmp_path: Path) -> None:
     path = member.files("log-*")[2]
     os.truncate(path, record_ends(path)[2])
