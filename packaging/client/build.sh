@@ -6,8 +6,9 @@ cd "$(dirname "$0")/../.."
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 
-# The command etcd-pyctl and its gRPC connection are parts of etcd-py.
-tar -c --exclude __pycache__ --exclude etcd_client/ctl --exclude etcd_client/connection/grpc.py etcd_client | tar -x -C "$source"
+# The command etcd-pyctl, its gRPC connection and the reader of YAML are parts of etcd-py.
+tar -c --exclude __pycache__ --exclude etcd_client/ctl --exclude etcd_client/connection/grpc.py \
+    --exclude etcd_client/textfiles/yaml_text.py etcd_client | tar -x -C "$source"
 cp LICENSE docs/recipes.md packaging/client/pyproject.toml "$source"
 sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml >"$source/VERSION"
 "${PYTHON:-.venv/bin/python}" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
