@@ -148,9 +148,7 @@ def run(config: Config) -> int:
     with ExitStack() as stack:
         transport = build_transport(config)
         config, certificates, addresses = open_ports(config, transport, stack)
-        directory = DataDirectory.open(config.data_dir, config.wal_dir, read_data_key(config))
-        stack.callback(directory.close)
-        look_over(directory)
+        directory = open_directory(config, stack)
         reserve = Reserve.open(directory.reserve_path)
         raft_log = open_log(config, directory, stack)
         if recover(directory, raft_log, reserve):
@@ -234,6 +232,14 @@ def read_data_key(config: Config) -> DataKey | None:
     limit_bytes = 0 if most_bytes == 0 else 1
     resource.setrlimit(resource.RLIMIT_CORE, (limit_bytes, limit_bytes))
     return DataKey.read(config.data_key_file)
+
+
+def open_directory(config: Config, stack: ExitStack) -> DataDirectory:
+    """The locked and checked data directory; `stack` closes it. Raises StorageError."""
+    directory = DataDirectory.open(config.data_dir, config.wal_dir, read_data_key(config))
+    stack.callback(directory.close)
+    look_over(directory)
+    return directory
 
 
 def look_over(directory: DataDirectory) -> None:
