@@ -8,8 +8,10 @@ from dataclasses import dataclass
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from etcd_client.certificates import fields
 from etcd_client.certificates.issue import extension, name_of
 
 _USES = {ExtendedKeyUsageOID.SERVER_AUTH: "server", ExtendedKeyUsageOID.CLIENT_AUTH: "client"}
@@ -46,8 +48,13 @@ def describe(
         state = "expired"
     elif begin > now:
         state = "not valid yet"
+    elif any(each.weak_key or each.weak_signature for each in _fields_of(certificate)):
+        state = "too weak"
+    elif not is_complete:
+        state = "unknown issuer"
     else:
-        state = "valid" if is_complete else "unknown issuer"
+        _, is_complete = chain_of(certificate, [each for each in known if _may_sign(each, now)])
+        state = "valid" if is_complete else "invalid issuer"
     return Description(
         name=name_of(certificate.subject),
         hosts=hosts_of(certificate),
@@ -90,6 +97,17 @@ def is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> 
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
+
+
+def _fields_of(certificate: x509.Certificate) -> Iterable[fields.Certificate]:
+    """One, unless it cannot be read."""
+    return fields.readable([certificate.public_bytes(Encoding.DER)])
+
+
+def _may_sign(certificate: x509.Certificate, now: datetime.datetime) -> bool:
+    return any(
+        each.is_authority and each.not_before <= now <= each.not_after for each in _fields_of(certificate)
+    )
 
 
 def _is_in(certificate: x509.Certificate, revoked: x509.CertificateRevocationList) -> bool:

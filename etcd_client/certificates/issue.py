@@ -148,8 +148,12 @@ def hosts_from(text: str) -> tuple[str, ...]:
 
 
 def extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
-    """The extension of this kind, or None."""
-    for each in certificate.extensions:
+    """The extension of this kind, or None. Raises CertificateError."""
+    try:
+        extensions = certificate.extensions
+    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        raise CertificateError(f"the extensions of {name_of(certificate.subject)!r} cannot be read") from None
+    for each in extensions:
         if isinstance(each.value, kind):
             return each.value
     return None

@@ -275,11 +275,10 @@ class Certificates:
 
 def _expiry(path: str, choose: Callable[[Sequence[float]], float]) -> float | None:
     """When the certificates of a file expire, as Unix time; None if they cannot be read now."""
-    from cryptography import x509
+    from etcd_client.certificates.fields import blocks_of, readable  # Needed only with TLS.
 
     try:
         with open(path, "rb") as file:
-            certificates = x509.load_pem_x509_certificates(file.read())
+            return choose([each.not_after.timestamp() for each in readable(blocks_of(file.read()))])
     except (OSError, ValueError):
         return None
-    return choose([certificate.not_valid_after_utc.timestamp() for certificate in certificates])
