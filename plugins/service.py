@@ -10,7 +10,7 @@ from etcd_agent import Applied, Problem, Resource, Staged, StagedFile, Table, co
 
 from . import extra_lines, units
 
-# The agent keeps only the end of an output, but the first complaint is the cause. So grep selects it.
+# The agent keeps only a part of a long output, and the first complaint is the cause. So grep selects it.
 _FIRST_COMPLAINT = '{ "$@" 2>&1 || echo "$1: exit status $?"; } | grep -a -E -m 1 -e "$0" -e ": exit status "'
 _NOT_FOUND = 1
 

@@ -71,13 +71,13 @@ class Result:
     def ending(self, timeout_s: float) -> str:
         """``reason`` without the command."""
         how = f"ran longer than {timeout_s:g} s and was killed" if self.timed_out else _status(self.status)
-        said = _excerpt(self.output)
+        said = excerpt(self.output)
         return f"{how}: {said}" if said else how
 
 
 def _status(status: int) -> str:
     if status < 0:
-        return f"ended by {_signal(-status)}"
+        return f"exit status {status}, ended by {_signal(-status)}"
     if status - _SHELL_SIGNALS in _SIGNALS:
         return f"exit status {status}, as of a shell after {_signal(status - _SHELL_SIGNALS)}"
     return f"exit status {status}"
@@ -88,7 +88,7 @@ def _signal(number: int) -> str:
     return _SIGNALS.get(number, f"signal {number}") + hint
 
 
-def _excerpt(output: str) -> str:
+def excerpt(output: str) -> str:
     """The lines of an output as one line of limited length.
 
     Some programs print the cause first, some last, some between many warnings. So of a long output the first

@@ -12,7 +12,7 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_agent import commands, idle
 
@@ -55,13 +55,20 @@ def run(command: Sequence[str], request: bytes, timeout_s: float) -> Ended:
         except subprocess.TimeoutExpired:
             _kill(process)
             killed = commands.Result(-signal.SIGKILL, commands.read_output(errors), timed_out=True)
-            return Ended(b"", killed.ending(timeout_s))
+            return Ended(b"", _reason(killed, timeout_s))
         if status != 0:
-            return Ended(b"", commands.Result(status, commands.read_output(errors)).ending(timeout_s))
+            return Ended(b"", _reason(commands.Result(status, commands.read_output(errors)), timeout_s))
         if os.fstat(output.fileno()).st_size > MAX_ANSWER_BYTES:
             return Ended(b"", f"its answer is longer than {MAX_ANSWER_BYTES} bytes")
         output.seek(0)
         return Ended(output.read())
+
+
+def _reason(result: commands.Result, timeout_s: float) -> str:
+    """The last line comes first: it is the program's message, also at the end of a traceback."""
+    earlier, _, last = result.output.strip().rpartition("\n")
+    reason = replace(result, output=last).ending(timeout_s)
+    return f"{reason}; before that: {commands.excerpt(earlier)}" if earlier else reason
 
 
 def _kill(process: subprocess.Popen[bytes]) -> None:

@@ -171,8 +171,8 @@ def test_the_input_of_a_program(tmp_path: Path) -> None:
     ("text", "message"),
     [
         ("exit 3", "sh: exit status 3"),
-        ("echo no >&2; echo why >&2; exit 1", "sh: exit status 1: why"),
-        ("kill -9 $$", "sh: exit status -9"),
+        ("echo no >&2; echo why >&2; exit 1", "sh: exit status 1: why; before that: no"),
+        ("kill -9 $$", "sh: exit status -9, ended by SIGKILL"),
         ("echo hello", "its answer is not JSON"),
         ("echo '[]'", "its answer is not a JSON object"),
         ("""echo '{"version": 2}'""", "answers in version 2; this agent supports 1"),

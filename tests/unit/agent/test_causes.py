@@ -51,7 +51,7 @@ def test_a_long_output_is_cut_around_the_cause(command: str) -> None:
     ],
 )
 def test_a_signal_is_named(command: str, said: str) -> None:
-    assert reason(command).startswith(said)
+    assert said in reason(command)
 
 
 def test_commands_run_without_pidfd_open(monkeypatch: pytest.MonkeyPatch) -> None:
