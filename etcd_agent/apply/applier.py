@@ -331,6 +331,7 @@ class ResourceApplier:
             settled = self._executor.settle(resource)
         except (ReloadError, HealthError, CheckError) as error:
             owed = error  # the old files may be the cause, so continue with the keys
+            defer = False  # there is no running service to spare, and none must start with untested files
         if settled is not None and settled.kind == WAITING:
             return settled
         plan = self.plan(resource, snapshot, force=force)

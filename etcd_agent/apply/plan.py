@@ -10,7 +10,7 @@ from __future__ import annotations
 import difflib
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
 from etcd_agent.errors import GuardError
@@ -121,6 +121,8 @@ def go_back(
     manifest: Manifest,
 ) -> Plan:
     """The plan that restores ``content``, whose files are ``states``, and removes files that it lacks."""
+    if not content.cluster_id:  # from before the first apply: the guards must still know the store
+        content = replace(content, cluster_id=manifest.current.cluster_id, revision=manifest.current.revision)
     owned = {**manifest.owned, **content.files}
     sensitive = {
         dest: record.template < len(resource.templates) and resource.templates[record.template].sensitive

@@ -312,7 +312,7 @@ class Agent:
             order.refuse(f"{order.name}: another order is being carried out")
             return
         self._orders[order.name] = order
-        self._scheduler.wake(order.name)
+        self._scheduler.wake(order.name, goes_back=order.kind == "rollback")
 
     def _start_passes(self) -> None:
         now = time.monotonic()

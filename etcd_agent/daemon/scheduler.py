@@ -198,6 +198,7 @@ class Scheduler:
         self._running: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
         self._blocked: set[str] = set()
+        self._going_back: set[str] = set()
         self._unseen: frozenset[str] = frozenset()
         self.settling: set[str] = set()
         self.statuses: dict[str, ResourceStatus] = {}
@@ -249,9 +250,14 @@ class Scheduler:
         if name in self.statuses and self.statuses[name].state in (State.APPLIED, State.DRIFTED):
             self._put(replace(self.statuses[name], state=State.APPLYING))
 
-    def wake(self, name: str) -> None:
-        """The slot that the resource waited for is available."""
+    def wake(self, name: str, *, goes_back: bool = False) -> None:
+        """The slot that the resource waited for is available, or it has an order.
+
+        ``goes_back``: the order is a rollback, which does not wait for required resources.
+        """
         if name in self._pacers:
+            if goes_back:
+                self._going_back.add(name)
             self._pacers[name].wake()
             self._push(name)
 
@@ -268,7 +274,7 @@ class Scheduler:
             if pacer is None or name in self._running or name in found or pacer.due_at() > at:
                 continue  # outdated: a later entry replaced it
             self.settling.discard(name)
-            if self._obstacles(pacer):
+            if name not in self._going_back and self._obstacles(pacer):
                 self._blocked.add(name)
                 if pacer.settled_once and not self.statuses[name].reload_pending:
                     self._note(pacer, now, self.statuses[name].state)
@@ -291,6 +297,7 @@ class Scheduler:
     def started(self, resource: Resource, now: float) -> bool:
         """A pass starts. Returns whether it is too early for a reload."""
         self._running[resource.name] = now
+        self._going_back.discard(resource.name)
         if resource.name in self.settling:
             self._pacers[resource.name].started_settling()
             return False

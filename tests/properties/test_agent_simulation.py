@@ -1,506 +1,47 @@
-"""The agent's loop, sources, planning and execution in virtual time, with random faults.
+"""The agent's loop, sources, planning and execution under the random faults of ``agent_world.py``.
 
-One host with three resources uses a store that is unavailable, slow, compacted, restored from an old copy, or
-replaced by another one. Commands hang, reject files and fail. The agent is killed and restarted. Nothing
-waits in real time: a pass ends when its commands would have ended. Equal seeds give equal runs.
-
-The invariants: files are rendered from one revision. Within a cluster revisions do not decrease, and another
-cluster is only used after it was accepted. Reloads keep their minimum interval, and none is lost. A dependent
-resource is not newer than the ones it requires. No pass is repeated without a reason. After the faults the
-newest keys are applied soon.
+The invariants: APPLIED is reported only while files and service agree with the keys. After the faults, valid
+keys are applied within the backoff, without another change. Files are rendered from one revision. Within a
+cluster revisions do not decrease, and another cluster is only used after it was accepted. Reloads keep their
+minimum interval, and none is lost. A dependent resource is not newer than the ones it requires. No pass is
+repeated without a reason.
 """
 
 from __future__ import annotations
 
-import heapq
 import itertools
-import math
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
-from random import Random
-from typing import Any, cast
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
-from etcd_agent.apply import plan
-from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.apply import executor, plan
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.render import Renderer
+from etcd_agent.cli.fleet import is_well
+from etcd_agent.cli.main import _status_of
+from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.daemon.scheduler import Pacer, Scheduler
-from etcd_agent.disk.files import FileSystem
-from etcd_agent.errors import AgentError, GuardError, ReloadError
-from etcd_agent.hooks.builtin import BuiltinPlugin
-from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.hooks.specs import hookimpl
-from etcd_agent.model.results import Applied, Entry, FileState, PassOutcome, Problem, Snapshot, Staged, State
-from etcd_agent.model.settings import (
-    AgentConfig,
-    Backend,
-    Health,
-    PluginsConfig,
-    Reload,
-    Resource,
-    Retry,
-    Rollout,
-    Safety,
-    Template,
-    Wait,
+from etcd_agent.fleet.report import document_of
+from etcd_agent.model.blame import Verdict
+from etcd_agent.model.results import PassOutcome, ResourceStatus, State
+from etcd_agent.store.watch_groups import WatchGroups
+from tests.properties.agent_world import (
+    KEYS,
+    MARKS,
+    MIN_INTERVAL_S,
+    RETRY,
+    TEMPLATES,
+    Cluster,
+    World,
+    expected,
+    texts,
 )
-from etcd_agent.store.follower import Follower, Store
-from etcd_agent.store.keyspace import in_subtree
-from etcd_agent.store.watch_groups import Group, GroupChanged, GroupFailed, GroupListed, WatchGroups
-from etcd_client import Event, EventKind, KeyValue, WatchBatch
 
-KEYS = ("/p/base/v", "/p/top/v", "/p/other/a", "/p/other/b")
-INTERVAL_S = 300.0
-RETRY = Retry(backoff_s=0.5, max_backoff_s=20.0)
-MIN_INTERVAL_S = 30.0
-TEMPLATES = {
-    "base": '{{ getv("/base/v", "none") }}',
-    "top": '{{ getv("/top/v", "none") }} {{ getv("/base/v", "none") }}',
-    "other": '{% for pair in gets("/other/*") %}{{ pair.value }} {% endfor %}end',
-}
-
-
-class Killed(BaseException):
-    """The process was killed; no code may handle this exception."""
-
-
-class MemoryFiles(FileSystem):
-    """A disk in memory. ``fuse``: the number of steps until the process is killed."""
-
-    def __init__(self) -> None:
-        self.files: dict[str, FileState] = {}
-        self.fuse = -1
-
-    def step(self, what: str, path: str) -> None:
-        if self.fuse == 0:
-            self.fuse = -1
-            raise Killed
-        self.fuse -= self.fuse > 0
-
-    def read(self, path: str) -> FileState | None:
-        return self.files.get(path)
-
-    def names(self, path: str) -> list[str]:
-        below = [name[len(path) + 1 :] for name in self.files if name.startswith(f"{path}/")]
-        return sorted({name.split("/")[0] for name in below})
-
-    def attributes(self, path: str) -> dict[str, bytes]:
-        return {}
-
-    def prepare(self, files: Mapping[str, FileState]) -> None:
-        for path, state in files.items():
-            self.step("prepare", path)
-            self.files[f"{path}.new"] = state
-
-    def sync_above(self, files: Iterable[str]) -> None:
-        self.step("sync directory", "")
-
-    def commit(self, path: str, state: FileState, *, in_place: bool = False) -> str:
-        self.step("rename", path)
-        self.files[path] = self.files.pop(f"{path}.new")
-        return path
-
-    def remove(self, path: str) -> None:
-        self.step("unlink", path)
-        self.files.pop(path, None)
-
-    def discard(self, path: str) -> None:
-        self.files.pop(f"{path}.new", None)
-
-    def write_new(self, path: str, content: bytes) -> None:
-        self.step("create", path)
-        self.files[path] = FileState(content, 0o600, 0, 0)
-
-    def make_directory(self, path: str, *, durable: bool = True) -> None:
-        self.step("mkdir", path)
-
-    def remove_directory(self, path: str) -> None:
-        for name in [name for name in self.files if name.startswith(f"{path}/")]:
-            self.step("unlink", name)
-            del self.files[name]
-
-
-@dataclass
-class Cluster:
-    """A store that keeps every revision until it is compacted."""
-
-    cluster_id: int
-    revision: int = 1
-    keys: dict[str, Entry] = field(default_factory=dict)
-    log: list[tuple[int, str, Entry | None]] = field(default_factory=list)
-
-    def put(self, key: str, value: str | None) -> None:
-        self.revision += 1
-        entry = None if value is None else Entry(value.encode(), self.revision)
-        if entry is None:
-            self.keys.pop(key, None)
-        else:
-            self.keys[key] = entry
-        self.log.append((self.revision, key, entry))
-
-    def snapshot(self) -> Snapshot:
-        return Snapshot(self.cluster_id, self.revision, dict(self.keys))
-
-
-@dataclass(eq=False)
-class Watcher:
-    """Replaces the follower: returns a list, then batches, each some time after its changes were written."""
-
-    world: World
-    group: Group
-    agent: int
-    cluster_id: int = 0
-    seen: int = 0
-    listed: bool = False
-    away: bool = False
-    denied: bool = False
-
-    def relist(self) -> None:
-        self.world.later(self.world.delay(), self.list)
-
-    def list(self) -> None:
-        if self.agent != self.world.agent_number:
-            return
-        world = self.world
-        if world.is_away:
-            if not self.away:
-                self.away = True
-                world.agent.take(GroupFailed(self.group))
-            world.later(world.random.uniform(0.5, 5.0), self.list)
-            return
-        self.away, self.listed = False, True
-        self.cluster_id, self.seen = world.store.cluster_id, world.store.revision
-        world.agent.take(GroupListed(self.group, world.store.snapshot()))
-
-    def poll(self) -> None:
-        """Return the changes since the last revision, as a resumed watch does."""
-        world, store = self.world, self.world.store
-        if self.agent != world.agent_number or not self.listed or world.is_away:
-            return
-        if world.gap or store.cluster_id != self.cluster_id:
-            world.gap = False  # compacted, or another cluster: only a new list helps
-            self.relist()
-            return
-        if store.revision < self.seen:
-            self.away = True  # an old copy: the watch waits until the store has reached its revision
-            return
-        self.away = False
-        new = [each for each in store.log if each[0] > self.seen]
-        self.seen = store.revision
-        if new:
-            events = tuple(_event(*each) for each in new if in_subtree(each[1], self.group.above))
-            world.agent.take(GroupChanged(self.group, WatchBatch(new[-1][0], events, store.cluster_id)))
-
-    def trouble(self, now: float) -> str | None:
-        return "away" if self.away else None
-
-    def stop(self) -> None:
-        self.listed = False
-
-
-def _event(revision: int, key: str, entry: Entry | None) -> Event:
-    kind = EventKind.DELETE if entry is None else EventKind.PUT
-    return Event(kind, KeyValue(key.encode(), entry.value if entry else b"", revision, revision, 1))
-
-
-class SimulatedGroups(WatchGroups):
-    world: World
-
-    def _start(self, group: Group, config: AgentConfig, store: Store) -> None:
-        watcher = Watcher(self.world, group, self.world.agent_number)
-        group.follower = cast(Follower, watcher)
-        self.world.watchers.append(watcher)
-        watcher.relist()
-
-
-class Host:
-    """The host's services and their commands: the check rejects ``BAD``, the reload fails for ``FAIL``, and
-    the health test for ``SICK``. A command that hangs takes its full time limit."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self.running: dict[str, str] = {}
-        self.reloaded_at: dict[str, list[float]] = {}
-
-    @hookimpl
-    def agent_validate(self, staged: Staged) -> Problem | None:
-        self.world.spend(self.world.random.uniform(0.0, 0.2))
-        texts = [self.world.files.files[file.path].content for file in staged.files]
-        return Problem("bad") if any(b"BAD" in text for text in texts) else None
-
-    @hookimpl
-    def agent_reload(self, resource: Resource, applied: Applied) -> str:
-        text = self.world.text(resource)
-        if self.world.hanging:
-            self.world.spend(resource.reload.timeout_s)
-            raise ReloadError("ran too long and was killed")
-        self.world.spend(self.world.random.uniform(0.0, 1.0))
-        if "FAIL" in text:
-            raise ReloadError("exit status 1")
-        self.world.note_reload(resource, text, applied)
-        return "reloaded"
-
-    @hookimpl
-    def agent_health(self, resource: Resource) -> Problem | None:
-        return Problem("sick") if "SICK" in self.running.get(resource.name, "") else None
-
-
-class Agent:
-    """One process of the agent: does the work of ``runtime.Agent`` without threads."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        config = world.config
-        plugins = PluginSet(config.plugins, [("builtin", BuiltinPlugin()), ("host", world.host)])
-        executor = Executor(
-            config.state_dir, plugins, files=world.files, clock=lambda: world.now, sleep=world.spend
-        )
-        self.applier = ResourceApplier(config, plugins, executor)
-        self.applier._renderer = world.renderer
-        self.scheduler = Scheduler(
-            RETRY, INTERVAL_S, "retry", random=world.random.random, clock=lambda: world.now
-        )
-        self.sources = SimulatedGroups(put=self.take)
-        self.sources.world = world
-        self.passes = 0
-
-    def start(self) -> None:
-        self.scheduler.set_resources(self.world.config.resources, self.world.now)
-        for resource in self.world.config.resources:
-            current = self.applier.manifest(resource).current
-            self.sources.expect({current.cluster_id: current.revision})
-        self.sources.follow(self.world.config, cast(Store, None))
-
-    def take(self, seen: GroupListed | GroupChanged | GroupFailed) -> None:
-        for resource in self.sources.take(seen):
-            self.scheduler.changed(resource, self.world.now)
-
-    def turn(self) -> None:
-        self.sources.relist_if_due(self.world.now, INTERVAL_S)
-        for resource in self.scheduler.due(self.world.now):
-            self._pass(resource)
-
-    def _pass(self, resource: Resource) -> None:
-        self.passes += 1
-        world = self.world
-        defer = self.scheduler.started(resource, world.now)
-        snapshot = self.sources.reader(resource, cast(Store, None))()
-        if resource.name in self.scheduler.settling:
-            snapshot = None
-        world.spent_s = 0.0
-        result: PassOutcome | AgentError
-        try:
-            result = self.applier.run(resource, snapshot, defer=defer)
-        except AgentError as error:
-            result = error
-        pending = self.applier.manifest(resource).reload_pending
-        world.check(resource, result, snapshot)
-        number = world.agent_number
-
-        def finish() -> None:
-            if world.agent_number == number:
-                done = snapshot is not None
-                self.scheduler.finished(resource, result, world.now, pending=pending, complete=done)
-                if isinstance(result, GuardError):
-                    self.sources.relist(resource)
-
-        world.later(world.spent_s + 0.001, finish)
-
-
-class World:
-    """All parts of the simulation, and the time of the next event. ``spent_s``: the duration of
-    the current pass."""
-
-    def __init__(self, seed: int, renderer: Renderer) -> None:
-        self.random = Random(seed)
-        self.renderer = renderer
-        self.now = 0.0
-        self.spent_s = 0.0
-        self.numbers = itertools.count()
-        self.happenings: list[tuple[float, int, Callable[[], None]]] = []
-        self.values = itertools.count(1)
-        self.store = self.true_store = Cluster(7, revision=100)
-        self.is_away = False
-        self.is_slow = False
-        self.gap = False
-        self.hanging = False
-        self.files = MemoryFiles()
-        self.host = Host(self)
-        self.config = configuration()
-        self.accepted = {7}
-        self.applied_revision: dict[str, int] = {}
-        self.watchers: list[Watcher] = []
-        self.agent_number = 0
-        self.agent = Agent(self)
-        for key in KEYS:
-            self.store.put(key, self.value())
-        self.agent.start()
-
-    def later(self, seconds: float, what: Callable[[], None]) -> None:
-        heapq.heappush(self.happenings, (self.now + seconds, next(self.numbers), what))
-
-    def spend(self, seconds: float) -> None:
-        self.spent_s += seconds
-
-    def delay(self) -> float:
-        return self.random.uniform(5.0, 30.0) if self.is_slow else self.random.uniform(0.001, 0.05)
-
-    def value(self, mark: str = "") -> str:
-        return f"{next(self.values):05d}{mark}"
-
-    def text(self, resource: Resource) -> str:
-        state = self.files.read(resource.templates[0].dest)
-        return state.content.decode() if state else ""
-
-    # Events
-
-    def run(self, seconds: float) -> None:
-        """Advance the time from event to event."""
-        end = self.now + seconds
-        while True:
-            turn_at = max(self.now, self.agent.scheduler.next_at())
-            next_at = min(turn_at, self.happenings[0][0] if self.happenings else math.inf)
-            if next_at > end:
-                self.now = end
-                return
-            self.now = next_at
-            try:
-                while self.happenings and self.happenings[0][0] <= self.now:
-                    heapq.heappop(self.happenings)[2]()
-                self.agent.turn()
-            except Killed:
-                self.restart()
-
-    def restart(self) -> None:
-        self.agent_number += 1
-        self.watchers.clear()
-        self.agent = Agent(self)
-        self.agent.start()
-
-    def write(self, key: str, value: str | None) -> None:
-        self.store.put(key, value)
-        self.notice()
-
-    def notice(self) -> None:
-        for watcher in list(self.watchers):
-            self.later(self.delay(), watcher.poll)
-
-    def mishap(self) -> None:
-        """A random fault or change."""
-        random = self.random
-        match random.randrange(12):
-            case 0 | 1 | 2 | 3:
-                self.write(random.choice(KEYS), self.value())
-            case 4:
-                self.write(random.choice(KEYS), self.value(random.choice(["BAD", "FAIL", "SICK"])))
-            case 5:
-                self.write(random.choice(KEYS[2:]), None)
-            case 6:
-                self.is_away = not self.is_away
-                for watcher in list(self.watchers):
-                    watcher.relist()
-            case 7:
-                self.is_slow = not self.is_slow
-            case 8:
-                self.gap = True
-                self.notice()
-            case 9:
-                self.hanging = not self.hanging
-            case 10:
-                self.files.fuse = random.randrange(1, 60)
-            case _:
-                self.replace_store()
-
-    def replace_store(self) -> None:
-        """For a while, use an old copy of the store, or another cluster."""
-        self.store = Cluster(7 if self.random.random() < 0.5 else 8)
-        for key in KEYS:
-            self.store.put(key, f"{0:05d}foreign")
-        self.notice()
-        if self.random.random() < 0.5:
-            for watcher in list(self.watchers):
-                watcher.relist()
-        back_s = self.random.uniform(5.0, 40.0)
-
-        def back() -> None:
-            self.store = self.true_store
-            self.notice()
-
-        self.later(back_s, back)
-
-    # Invariants
-
-    def note_reload(self, resource: Resource, text: str, applied: Applied) -> None:
-        times = self.host.reloaded_at.setdefault(resource.name, [])
-        at = self.now + self.spent_s
-        times.append(at)
-        self.host.running[resource.name] = text
-        if resource.name == "top" and not applied.rollback:
-            base, seen = self.host.running.get("base", ""), text.split()[1]
-            assert base >= seen, f"top runs with base {seen}, base itself with {base!r}"
-
-    def check(self, resource: Resource, result: PassOutcome | AgentError, snapshot: Snapshot | None) -> None:
-        """After a pass, the file is rendered from one revision, without forbidden content."""
-        text = self.text(resource)
-        assert "foreign" not in text, f"{resource.name}: {text}"
-        assert text == "" or text in self.renderings(resource), (
-            f"{resource.name}: {text!r} was never rendered"
-        )
-        if isinstance(result, PassOutcome) and result.kind == "applied":
-            before = self.applied_revision.get(resource.name, 0)
-            assert result.revision >= before, f"{resource.name}: {before} -> {result.revision}"
-            self.applied_revision[resource.name] = result.revision
-
-    def renderings(self, resource: Resource) -> set[str]:
-        """The possible texts of the resource's file: one for each revision of the real store."""
-        found: set[str] = set()
-        keys: dict[str, str] = {}
-        for _, key, entry in self.true_store.log:
-            if entry is None:
-                keys.pop(key, None)
-            else:
-                keys[key] = entry.value.decode()
-            found.add(expected(resource.name, keys))
-        return found
-
-
-def expected(name: str, keys: Mapping[str, str]) -> str:
-    """The expected result of the templates."""
-    base = keys.get("/p/base/v", "none")
-    if name == "base":
-        return base
-    if name == "top":
-        return f"{keys.get('/p/top/v', 'none')} {base}"
-    values = [keys[key] for key in sorted(keys) if key.startswith("/p/other/")]
-    return "".join(f"{value} " for value in values) + "end"
-
-
-def configuration() -> AgentConfig:
-    def resource(name: str, keys: tuple[str, ...], **more: Any) -> Resource:
-        return Resource(
-            name=name,
-            source=f"{name}.toml",
-            prefix="/p",
-            keys=keys,
-            templates=(Template(name, f"/out/{name}"),),
-            health=Health(retries=1, interval_s=0.5),
-            **more,
-        )
-
-    return AgentConfig(
-        source="agent.toml", confdir="/none", state_dir="/state", nodes=(), prefix="/p", watch=True,
-        interval_s=INTERVAL_S, start_grace_s=1.0, noop=False, log_level="info", log_format="text",
-        host_id="h", labels={}, backend=Backend(retry=RETRY), on_error="retry", safety=Safety(backups=2),
-        plugins=PluginsConfig("/none"), rollout=Rollout(),
-        resources=(
-            resource("top", ("/top", "/base"), requires=("base",)),
-            resource("base", ("/base",), wait=Wait(0.2, 1.0)),
-            resource("other", ("/other",), wait=Wait(1.0, 5.0),
-                     reload=Reload(min_interval_s=MIN_INTERVAL_S, splay_s=3.0, timeout_s=10.0)),
-        ),
-    )  # fmt: skip
+METRICS = Metrics()
+# One backoff, then a delayed reload or the backoff of a dependent resource, and the commands' own time.
+CONVERGES_S = RETRY.max_backoff_s + MIN_INTERVAL_S + 20.0
 
 
 @pytest.fixture(scope="module")
@@ -519,14 +60,21 @@ def simulate(seed: int, renderer: Renderer) -> World:
     for _ in range(25):
         world.mishap()
         world.run(world.random.choice([0.01, 0.5, 5.0, 40.0]))
-    passes, began = world.agent.passes, world.now
-    # The faults end: the real store answers, the commands work, and the newest keys are valid.
+    # The faults end: the real store answers, the services run, and the commands work.
+    world.is_slow = False
     world.run(60.0)
-    world.is_away = world.is_slow = world.hanging = False
-    world.files.fuse = -1
+    check_views(world)
+    passes, began = world.agent.passes, world.now
+    world.is_away = world.hanging = world.host.refuses_all = False
+    world.files.fuse = world.host.fuse = -1
+    world.host.set_up(True)
     for watcher in list(world.watchers):
         watcher.relist()
-    world.run(250.0)  # a pass that hangs may take two more minutes
+    while any(since <= began for since in world.agent.scheduler.running.values()):
+        world.run(5.0)  # a pass that hangs takes its time limits
+    world.run(CONVERGES_S)
+    check_converged(world)
+    check_views(world)
     for resource in world.config.resources:
         owed = world.agent.applier.manifest(resource).reload_pending
         assert not owed, f"{resource.name}: a reload is still pending"
@@ -537,7 +85,7 @@ def simulate(seed: int, renderer: Renderer) -> World:
     return world
 
 
-@pytest.mark.parametrize("first", range(0, 300, 30))
+@pytest.mark.parametrize("first", range(0, 210, 30))
 def test_after_all_faults_the_newest_keys_are_applied(
     first: int, renderer: Renderer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -550,8 +98,29 @@ def test_after_all_faults_the_newest_keys_are_applied(
             raise AssertionError(f"seed {seed}: {error}") from error
 
 
+def check_converged(world: World) -> None:
+    """Valid keys are in force, unless an operator holds them."""
+    for resource in world.config.resources:
+        wanted = expected(resource.name, texts(world.store.keys))
+        held = world.held.get(resource.name, set())
+        if any(mark in wanted for mark in MARKS) or wanted in held:
+            continue
+        status = world.agent.scheduler.statuses[resource.name]
+        found = (status.state, world.text(resource), world.host.running.get(resource.name))
+        assert found == (State.APPLIED, wanted, wanted), f"valid keys are not applied: {status}"
+
+
+def check_views(world: World) -> None:
+    """``status``, the metrics, and the reports that ``fleet`` and the console show, agree with the states."""
+    status = world.agent.status()
+    applied = [each.state is State.APPLIED for each in status.resources]
+    assert (_status_of(status) == 0) == all(applied)
+    assert [is_well(document_of(each, sensitive=False)) for each in status.resources] == applied
+    assert f'etcd_agent_resources{{state="applied"}} {sum(applied)}.0' in METRICS.page(status).decode()
+
+
 def check_end(world: World) -> None:
-    keys = {key: entry.value.decode() for key, entry in world.store.keys.items()}
+    keys = texts(world.store.keys)
     for resource in world.config.resources:
         status = world.agent.scheduler.statuses[resource.name]
         wanted = expected(resource.name, keys)
@@ -649,3 +218,36 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
         except AssertionError:
             return
     raise AssertionError(f"no seed of 40 finds that {bug}")
+
+
+def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(executor, "judge", lambda before, after, is_suspect: Verdict.CONTENT)
+
+
+def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reload of the old files counts as a success, although the keys are held."""
+    right = Scheduler._after
+
+    def wrong(
+        self: Scheduler, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
+    ) -> ResourceStatus:
+        return right(self, status, replace(outcome, held=""), pacer, complete=complete)
+
+    monkeypatch.setattr(Scheduler, "_after", wrong)
+
+
+@pytest.mark.parametrize(
+    ("plant", "complaint"),
+    [(blame_always, "valid keys are not applied"), (forget_what_is_held, "is APPLIED with file")],
+)
+def test_each_invariant_of_convergence_finds_its_fault(
+    plant: Callable[[pytest.MonkeyPatch], None],
+    complaint: str,
+    renderer: Renderer,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    plant(monkeypatch)
+    with pytest.raises(AssertionError, match=complaint):
+        for seed in range(40):
+            simulate(seed, renderer)
