@@ -1,4 +1,4 @@
-"""The content of nginx's ``http`` block, from keys: upstreams, servers, locations and what they name. Pure.
+"""The content of nginx's ``http`` block, from keys: upstreams, servers, locations and what they name.
 
 ``fields.py`` checks each value; this module checks how they fit together. Zones, formats and variables get
 a prefix, so that keys cannot redefine those of the main file.

@@ -1,4 +1,4 @@
-"""The content of nginx's ``stream`` block: proxies for TCP and UDP, from the keys below /streams. Pure."""
+"""The content of nginx's ``stream`` block: proxies for TCP and UDP, from the keys below /streams."""
 
 from __future__ import annotations
 
