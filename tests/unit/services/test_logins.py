@@ -64,9 +64,9 @@ def test_many_users_of_one_address_all_log_in(secured: Secured) -> None:
     assert together(secured, *zip(names, names, strict=True)) == [RIGHT] * len(names)
 
 
-def test_an_old_password_locks_nobody_out(secured: Secured, checked: list[bytes]) -> None:
+def test_an_old_password_locks_no_client_out(secured: Secured, checked: list[bytes]) -> None:
     for _ in range(4 * FREE_FAILURES):
-        assert together(secured, ("eve", "old"), ("nobody", "old")) == [WRONG, WRONG]
+        assert together(secured, ("eve", "old"), ("unknown", "old")) == [WRONG, WRONG]
     assert together(secured, ("eve", "eve")) == [RIGHT]
     assert (len(checked), secured.member.engine.logins.failed_total) == (3, 8 * FREE_FAILURES)
     secured.auth("UserChangePassword", rpc_pb2.AuthUserChangePasswordRequest(name="eve", password="old"))
@@ -78,7 +78,7 @@ def test_guesses_wait_for_one_user_at_one_address(secured: Secured) -> None:
         assert together(secured, ("eve", f"guess {number}"), remote=f"192.0.2.1:{number}") == [WRONG]
     # While it waits, an address learns nothing: neither what is right, nor what others have tried.
     assert together(secured, ("eve", "next"), ("eve", "eve"), ("eve", "guess 0")) == [WAIT] * 3
-    assert together(secured, ("root", "root"), ("root", "guess"), ("nobody", "guess")) == [
+    assert together(secured, ("root", "root"), ("root", "guess"), ("unknown", "guess")) == [
         RIGHT,
         WRONG,
         WRONG,
