@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from etcd_client.connection.pages import Pages
 from etcd_client.connection.session import Backoff, no_answer
 from etcd_client.connection.transport import IdleTimeout, Response, TransportError
-from etcd_client.errors import Compacted, EtcdError, NotNow, ServerError, StoreReplaced
+from etcd_client.errors import Compacted, EtcdError, NotNow, ServerError, StoreReplaced, Unavailable
 from etcd_client.v2.keys import OUTDATED, Event, KeysV2, Refused, event_of, target
 
 logger = logging.getLogger(__name__)
@@ -42,6 +42,8 @@ class WatchV2:
         self._lock = threading.Lock()
         self._cancelled = threading.Event()
         self._response: Response | None = None
+        self._is_waiting = False
+        self._was_idle = False
         self._events = self._run()
 
     def __iter__(self) -> Iterator[Event]:
@@ -59,18 +61,22 @@ class WatchV2:
 
     def _run(self) -> Iterator[Event]:
         while not self._cancelled.is_set():
+            self._is_waiting = False
             try:
                 event = self._next()
             except (NotNow, ServerError) as error:
                 if self._cancelled.is_set():
                     return
-                if isinstance(error.__cause__, IdleTimeout) and self.last_error is None:
+                self._was_idle = isinstance(error.__cause__, IdleTimeout)
+                if self._was_idle and (self._is_waiting or self.last_error is None):
                     continue
                 logger.info("watch of %s: %s; resuming at index %d", self._key, error, self.next_index)
                 self.last_error = error
                 self._cancelled.wait(self._backoff.next_s())
                 continue
+            self._was_idle = False
             if event is not None:
+                self.last_error = None
                 self.next_index = event.node.modified_index + 1
                 yield event
 
@@ -89,7 +95,8 @@ class WatchV2:
             index = int(response.header("X-Etcd-Index") or 0)
             if response.status == 200:
                 self._check_index(index)
-                self.last_error = None
+                self.last_error = self._lack_of_leader(endpoint) if self._was_idle else None
+                self._is_waiting = True
                 self._backoff.reset()
             try:
                 page = self._pages.read(endpoint, response)
@@ -111,6 +118,21 @@ class WatchV2:
         finally:
             with self._lock:
                 self._response = None
+
+    def _lack_of_leader(self, endpoint: str) -> EtcdError | None:
+        """A member without a leader accepts a watch and stays silent, as if nothing had changed."""
+        try:
+            diagnosis = self._pages.fetch("GET", "/v2/members/leader", endpoint=endpoint).diagnosis
+        except NotNow:
+            return None  # The watch meets the same error.
+        if not diagnosis:
+            return None
+        if not (self.last_error and self.last_error.diagnosis):
+            logger.warning("the watch waits: %s", diagnosis)
+        self._pages.session.rotate(endpoint)
+        error = Unavailable("no change arrives", endpoint=endpoint)
+        error.diagnosis = diagnosis
+        return error
 
     def _check_index(self, index: int) -> None:
         """Raises StoreReplaced if the store has fewer changes than were seen, and no member has more."""

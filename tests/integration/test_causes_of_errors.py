@@ -16,6 +16,7 @@ from etcd_client.admin.users import Users
 from etcd_client.connection.quorum import describe
 from etcd_client.errors import EtcdError, NotNow, OutcomeUnknown, Unavailable
 from etcd_client.types import Member
+from etcd_client.v2.watch import WatchV2
 from tests.ctl import run_ctl
 from tests.live import wait_until
 from tests.live_cluster import LiveCluster
@@ -80,6 +81,16 @@ def test_a_watch_says_why_it_waits(alone: Server, caplog: pytest.LogCaptureFixtu
         threading.Thread(target=next, args=(watch, None), daemon=True).start()
         wait_until(lambda: NEVER_STARTED in str(watch.last_error), "the diagnosis")
     assert caplog.text.count(NEVER_STARTED) == 1
+
+
+def test_a_silent_watch_of_v2_finds_the_cause(alone: Server) -> None:
+    with Client(alone.url, timeout_s=60) as client:
+        watch = WatchV2(client.pages(), "/a", start_index=1, idle_timeout_s=0.1)
+        threading.Thread(target=next, args=(watch, None), daemon=True).start()
+        try:
+            wait_until(lambda: NEVER_STARTED in str(watch.last_error), "the diagnosis")
+        finally:
+            watch.cancel()
 
 
 @pytest.mark.parametrize(
