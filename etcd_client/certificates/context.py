@@ -41,6 +41,11 @@ class _Verified:
         try:
             super().do_handshake(*arguments, **options)  # type: ignore[misc]
             self.check_server()
+        except ssl.SSLError as error:
+            # In TLS 1.2 a server can refuse this client first. Its own fault is the one to report.
+            if error.errno == ssl.SSL_ERROR_SSL and self._sslobj.get_unverified_chain():
+                self.check_server()
+            raise
         finally:
             if self._refusal is not None:
                 self._withhold_output()

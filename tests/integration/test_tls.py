@@ -177,6 +177,8 @@ def test_certificates_are_replaced_under_load_without_a_failure(server: SecureSe
             for new, path in zip((certificate, key), server.certificate, strict=True):
                 Path(path).write_bytes(Path(new).read_bytes())
             wait_until(lambda count=count: server.count("loaded TLS files") == count, "loaded")
+            enough = answered[0] + 5
+            wait_until(lambda enough=enough: answered[0] > enough, "answers with the new certificate")
     finally:
         over.set()
         for client in clients:

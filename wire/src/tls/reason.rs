@@ -53,7 +53,8 @@ fn of_certificate(error: &CertificateError) -> String {
             "its certificate was issued by another authority with a known name".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            format!("its certificate is for {}, not for {}", presented.join(", "), expected.to_str())
+            let names = if presented.is_empty() { "no host".to_owned() } else { presented.join(", ") };
+            format!("its certificate is for {names}, not for {}", expected.to_str())
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its certificate is not for this purpose (extended key usage)".to_owned()

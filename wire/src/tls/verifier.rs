@@ -114,7 +114,8 @@ impl ServerCertVerifier for Verifier {
             authorities.verify(&leaf, others, Purpose::Server, now, self.algorithms.all)?;
             let name = self.server_name.as_ref().unwrap_or(name);
             if !leaf.names.include(name) {
-                let (expected, presented) = (name.to_owned(), vec![leaf.names.listed()]);
+                let addresses = leaf.names.addresses.iter().map(ToString::to_string);
+                let (expected, presented) = (name.to_owned(), addresses.chain(leaf.names.hosts).collect());
                 return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
             }
         }
