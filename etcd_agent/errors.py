@@ -21,6 +21,8 @@ Messages name the key but never contain a value from the store, which may be a s
 
 from __future__ import annotations
 
+from etcd_client.display import printable as printable
+
 
 class AgentError(Exception):
     """The root of the tree; ``exit_status`` is the exit status of ``etcd-py-agent once`` after this error."""
@@ -29,21 +31,6 @@ class AgentError(Exception):
 
     def __init__(self, message: str = "") -> None:
         super().__init__(printable(message))
-
-
-def printable(text: str) -> str:
-    """``text`` as one line that is safe for every terminal and log: a key may contain any byte, also
-    a line feed.
-    """
-    return text if text.isprintable() else "".join(map(_escaped, text))
-
-
-def _escaped(character: str) -> str:
-    if character.isprintable():
-        return character
-    if "\udc80" <= character <= "\udcff":  # a byte that is not UTF-8
-        return f"\\x{ord(character) - 0xDC00:02x}"
-    return character.encode("unicode_escape").decode("ascii")
 
 
 def unexpected(error: Exception) -> AgentError:

@@ -11,6 +11,7 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from etcd_client.display import printable
 from etcd_client.errors import InputError
 from etcd_client.types import Json, base64_text, prefix_range_end
 
@@ -48,10 +49,11 @@ class Span:
 
     def __str__(self) -> str:
         if not self.range_end:
-            return _text(self.key)
+            return printable(self.key)
         if self.prefix is not None:
-            return f"prefix {_text(self.prefix)}" if self.prefix else "every key"
-        return f"[{_text(self.key)}, {'<open ended>' if self.end is None else _text(self.range_end) + ')'}"
+            return f"prefix {printable(self.prefix)}" if self.prefix else "every key"
+        end = "<open ended>" if self.end is None else f"{printable(self.range_end)})"
+        return f"[{printable(self.key)}, {end}"
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -116,9 +118,3 @@ def listed(permissions: Iterable[Permission], verb: str) -> list[str]:
 
 def _covers(span: Span, key: bytes) -> bool:
     return span.key <= key and (span.end is None or key < span.end)
-
-
-def _text(key: bytes) -> str:
-    """In one line: UTF-8 where it is, escaped where it is not printable."""
-    text = key.decode("utf-8", "backslashreplace")
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

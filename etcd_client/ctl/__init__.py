@@ -11,6 +11,7 @@ import click
 from etcd_client.ctl.commandline import ARGUMENTS, FEATURE, INTERRUPTED, Failure, Program, end, open_streams
 from etcd_client.ctl.formats import Unsupported
 from etcd_client.ctl.settings import common_options
+from etcd_client.display.streams import echo, escape_warnings
 from etcd_client.errors import EtcdError, InputError
 
 PROGRAM, LINK = "etcd-pyctl", "etcdctl"
@@ -110,6 +111,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     text = ""
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
     open_streams()
+    escape_warnings()
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_client.ctl.powershell import register
 
@@ -137,7 +139,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     except OSError as error:
         text, status = f"{error.filename or 'the system'}: {error.strerror}", 1
     if text:
-        click.echo(f"Error: {text}", err=True)
+        echo(f"Error: {text}", err=True)
     end(status)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from etcd_client.ctl.settings import ignored_options, taken
+from etcd_client.display import safe_line
 
 _MOST_KEYS = 200
 _LIMIT_S = 1.0
@@ -35,7 +36,8 @@ def steps(incomplete: str, keys: list[bytes]) -> list[str]:
     """The keys, each cut after the first slash that follows `incomplete`."""
     names = [key.decode("utf-8", "replace") for key in keys]
     cut = [name[: name.find("/", len(incomplete)) + 1] or name for name in names]
-    return list(dict.fromkeys(cut))
+    # A shell would print a control character in its list, and take a line break for the end of a name.
+    return [name for name in dict.fromkeys(cut) if safe_line(name) == name]
 
 
 @click.command()

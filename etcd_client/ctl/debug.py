@@ -6,6 +6,9 @@ import logging
 import sys
 from collections.abc import Mapping
 
+from etcd_client.display import LineFormatter
+from etcd_client.display.streams import echo
+
 
 def start_log(variables: Mapping[str, object]) -> None:
     """Print the variables, which hold no secret, and log the library's requests from now on; once."""
@@ -13,8 +16,8 @@ def start_log(variables: Mapping[str, object]) -> None:
     if logger.handlers:
         return
     for name, value in variables.items():
-        print(f"{name}={value}", file=sys.stderr)
+        echo(f"{name}={value}", err=True)
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+    handler.setFormatter(LineFormatter("%(asctime)s %(message)s"))
     logger.addHandler(handler)
     logger.setLevel(logging.DEBUG)

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 
 import click
 
+from etcd_client.display import printable
+
 _SILENT_S = 2.0
 
 
@@ -25,7 +27,7 @@ def waiting(text: str) -> Iterator[None]:
     def tell() -> None:
         pause_s = _SILENT_S
         while not ended.wait(pause_s):
-            click.echo(f"\r{text}: {time.monotonic() - began_s:.0f} s\x1b[K", err=True, nl=False)
+            click.echo(f"\r{printable(text)}: {time.monotonic() - began_s:.0f} s\x1b[K", err=True, nl=False)
             pause_s = 1.0
         if pause_s != _SILENT_S:
             click.echo("\r\x1b[K", err=True, nl=False)

@@ -48,16 +48,16 @@ class JSONFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         head = {"level": _level(record), "ts": _time(record), "caller": _caller(record)}
-        return _json({**head, "msg": record.getMessage(), **_fields(self, record)})
+        return json_line({**head, "msg": record.getMessage(), **_fields(self, record)})
 
 
 class ConsoleFormatter(logging.Formatter):
     """Time, level, caller and text separated by tabs, then the further fields as JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
-        parts = [_time(record), _level(record), _caller(record), record.getMessage()]
+        parts = [_time(record), _level(record), _caller(record), one_line(record.getMessage())]
         fields = _fields(self, record)
-        return "\t".join([*parts, _json(fields)] if fields else parts)
+        return "\t".join([*parts, json_line(fields)] if fields else parts)
 
 
 def configure(level: str, form: str, outputs: Sequence[str], rotation: LogRotation | None = None) -> None:
@@ -139,5 +139,19 @@ def _fields(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str
     return fields
 
 
-def _json(fields: dict[str, object]) -> str:
-    return json.dumps(fields, default=str, ensure_ascii=False, separators=(",", ":"))
+def one_line(text: str) -> str:
+    """The text with its control characters escaped."""
+    if text.isprintable():
+        return text
+    from etcd_client.display import printable  # Most members never import the client.
+
+    return printable(text)
+
+
+def json_line(document: object) -> str:
+    """Compact JSON that cannot control a terminal: in ASCII if it has a character that is not printable.
+
+    JSON alone leaves C1 controls and overrides of the direction as they are.
+    """
+    line = json.dumps(document, default=str, ensure_ascii=False, separators=(",", ":"))
+    return line if line.isprintable() else json.dumps(document, default=str, separators=(",", ":"))

@@ -65,11 +65,16 @@ def run(arguments: Sequence[str]) -> int:
         command_line = parse_command_line(arguments, words)
         return _COMMANDS[words[0]](command_line, words[1:]) if words else _server(command_line)
     except UsageError as error:
-        print(f"etcd-py: {error}; see etcd-py --help", file=sys.stderr)
+        _complain(f"{error}; see etcd-py --help")
         return error.exit_status
     except ConfigError as error:
-        print(f"etcd-py: {error}", file=sys.stderr)
+        _complain(str(error))
         return error.exit_status
+
+
+def _complain(text: str) -> None:
+    """One line on standard error. The text may quote the name of a member, or the answer of another host."""
+    print(f"etcd-py: {logs.one_line(text)}", file=sys.stderr)
 
 
 def help_text() -> str:
@@ -142,7 +147,7 @@ def _run(loaded: Loaded) -> int:
     except (ConfigError, StorageError, WireError) as error:
         if not logs.to_standard_error(loaded.config.log_outputs):
             log.critical("failed to run", extra={"error": str(error)})
-        print(f"etcd-py: {error}", file=sys.stderr)
+        _complain(str(error))
         return 1
 
 
@@ -188,7 +193,7 @@ def _verify(command_line: CommandLine, words: Sequence[str]) -> int:
         report = verify(data_dir, DataKey.read(key_file) if key_file else None)
     except StorageError as error:
         raise ConfigError(str(error)) from error
-    print("\n".join(report.lines()))
+    print("\n".join(map(logs.one_line, report.lines())))
     return 0 if report.is_sound else 1
 
 

@@ -247,6 +247,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     text, status = "", 0
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
     from etcd_client.ctl.commandline import end
+    from etcd_client.display.streams import echo
 
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_client.ctl.powershell import register
@@ -269,7 +270,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     except (click.Abort, KeyboardInterrupt):
         status = INTERRUPTED
     if text:
-        click.echo(f"Error: {text}", err=True)
+        echo(f"Error: {text}", err=True)
     end(status)
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterable, Sequence
 from io import TextIOWrapper
+from itertools import chain
 from math import isfinite
 from pathlib import Path
 from tempfile import SpooledTemporaryFile, TemporaryFile
@@ -24,6 +26,9 @@ _MEMORY_BYTES = 16 << 20
 _BUFFER_BYTES = 1 << 16
 _TABLE_BYTES = 64 << 20
 """The memory for the cells of a table. The width of its columns is known after the last row."""
+# Spreadsheets skip white space before the sign, and those for East Asia also accept the wide signs.
+_FORMULA = re.compile(r"[\t\r]|[\s\x00\ufeff]*[-=+@\uff0d\uff1d\uff0b\uff20]")
+_NUMBER = re.compile(r"[-+]([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
 
 
 @click.command()
@@ -45,7 +50,15 @@ _TABLE_BYTES = 64 << 20
     help="the longest time of the query, in seconds",
 )
 @click.option("-w", "--write-out", type=click.Choice(FORMS), help="the output format; default: table")
-def sql(statement: str, data_dir: str, data_key_file: str, limit_s: float, write_out: str | None) -> None:
+@click.option("--raw", is_flag=True, help="csv: no ' before text that a spreadsheet would take for a formula")
+def sql(
+    statement: str,
+    data_dir: str,
+    data_key_file: str,
+    limit_s: float,
+    write_out: str | None,
+    raw: bool = False,
+) -> None:
     """Run a SELECT statement of SQLite on the data of a member. Nothing can be changed.
 
     The member may be running: the query shows its state of this moment, which may be behind that of the
@@ -86,7 +99,7 @@ def sql(statement: str, data_dir: str, data_key_file: str, limit_s: float, write
     with _temporary(is_encrypted=key is not None) as output:
         # The query ends before anything is printed: a reader of the output may take any time.
         with waiting("reading"), query(str(path), statement, limit_s) as found:
-            write(output, form, found.titles, found)
+            write(output, form, found.titles, found, raw=raw, terminal=sys.stdout.isatty())
         output.seek(0)
         shutil.copyfileobj(output, sys.stdout)
 
@@ -103,28 +116,51 @@ def _temporary(*, is_encrypted: bool) -> IO[str]:
     return TextIOWrapper(encrypted, encoding="utf-8", newline="")
 
 
-def write(output: IO[str], form: str, titles: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-    """The rows in one of FORMS. Blobs are hexadecimal. Raises ClickException if a table is too large."""
+def write(
+    output: IO[str],
+    form: str,
+    titles: Sequence[str],
+    rows: Iterable[Sequence[Any]],
+    *,
+    raw: bool = False,
+    terminal: bool = False,
+) -> None:
+    """The rows in one of FORMS. Blobs are hexadecimal. Raises ClickException if a table is too large.
+
+    raw: cells of CSV may be formulas. terminal: control characters are escaped in CSV and JSON, too.
+    """
+    from etcd_client.ctl.formats.table import drawn_lines
+    from etcd_client.display import printable, safe_line, safe_text
+
     shown = (list(map(_shown, row)) for row in rows)
     if form == "csv":
         writer = csv.writer(output)
-        writer.writerow(titles)
-        writer.writerows(shown)
+        for row in chain([titles], shown):
+            fields = row if raw else map(_no_formula, row)
+            if terminal:
+                fields = [safe_line(each) if isinstance(each, str) else each for each in fields]
+            writer.writerow(fields)
     elif form == "json":
         lines = (json.dumps(dict(zip(titles, row, strict=True)), ensure_ascii=False) for row in shown)
         output.write("[")
-        output.writelines(f"{',' if number else ''}\n{line}" for number, line in enumerate(lines))
+        for number, line in enumerate(map(safe_text, lines) if terminal else lines):
+            output.write(f"{',' if number else ''}\n{line}")
         output.write("\n]\n")
     else:
-        from etcd_client.ctl.formats.table import drawn, printable
-
         cells, size_bytes = [], 0
         for row in shown:
-            cells.append(["" if cell is None else printable(str(cell).encode()) for cell in row])
+            cells.append(["" if cell is None else printable(str(cell)) for cell in row])
             size_bytes += sys.getsizeof(cells[-1]) + sum(map(sys.getsizeof, cells[-1]))
             if size_bytes > _TABLE_BYTES:
                 raise click.ClickException("too many rows for a table: add a LIMIT, or use -w csv or json")
-        output.write(drawn(titles, cells, align="<"))
+        for line in drawn_lines(titles, cells, align="<"):
+            output.write(line)
+
+
+def _no_formula(cell: Any) -> Any:
+    """An apostrophe makes a spreadsheet take the cell for text."""
+    is_formula = isinstance(cell, str) and _FORMULA.match(cell) and not _NUMBER.fullmatch(cell)
+    return f"'{cell}" if is_formula else cell
 
 
 def _shown(cell: Any) -> Any:

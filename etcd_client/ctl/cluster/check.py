@@ -19,6 +19,7 @@ from etcd_client.ctl.commandline import FEATURE, INPUT, Failure
 from etcd_client.ctl.formats import write
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display import printable
 
 if TYPE_CHECKING:
     from etcd_client.ctl.grpc.load import Measured
@@ -206,7 +207,7 @@ def _no_errors(measured: Measured) -> bool:
     if measured.errors:
         write("FAIL: too many errors\n")
         for text, count in measured.errors.items():
-            write(f"FAIL: ERROR({text}) -> {count}\n")
+            write(f"FAIL: ERROR({printable(text)}) -> {count}\n")
     return not measured.errors
 
 

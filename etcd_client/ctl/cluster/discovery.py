@@ -6,6 +6,7 @@ import click
 
 from etcd_client.admin.discovery import new_token, new_url
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import write_lines
 
 SIZE = click.option(
     "--size", type=click.IntRange(min=1), default=3, show_default=True, help="Number of first members."
@@ -35,4 +36,4 @@ def new(settings: Settings, *, size: int, is_v2: bool) -> None:
       etcd-pyctl discovery new --size 5 --v2
     """
     with settings.client() as client:
-        click.echo(new_url(client, size) if is_v2 else new_token(client, size))
+        write_lines(new_url(client, size) if is_v2 else new_token(client, size))

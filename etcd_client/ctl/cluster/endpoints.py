@@ -15,6 +15,7 @@ from etcd_client.ctl.formats import show
 from etcd_client.ctl.formats.go import duration
 from etcd_client.ctl.hints import reason, told
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.errors import EtcdError, PermissionDenied, Unavailable
 from etcd_client.ops import range_body
 
@@ -88,7 +89,7 @@ def _asked(settings: Settings, endpoints: Sequence[str], method: str, what: str,
     rows, complete = [], True
     for endpoint, found in zip(endpoints, all_at_once(answer, endpoints), strict=True):
         if isinstance(found, EtcdError):
-            click.echo(f"Failed to get the {what} of endpoint {endpoint} ({reason(found)})", err=True)
+            echo(f"Failed to get the {what} of endpoint {endpoint} ({reason(found)})", err=True)
             complete = False
         else:
             rows.append((endpoint, found))
@@ -145,7 +146,7 @@ def health(settings: Settings, *, cluster: bool) -> None:
         for row in rows:
             if row["error"]:
                 words = "is unhealthy: failed to commit proposal:"
-                click.echo(f"{row['endpoint']} {words} {row['error']}", err=True)
+                echo(f"{row['endpoint']} {words} {row['error']}", err=True)
     if any(row["error"] for row in rows):
         raise Failure("unhealthy cluster; `etcd-pyctl endpoint status --cluster` shows the members")
 

@@ -13,6 +13,7 @@ from etcd_client.ctl.formats.go import duration
 from etcd_client.ctl.output import show_answer
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.errors import EtcdError
 
 
@@ -75,7 +76,7 @@ def defrag(settings: Settings, *, cluster: bool) -> None:
         except EtcdError as error:
             took = duration(time.monotonic() - began_s)
             text = f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error.text})"
-            click.echo(text, err=True)
+            echo(text, err=True)
             failures += 1
         else:
             took = duration(time.monotonic() - began_s)

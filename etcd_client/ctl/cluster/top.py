@@ -20,6 +20,7 @@ from etcd_client.ctl.formats import write
 from etcd_client.ctl.formats.go import size
 from etcd_client.ctl.formats.table import drawn
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import write_raw
 from etcd_client.errors import EtcdError
 
 _TITLES = (
@@ -70,7 +71,7 @@ def top(settings: Settings, *, cluster: bool, interval: float, count: int | None
             table = drawn(_TITLES, [row(*each) for each in zip(endpoints, before, after, strict=True)])
             if terminal:
                 lines = "\x1b[K\n".join([f"{time.strftime('%H:%M:%S')}  Ctrl-C ends", *table.splitlines()])
-                write(f"{_HOME}{lines}{_REST}")
+                write_raw(f"{_HOME}{lines}{_REST}")
             else:
                 write(table)
             before = after
@@ -82,18 +83,18 @@ def _other_screen() -> Iterator[None]:
     """Use the other screen of the terminal, and leave it also if a signal ends the program."""
 
     def leave(number: int, frame: object) -> None:
-        # `write` could be running at the moment, and cannot be called by itself.
+        # `write_raw` could be running at the moment, and cannot be called by itself.
         os.write(sys.stdout.fileno(), _END.encode())
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
 
     for each in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(each, leave)
-    write(_BEGIN)
+    write_raw(_BEGIN)
     try:
         yield
     finally:
-        write(_END)
+        write_raw(_END)
 
 
 def _samples(settings: Settings, endpoints: Sequence[str]) -> list[Sample]:

@@ -22,6 +22,7 @@ from etcd_client.ctl.moments import AT, chosen
 from etcd_client.ctl.output import show_answer
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo, write_lines
 from etcd_client.types import Json, to_bytes
 
 SORT_TARGETS = {"CREATE": "CREATE", "KEY": "KEY", "MODIFY": "MOD", "VALUE": "VALUE", "VERSION": "VERSION"}
@@ -193,7 +194,7 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
     """
     with settings.client() as client:
         call(client, "Put", ops.put_body(key, to_bytes(value)))
-    click.echo(value)
+    write_lines(value)
 
 
 @click.command(name="del")
@@ -223,7 +224,7 @@ def delete_request(
     """DeleteRangeRequest for the options of `del`; a range waits two seconds first. Raises Failure."""
     start, end = span(key, range_end, prefix=prefix, from_key=from_key)
     if range_end is not None and not at_once:
-        click.echo(
+        echo(
             f"Warning: the keys from {as_text(start)!r} to {range_end!r} will be deleted in 2 seconds. "
             "Interrupt the command to cancel. With --range there is no delay.",
             err=True,

@@ -12,6 +12,7 @@ from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.data.mirror import destination_options, settings_of_destination, tell_trouble
 from etcd_client.ctl.formats import write
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 
 _REPORT_S = 2.0
 
@@ -49,7 +50,7 @@ def migrate(
             destination_prefix=dest_prefix,
             prune=prune,
             on_trouble=tell_trouble,
-            on_skip=lambda key, reason: click.echo(f"skipped {key}: {reason}", err=True),
+            on_skip=lambda key, reason: echo(f"skipped {key}: {reason}", err=True),
         )
         ended = threading.Event()
         reporter = threading.Thread(target=_report, args=(migration, ended), daemon=True)

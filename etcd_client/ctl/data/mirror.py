@@ -19,6 +19,7 @@ from etcd_client.ctl.formats import write
 from etcd_client.ctl.hints import told
 from etcd_client.ctl.interruption import interrupted_by
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.errors import EtcdError, NoSpace, PermissionDenied, Unauthenticated, Unreachable
 
 _REPORT_S = 30.0
@@ -203,7 +204,7 @@ def _told(error: EtcdError, copy: Client) -> str:
 
 
 def _tell(text: str) -> None:
-    click.echo(text, err=True)
+    echo(text, err=True)
 
 
 def tell_trouble(error: EtcdError) -> None:

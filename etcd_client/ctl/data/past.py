@@ -13,12 +13,13 @@ from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.data.watch import message_of
 from etcd_client.ctl.formats import show, write
-from etcd_client.ctl.formats.table import printable
 from etcd_client.ctl.moments import Moment, revision_of
 from etcd_client.ctl.output import write_table
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.security.audit import Author, authors_of
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display import printable
+from etcd_client.display.streams import echo, styled
 from etcd_client.past import changes, times_of
 from etcd_client.types import Event, EventKind, KeyValue, RangeResult, WatchBatch
 
@@ -99,7 +100,7 @@ def diff(
         revisions += tuple(revision_of(client, moment) for moment in moments)
         old, new = (client.get_prefix(prefix, revision=revision) for revision in (*revisions, 0)[:2])
     for line in differences(old, new, revisions[0], revisions[1] if len(revisions) == 2 else new.revision):
-        click.secho(line, fg=_colour(line))
+        echo(styled(line, fg=_colour(line)))
 
 
 def _colour(line: str) -> str | None:

@@ -10,10 +10,11 @@ import click
 
 from etcd_client import ops
 from etcd_client.ctl.completion import complete_key
-from etcd_client.ctl.formats.table import printable
 from etcd_client.ctl.moments import AT, chosen
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display import printable
+from etcd_client.display.streams import echo
 
 Folder: TypeAlias = "dict[str, Folder]"
 """What is below a name. A key is an empty folder; a name can be a key and a folder, "a" and "a/"."""
@@ -42,12 +43,12 @@ def tree(settings: Settings, *, prefix: str, depth: int, revision: int, moment: 
             *ops.prefix_of(prefix), keys_only=True, revision=chosen(client, revision, moment)
         )
     names = [printable(kv.key) for kv in found.kvs]
-    click.echo(prefix or "(all keys)")
+    echo(prefix or "(all keys)")
     for line in lines(
         folders(name[len(printable(prefix.encode("utf-8", "surrogateescape"))) :] for name in names), depth
     ):
-        click.echo(line)
-    click.echo(f"\n{_counted(len(names))}")
+        echo(line)
+    echo("", _counted(len(names)))
 
 
 def folders(names: Iterable[str]) -> Folder:

@@ -20,6 +20,7 @@ from etcd_client.ctl.formats import show, write
 from etcd_client.ctl.formats.go import quoted
 from etcd_client.ctl.protocols import Protocols
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.errors import Closed, Compacted, EtcdError
 from etcd_client.types import KeyValue, WatchBatch
 from etcd_client.watch import Watch
@@ -106,7 +107,7 @@ def _follow(watch: Watch, settings: Settings, command: tuple[str, ...], *, progr
             for event in message_of(batch)["events"] if command else ():
                 _run(command, revision, event)
     except Compacted as error:
-        click.echo(f"watch was canceled ({error.text})", err=True)
+        echo(f"watch was canceled ({error.text})", err=True)
         last = message_of(WatchBatch(0, (), watch.cluster_id, error.header))
         show(settings, "Watch", last | {"canceled": True, "compact_revision": error.compact_revision})
         oldest = f"; the oldest revision is {error.compact_revision}" if error.compact_revision else ""
@@ -170,13 +171,13 @@ def _interactive(client: Client, transport: Protocols, settings: Settings) -> No
         if name == "progress":
             asked = transport.request_progress(lambda found: _show(settings, decode("WatchResponse", found)))
             if watches and not asked:
-                click.echo("Error: no progress: no watch is connected to a server in gRPC", err=True)
+                echo("Error: no progress: no watch is connected to a server in gRPC", err=True)
         elif name == "watch":
             try:
                 context = watch.make_context("watch", arguments)
                 watches.append(_begun(client, context.params))
             except click.ClickException as error:
-                click.echo(f"Invalid command {line.strip()} ({error.format_message()})", err=True)
+                echo(f"Invalid command {line.strip()} ({error.format_message()})", err=True)
                 continue
             command = context.meta.get(_COMMAND, ())
             progress = context.params["progress_notify"]
@@ -188,7 +189,7 @@ def _interactive(client: Client, transport: Protocols, settings: Settings) -> No
             while follower.is_alive() and not watches[-1].connected and watches[-1].last_error is None:
                 follower.join(_LOOK_S)
         else:
-            click.echo(f"Invalid command {line.strip()} (watch and progress supported)", err=True)
+            echo(f"Invalid command {line.strip()} (watch and progress supported)", err=True)
     raise Failure("error reading watch request line: EOF", INPUT)
 
 
@@ -197,4 +198,4 @@ def _follow_aside(watch: Watch, settings: Settings, command: tuple[str, ...], pr
     try:
         _follow(watch, settings, command, progress=progress)
     except (EtcdError, Failure) as error:
-        click.echo(f"Error: {error}", err=True)
+        echo(f"Error: {error}", err=True)

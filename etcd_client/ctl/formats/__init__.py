@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from etcd_client.admin.gateway import Message
 from etcd_client.ctl.commandline import Failure
+from etcd_client.display import printable, streams
 
 # The format is the name of its module.
 FORMATS = {
@@ -58,15 +59,14 @@ def show(form: Form, method: str, message: Message, **facts: Any) -> None:
         found: str | bytes = module.text(Response(method, message, facts), form.hexadecimal)
     except Unsupported:
         raise Unsupported(form.write_out) from None
-    write(found)
+    # The bytes of protobuf have no lines.
+    write(printable(found) + "\n" if isinstance(found, bytes) and sys.stdout.isatty() else found)
 
 
 def write(text: str | bytes) -> None:
-    """Print text as it is: `\\udcXX` is the byte XX. Raises Failure if the output has no space."""
-    content = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+    """Print text, escaped only on a terminal: `\\udcXX` is the byte XX. Raises Failure without space."""
     try:
-        sys.stdout.buffer.write(content)
-        sys.stdout.buffer.flush()
+        streams.write(text)
     except BrokenPipeError:
         raise  # the reader has ended, as in `get --prefix / | head`; click ends the program silently
     except OSError as error:

@@ -8,6 +8,7 @@ from typing import TypeAlias
 from etcd_client.admin.gateway import Message, decode
 from etcd_client.ctl.formats import Response, Unsupported
 from etcd_client.ctl.formats.go import quoted
+from etcd_client.display.streams import text_of
 
 Number: TypeAlias = Callable[[int], str]
 """How an ID is written: in decimal, or in hexadecimal with `--hex`."""
@@ -22,7 +23,7 @@ def text(response: Response, hexadecimal: bool) -> str:
     found = _LINES.get(response.method, _nothing)(response.message, member, lease)
     if "header" in response.message:
         found = [*_header(response.message, member), *found]
-    return "".join(f"{line}\n" for line in found)
+    return text_of(found)
 
 
 def _header(message: Message, member: Number) -> Iterator[str]:

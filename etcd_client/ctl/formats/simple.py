@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 from etcd_client.admin.gateway import Message
 from etcd_client.ctl.formats import Response, Unsupported, as_text
+from etcd_client.display.streams import text_of
 from etcd_client.types import prefix_range_end
 
 Lines: TypeAlias = Iterable[str]
@@ -22,7 +23,7 @@ def text(response: Response, hexadecimal: bool) -> str:
         lines: Lines = _WITH_KEYS[response.method](response.message, hexadecimal, response.facts)
     else:
         lines = found(response.message, response.facts)
-    return "".join(f"{line}\n" for line in lines)
+    return text_of(lines)
 
 
 def key_value(kv: Message, hexadecimal: bool, facts: dict[str, Any]) -> Lines:

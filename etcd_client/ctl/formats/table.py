@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from etcd_client.admin.gateway import Message
 from etcd_client.ctl.formats import Response, Unsupported
 from etcd_client.ctl.formats.go import size
+from etcd_client.display import printable as printable
+from etcd_client.display.columns import padded, widths
 
 
 class Columns(NamedTuple):
@@ -30,32 +32,27 @@ def rows_of(method: str, message: Message) -> Iterable[Sequence[str]]:
 
 def drawn(titles: Sequence[str], rows: Sequence[Sequence[str]], *, align: str = ">") -> str:
     """Titles in the middle of their column, cells at its right as in etcdctl 3.7, or "<" at its left."""
-    widths = [max(map(len, column)) + 2 for column in zip(titles, *rows, strict=True)]
+    return "".join(drawn_lines(titles, rows, align=align))
+
+
+def drawn_lines(titles: Sequence[str], rows: Sequence[Sequence[str]], *, align: str) -> Iterator[str]:
+    """The lines of `drawn`, with their line feeds. Titles and cells are escaped."""
+    head = [printable(title.upper()) for title in titles]
+    body = [[printable(cell) for cell in row] for row in rows]
+    sizes = widths([head, *body])
 
     def rule(left: str, middle: str, right: str) -> str:
-        return left + middle.join("─" * width for width in widths) + right
+        return left + middle.join("─" * (size + 2) for size in sizes) + right + "\n"
 
-    def line(cells: Iterable[str]) -> str:
-        return f"│{'│'.join(cells)}│"
+    def line(cells: Sequence[str], side: str) -> str:
+        return f"│ {' │ '.join(padded(*each, side) for each in zip(cells, sizes, strict=True))} │\n"
 
-    head = line(
-        " " * ((width - len(title)) // 2) + title.upper() + " " * ((width - len(title) + 1) // 2)
-        for title, width in zip(titles, widths, strict=True)
-    )
-    body = [
-        line(f" {cell:{align}{width - 2}} " for cell, width in zip(row, widths, strict=True)) for row in rows
-    ]
-    parts = [rule("┌", "┬", "┐"), head, *([rule("├", "┼", "┤")] if rows else []), *body, rule("└", "┴", "┘")]
-    return "".join(f"{part}\n" for part in parts)
-
-
-def printable(value: bytes) -> str:
-    """Bytes in a cell: UTF-8 where they are, \\xNN where not, control characters escaped."""
-    text = value.decode("utf-8", "backslashreplace")
-    return "".join(
-        character if character.isprintable() else character.encode("unicode_escape").decode("ascii")
-        for character in text
-    )
+    yield rule("┌", "┬", "┐")
+    yield line(head, "^")
+    if body:
+        yield rule("├", "┼", "┤")
+    yield from (line(row, align) for row in body)
+    yield rule("└", "┴", "┘")
 
 
 def _bool(value: bool) -> str:

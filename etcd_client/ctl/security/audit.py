@@ -9,8 +9,10 @@ from typing import Any, TextIO
 
 import click
 
+from etcd_client.ctl.formats import write
 from etcd_client.ctl.moments import Moment
 from etcd_client.ctl.output import write_table
+from etcd_client.display.streams import echo
 
 Author = tuple[datetime, str]
 """When a revision was made, and the user, or the name in the certificate."""
@@ -55,7 +57,7 @@ def audit(
     ]
     if write_out == "json":
         for line, _ in found:
-            click.echo(line)
+            write(f"{line}\n")
     else:
         write_table(TITLES, [_row(record) for _, record in found])
 
@@ -83,7 +85,7 @@ def _records(lines: Iterable[str]) -> Iterator[tuple[str, dict[str, Any]]]:
         else:
             yield line.rstrip("\n"), record
     if others:
-        click.echo(f"etcd-pyctl: {others} lines are no records of requests", err=True)
+        echo(f"etcd-pyctl: {others} lines are no records of requests", err=True)
 
 
 def _time(record: dict[str, Any]) -> datetime:
@@ -109,12 +111,8 @@ def _row(record: dict[str, Any]) -> tuple[str, ...]:
     subject = [str(record[name]) for name in ("name", "id", "urls") if name in record]
     fields = [record.get(name, "") for name in ("address", "rpc")]
     last = [str(record.get(name, "")) for name in ("revision", "error")]
-    return (record["time"], _user(record), *map(str, fields), _printable(", ".join([*subject, *keys])), *last)
+    return (record["time"], _user(record), *map(str, fields), ", ".join([*subject, *keys]), *last)
 
 
 def _end(end: str) -> str:
     return "the last key" if end == "\0" else end
-
-
-def _printable(text: str) -> str:
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)

@@ -12,8 +12,10 @@ import click
 from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import Span, grants
 from etcd_client.ctl.commandline import ARGUMENTS, FAILED, Failure
+from etcd_client.ctl.formats import write
 from etcd_client.ctl.output import show_answer, write_json
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.types import prefix_range_end, to_bytes
 
 
@@ -42,7 +44,7 @@ def enable(settings: Settings) -> None:
     """
     with settings.users() as users:
         users.enable()
-    click.echo("Authentication Enabled")
+    echo("Authentication Enabled")
 
 
 @auth.command()
@@ -56,7 +58,7 @@ def disable(settings: Settings) -> None:
     """
     with settings.client() as client:
         call(client, "AuthDisable")
-    click.echo("Authentication Disabled")
+    echo("Authentication Disabled")
 
 
 @auth.command()
@@ -90,22 +92,20 @@ def can(settings: Settings, *, name: str, verb: str, key: str, prefix: bool) -> 
     with settings.users() as users:
         roles = {role: users.permissions_of(role) for role in users.roles_of(name)}
         if users.is_off():
-            click.echo("authentication is off: at present everyone can read and write every key", err=True)
+            echo("authentication is off: at present everyone can read and write every key", err=True)
     found = grants(roles, verb, span)
     used = [{"role": role, "permission": str(permission)} for role, permission in found.used]
     if settings.write_out == "json":
         write_json({"can": found.gap is None, "by": used})
     elif found.gap is None:
         reasons = " and ".join(f"role {each['role']} grants {each['permission']}" for each in used)
-        click.echo(f"yes: {reasons}")
+        echo(f"yes: {reasons}")
     elif not roles:
-        click.echo(f"no: user {name} has no role")
+        echo(f"no: user {name} has no role")
     elif used:
-        click.echo(f"no: nothing grants {verb} on {Span(found.gap)}; {used[-1]['permission']} ends before it")
+        echo(f"no: nothing grants {verb} on {Span(found.gap)}; {used[-1]['permission']} ends before it")
     else:
-        click.echo(
-            f"no: none of the roles of user {name} grants {verb} on {Span(found.gap)}: {', '.join(roles)}"
-        )
+        echo(f"no: none of the roles of user {name} grants {verb} on {Span(found.gap)}: {', '.join(roles)}")
     if found.gap is not None:
         raise SystemExit(FAILED)
 
@@ -129,7 +129,7 @@ def export(settings: Settings) -> None:
     if settings.write_out == "json":
         write_json(document)
     else:
-        click.echo(tomli_w.dumps(document), nl=False)
+        write(tomli_w.dumps(document))
 
 
 @auth.command()
@@ -154,9 +154,9 @@ def apply(settings: Settings, *, file: Path, yes: bool, dry_run: bool) -> None:
     with settings.users() as users:
         changes = plan(present(users), wanted)
         for change in changes:
-            click.echo(change.text)
+            echo(change.text)
         if not changes:
-            click.echo("users and roles are as in the file")
+            echo("users and roles are as in the file")
         if dry_run or not changes:
             return
         if not yes:
@@ -166,4 +166,4 @@ def apply(settings: Settings, *, file: Path, yes: bool, dry_run: bool) -> None:
                 )
             click.confirm(f"Make these {len(changes)} changes?", abort=True)
         carry_out(users, changes, passwords(changes, file.parent))
-        click.echo(f"{len(changes)} changes made")
+        echo(f"{len(changes)} changes made")

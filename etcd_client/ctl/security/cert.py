@@ -17,6 +17,7 @@ import click
 
 from etcd_client.certificates import AUTHORITY_DAYS, ISSUED_DAYS
 from etcd_client.ctl.output import write_json, write_table
+from etcd_client.display.streams import echo
 
 if TYPE_CHECKING:
     from etcd_client.certificates.cluster import Member
@@ -84,7 +85,7 @@ def in_folder(function: Callable[..., Iterable[Written]]) -> Callable[..., None]
         from etcd_client.certificates.folder import Folder
 
         for written in function(Folder(directory, _now()), **options):
-            click.echo(f"{written.path}: {written.what}")
+            echo(f"{written.path}: {written.what}")
 
     return command
 
@@ -251,10 +252,10 @@ def show(*, files: tuple[Path, ...], cacert: Path | None, form: str) -> None:
     else:
         for path, each in found:
             for title, cell in zip(TITLES, _row(path, each), strict=True):
-                click.echo(f"{title.capitalize():<10} {cell}".rstrip())
-            click.echo(f"{'Serial':<10} {each.serial_number}")
+                echo(f"{title.capitalize():<10} {cell}".rstrip())
+            echo(f"{'Serial':<10} {each.serial_number}")
             if (path, each) != found[-1]:
-                click.echo()
+                echo()
 
 
 @cert.command()
@@ -296,14 +297,14 @@ def cluster(
     parsed = plan.members_from(members)
     folder = Folder(directory, _now())
     for written in _files_of(folder, parsed, days, force=force):
-        click.echo(f"{written.path}: {written.what}", err=True)
+        echo(f"{written.path}: {written.what}", err=True)
     for member in parsed:
-        lines = "\n".join(plan.lines(plan.settings(member, parsed, installed), form)) + "\n"
-        replace_file(directory / member.name / _SETTINGS_FILES[form], lines.encode())
-        click.echo(f"# {member.name}: copy {directory / member.name}/ to {installed}/, and set:\n{lines}")
+        lines = [*plan.lines(plan.settings(member, parsed, installed), form), ""]
+        replace_file(directory / member.name / _SETTINGS_FILES[form], "\n".join(lines).encode())
+        echo(f"# {member.name}: copy {directory / member.name}/ to {installed}/, and set:", *lines)
     endpoints = ",".join(member.url(plan.CLIENT_PORT) for member in parsed)
     shown = " ".join(f"--{flag} {directory / name}" for flag, name in _CLIENT_FILES)
-    click.echo(f"# To test it: etcd-pyctl --endpoints {endpoints} {shown} status")
+    echo(f"# To test it: etcd-pyctl --endpoints {endpoints} {shown} status")
 
 
 def _files_of(folder: Folder, members: Iterable[Member], days: int, *, force: bool) -> Iterable[Written]:

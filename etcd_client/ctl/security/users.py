@@ -12,6 +12,8 @@ from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.formats import show, write
 from etcd_client.ctl.output import show_answer
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display import printable
+from etcd_client.display.streams import text_of
 
 _INTERACTIVE = click.option(
     "--interactive/--no-interactive", default=True,
@@ -89,7 +91,7 @@ def get(settings: Settings, *, name: str, detail: bool) -> None:
         if not detail:
             show(settings, "UserGet", found, user=name)
             return
-        write(f"User: {name}\n")
+        write(text_of([f"User: {name}"]))
         for role in found["roles"]:
             write("\n")
             show(settings, "RoleGet", call(client, "RoleGet", {"role": role}), role=role)
@@ -153,7 +155,9 @@ def revoke_role(settings: Settings, *, name: str, role: str) -> None:
 def ask_password(name: str) -> str:
     """Asks twice on the terminal."""
     again = f"Type password of {name} again for confirmation"
-    answer: str = click.prompt(f"Password of {name}", hide_input=True, confirmation_prompt=again, err=True)
+    answer: str = click.prompt(
+        f"Password of {printable(name)}", hide_input=True, confirmation_prompt=again, err=True
+    )
     return answer
 
 

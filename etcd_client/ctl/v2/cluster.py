@@ -24,6 +24,7 @@ from etcd_client.connection.pages import Page
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.settings import Settings, with_settings
 from etcd_client.ctl.v2.session import REFUSED, UNHEALTHY, Session, end_with, expected, reason_of
+from etcd_client.display.streams import echo, write_lines
 from etcd_client.errors import EtcdError
 
 MEMBERS = "/v2/members"
@@ -62,20 +63,20 @@ def _health(client: Client, forever: bool) -> None:
     try:
         members = _members(pages.fetch("GET", MEMBERS))
     except EtcdError as error:
-        click.echo("cluster may be unhealthy: failed to list members")
+        write_lines("cluster may be unhealthy: failed to list members")
         raise Failure(f" {error}", REFUSED) from None
     while True:
         healthy = [_is_healthy(client, member) for member in members]
-        click.echo(
+        write_lines(
             f"cluster is {'healthy' if all(healthy) else 'degraded' if any(healthy) else 'unavailable'}"
         )
         if not any(healthy) and (diagnosis := pages.session.diagnosis(pages.session.preferred())):
-            click.echo(diagnosis, err=True)
+            echo(diagnosis, err=True)
         if not forever:
             if not all(healthy):
                 sys.exit(UNHEALTHY)
             return
-        click.echo("\nnext check after 10 second...\n")
+        write_lines("", "next check after 10 second...", "")
         threading.Event().wait(_PAUSE_S)
 
 
@@ -83,22 +84,22 @@ def _is_healthy(client: Client, member: dict[str, Any]) -> bool:
     """Whether a member says that it is healthy, at its first URL that answers. Prints what it found."""
     name, urls = member["id"], member["clientURLs"]
     if not urls:
-        click.echo(f"member {name} is unreachable: no available published client urls")
+        write_lines(f"member {name} is unreachable: no available published client urls")
         return False
     for url in urls:
         try:
             said = client.pages().fetch("GET", "/health", endpoint=url).document()
         except EtcdError as error:
-            click.echo(f"failed to check the health of member {name} on {url}: {error.text}")
+            write_lines(f"failed to check the health of member {name} on {url}: {error.text}")
             continue
         if not isinstance(said, dict):
-            click.echo(f"failed to check the health of member {name} on {url}: expected JSON")
+            write_lines(f"failed to check the health of member {name} on {url}: expected JSON")
             continue
         healthy = said.get("health") in ("true", True)
         word = "healthy" if healthy else "unhealthy"
-        click.echo(f"member {name} is {word}: got {word} result from {url}")
+        write_lines(f"member {name} is {word}: got {word} result from {url}")
         return healthy
-    click.echo(f"member {name} is unreachable: [{' '.join(urls)}] are all unreachable")
+    write_lines(f"member {name} is unreachable: [{' '.join(urls)}] are all unreachable")
     return False
 
 
@@ -122,10 +123,10 @@ def list_(session: Session) -> None:
     for each in found:
         peers = ",".join(each["peerURLs"])
         if not each["name"]:
-            click.echo(f"{each['id']}[unstarted]: peerURLs={peers}")
+            write_lines(f"{each['id']}[unstarted]: peerURLs={peers}")
             continue
         clients, is_leader = ",".join(each["clientURLs"]), str(each["id"] == leads).lower()
-        click.echo(
+        write_lines(
             f"{each['id']}: name={each['name']} peerURLs={peers} clientURLs={clients} isLeader={is_leader}"
         )
 
@@ -137,13 +138,15 @@ def list_(session: Session) -> None:
 def add(session: Session, name: str, peer_url: str) -> None:
     """Add a member: its NAME and PEER_URL. Prints the variables for its first start."""
     added = expected(session.fetch("POST", MEMBERS, {"peerURLs": [peer_url]}), 201).document()["id"]
-    click.echo(f"Added member named {name} with ID {added} to cluster\n")
+    write_lines(f"Added member named {name} with ID {added} to cluster", "")
     cluster = ",".join(
         f"{name if each['id'] == added else each['name']}={url}"
         for each in _members(expected(session.fetch("GET", MEMBERS), 200))
         for url in each["peerURLs"]
     )
-    click.echo(f'ETCD_NAME="{name}"\nETCD_INITIAL_CLUSTER="{cluster}"\nETCD_INITIAL_CLUSTER_STATE="existing"')
+    write_lines(
+        f'ETCD_NAME="{name}"', f'ETCD_INITIAL_CLUSTER="{cluster}"', 'ETCD_INITIAL_CLUSTER_STATE="existing"'
+    )
 
 
 @member.command()
@@ -154,11 +157,11 @@ def remove(session: Session, member_id: str) -> None:
     known = _members(expected(session.fetch("GET", MEMBERS), 200))
     for each in known:
         if each["name"] == member_id:
-            click.echo(f"{member_id} is the name of a member: expected its ID, {each['id']}", err=True)
+            echo(f"{member_id} is the name of a member: expected its ID, {each['id']}", err=True)
     if all(each["id"] != member_id for each in known):
         end_with(f"Couldn't find a member in the cluster with an ID of {member_id}.")
     expected(session.fetch("DELETE", f"{MEMBERS}/{member_id}"), 204, 410)
-    click.echo(f"Removed member {member_id} from cluster")
+    write_lines(f"Removed member {member_id} from cluster")
 
 
 @member.command()
@@ -168,7 +171,7 @@ def remove(session: Session, member_id: str) -> None:
 def update(session: Session, member_id: str, peer_urls: str) -> None:
     """Change the PEER_URLS of a member, comma-separated."""
     expected(session.fetch("PUT", f"{MEMBERS}/{member_id}", {"peerURLs": peer_urls.split(",")}), 204)
-    click.echo(f"Updated member with ID {member_id} in cluster")
+    write_lines(f"Updated member with ID {member_id} in cluster")
 
 
 def _members(page: Page) -> list[dict[str, Any]]:
@@ -227,10 +230,10 @@ def import_(session: Session, snap: str, hidden: tuple[str, ...], clients: int) 
         raise Failure(f"cannot read snapshot file {snap}: {error.strerror}") from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise Failure(f"{snap}: expected the store of etcd 0.4 as JSON") from None
-    click.echo(f"starting to import snapshot {snap} with {clients} clients")
+    write_lines(f"starting to import snapshot {snap} with {clients} clients")
     for key, value, ttl_s in files:
         session.ask("PUT", key, value=value, ttl=max(ttl_s, _SHORTEST_TTL_S) if ttl_s else None)
-    click.echo(f"finished importing {len(files)} keys")
+    write_lines(f"finished importing {len(files)} keys")
 
 
 def _files(root: dict[str, Any], top: str) -> Iterator[tuple[str, str, int]]:

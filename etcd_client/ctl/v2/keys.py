@@ -20,6 +20,7 @@ from etcd_client.ctl.settings import Duration, Settings
 from etcd_client.ctl.v2.cluster import backup, cluster_health, import_, member
 from etcd_client.ctl.v2.session import Session
 from etcd_client.ctl.v2.users import auth, role, user
+from etcd_client.display.streams import echo, write_lines
 from etcd_client.v2.keys import Event
 
 
@@ -158,7 +159,7 @@ def get(session: Session, key: str, sort: bool, quorum: bool) -> None:
     """Print the value of KEY."""
     event = session.ask("GET", key, quorum=quorum)
     if event.node.is_directory:
-        click.echo(f"{event.node.key}: is a directory", err=True)
+        echo(f"{event.node.key}: is a directory", err=True)
         sys.exit(FAILED)
     session.show(event)
 
@@ -179,9 +180,9 @@ def ls(
         session.show(event)
         return
     if not event.node.is_directory:
-        click.echo(event.node.key)
+        write_lines(event.node.key)
     for node in list(event.node.walk())[1:]:
-        click.echo(node.key + ("/" if node.is_directory and marks_directories else ""))
+        write_lines(node.key + ("/" if node.is_directory and marks_directories else ""))
 
 
 @commands.command()
@@ -232,7 +233,7 @@ def watch(session: Session, key: str, forever: bool, after_index: int, recursive
     while True:
         event = _next(session, key, after_index=after_index, recursive=recursive)
         if recursive:
-            click.echo(f"[{event.action}] {event.node.key}")
+            write_lines(f"[{event.action}] {event.node.key}")
         session.show(event)
         if not forever:
             return
@@ -257,7 +258,7 @@ def exec_watch(
         node = event.node
         after_index = node.modified_index
         if node.is_directory:
-            click.echo(f"Ignored dir {node.key} change", err=True)
+            echo(f"Ignored dir {node.key} change", err=True)
             continue
         variables = {"ACTION": event.action, "KEY": node.key, "VALUE": node.value}
         variables["MODIFIED_INDEX"] = str(after_index)
@@ -275,4 +276,4 @@ def discovery() -> None:
 @click.pass_obj
 def new(session: Session, size: int) -> None:
     """Create a token and print its URL, for --discovery. It is removed after a day without use."""
-    click.echo(new_url(session.client, size))
+    write_lines(new_url(session.client, size))

@@ -6,11 +6,10 @@ import json
 import sys
 from typing import Any, NoReturn
 
-import click
-
 from etcd_client.client import Client
 from etcd_client.connection.pages import Page
 from etcd_client.ctl.commandline import FAILED, Failure
+from etcd_client.display.streams import echo, write, write_lines
 from etcd_client.errors import EtcdError
 from etcd_client.v2.keys import Event, Node, Refused
 
@@ -48,13 +47,13 @@ class Session:
                 "node": _fields(event.node),
                 "prevNode": _fields(event.previous),
             }
-            click.echo(json.dumps(fields, ensure_ascii=False, separators=(",", ":")))
+            write(json.dumps(fields, ensure_ascii=False, separators=(",", ":")) + "\n")
         elif self.output == "extended":
             _show_extended(event)
         elif event.action == "delete":
-            click.echo(f"PrevNode.Value: {event.previous.value if event.previous else ''}")
+            write_lines(f"PrevNode.Value: {event.previous.value if event.previous else ''}")
         else:
-            click.echo(event.node.value)
+            write_lines(event.node.value)
 
 
 def unreachable(error: EtcdError) -> Failure:
@@ -78,7 +77,7 @@ def reason_of(page: Page) -> str:
 
 def end_with(text: str) -> NoReturn:
     """End as etcdctl does here: the text alone, and status 1."""
-    click.echo(text, err=True)
+    echo(text, err=True)
     sys.exit(FAILED)
 
 
@@ -100,9 +99,11 @@ def _fields(node: Node | None) -> dict[str, object] | None:
 
 def _show_extended(event: Event) -> None:
     node = event.node
-    click.echo(f"Key: {node.key}\nCreated-Index: {node.created_index}\nModified-Index: {node.modified_index}")
+    write_lines(
+        f"Key: {node.key}", f"Created-Index: {node.created_index}", f"Modified-Index: {node.modified_index}"
+    )
     if event.previous is not None:
-        click.echo(f"PrevNode.Value: {event.previous.value}")
-    click.echo(f"TTL: {node.ttl_s}\nIndex: {event.index}")
+        write_lines(f"PrevNode.Value: {event.previous.value}")
+    write_lines(f"TTL: {node.ttl_s}", f"Index: {event.index}")
     if event.action != "delete":
-        click.echo(f"\n{node.value}")
+        write_lines("", node.value)

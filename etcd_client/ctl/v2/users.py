@@ -13,6 +13,7 @@ import click
 
 from etcd_client.ctl.security.users import ask_password
 from etcd_client.ctl.v2.session import Session, end_with, expected
+from etcd_client.display.streams import write_lines
 
 _NAME = click.argument("name")
 
@@ -32,14 +33,14 @@ def _group(kind: str) -> click.Group:
     @click.pass_obj
     def list_(session: Session) -> None:
         for each in _ask(session, "GET", kind)[f"{kind}s"] or ():
-            click.echo(each[kind])
+            write_lines(each[kind])
 
     @group.command(help=f"Remove a {kind}.")
     @_NAME
     @click.pass_obj
     def remove(session: Session, name: str) -> None:
         _ask(session, "DELETE", kind, name)
-        click.echo(f"{kind.capitalize()} {name} removed")
+        write_lines(f"{kind.capitalize()} {name} removed")
 
     return group
 
@@ -54,7 +55,7 @@ def add_user(session: Session, name: str) -> None:
     """Add a user: NAME[:PASSWORD]. A missing password is asked for."""
     name, colon, password = name.partition(":")
     _ask(session, "PUT", "user", name, password=password if colon else ask_password(name))
-    click.echo(f"User {name} created")
+    write_lines(f"User {name} created")
 
 
 @user.command("get")
@@ -65,7 +66,7 @@ def get_user(session: Session, name: str) -> None:
     roles = _ask(session, "GET", "user", name).get("roles") or ()
     # etcdctl prints an empty name for each role before the names.
     names = [""] * len(roles) + [each["role"] for each in roles]
-    click.echo(f"User: {name}\nRoles: {' '.join(names)}")
+    write_lines(f"User: {name}", f"Roles: {' '.join(names)}")
 
 
 @user.command()
@@ -74,7 +75,7 @@ def get_user(session: Session, name: str) -> None:
 def passwd(session: Session, name: str) -> None:
     """Ask for a new password of a user."""
     _ask(session, "PUT", "user", name, password=ask_password(name))
-    click.echo("Password updated")
+    write_lines("Password updated")
 
 
 @role.command("add")
@@ -85,7 +86,7 @@ def add_role(session: Session, name: str) -> None:
     if session.fetch("GET", f"/v2/auth/roles/{quote(name, safe='')}").status == 200:
         end_with(f"Role {name} already exists")
     _ask(session, "PUT", "role", name)
-    click.echo(f"Role {name} created")
+    write_lines(f"Role {name} created")
 
 
 @role.command("get")
@@ -94,9 +95,9 @@ def add_role(session: Session, name: str) -> None:
 def get_role(session: Session, name: str) -> None:
     """Print the permissions of a role."""
     patterns = _ask(session, "GET", "role", name)["permissions"]["kv"]
-    click.echo(f"Role: {name}")
+    write_lines(f"Role: {name}")
     for access in ("read", "write"):
-        click.echo(f"KV {access.capitalize()}:" + "".join(f"\n\t{each}" for each in patterns[access] or ()))
+        write_lines(f"KV {access.capitalize()}:", *(f"\t{each}" for each in patterns[access] or ()))
 
 
 def _change_user(verb: str) -> Callable[..., None]:
@@ -107,7 +108,7 @@ def _change_user(verb: str) -> Callable[..., None]:
         if not roles:
             end_with("No roles specified; please use `--roles`")
         _ask(session, "PUT", "user", name, **{verb: list(roles)})
-        click.echo(f"User {name} updated")
+        write_lines(f"User {name} updated")
 
     return change
 
@@ -129,7 +130,7 @@ def _change_role(verb: str) -> Callable[..., None]:
         _ask(session, "GET", "role", name)  # A PUT would create a missing role.
         patterns = {"read": [] if write else [path], "write": [] if read else [path]}
         _ask(session, "PUT", "role", name, **{verb: {"kv": patterns}})
-        click.echo(f"Role {name} updated")
+        write_lines(f"Role {name} updated")
 
     return change
 
@@ -149,7 +150,7 @@ def auth() -> None:
 def enable(session: Session) -> None:
     """Check the permissions of all requests. The user root must exist."""
     expected(session.fetch("PUT", "/v2/auth/enable"), 200)
-    click.echo("Authentication Enabled")
+    write_lines("Authentication Enabled")
 
 
 @auth.command()
@@ -157,4 +158,4 @@ def enable(session: Session) -> None:
 def disable(session: Session) -> None:
     """Permit everything to everybody."""
     expected(session.fetch("DELETE", "/v2/auth/enable"), 200)
-    click.echo("Authentication Disabled")
+    write_lines("Authentication Disabled")

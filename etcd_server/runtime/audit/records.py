@@ -6,7 +6,6 @@ request. Pure functions.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -16,6 +15,7 @@ from etcd_server.api.errors import EtcdError
 from etcd_server.api.keys import prefix_end
 from etcd_server.api.proto import election_pb2, lock_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
+from etcd_server.runtime.logs import json_line
 from etcd_server.services.turn.caller import Caller
 
 MAX_KEYS = 100
@@ -97,7 +97,7 @@ def line(record: Record) -> str:
         document["error"] = record.outcome.text
     elif revision := revision_of(record.outcome):
         document["revision"] = revision
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    return json_line(document)
 
 
 def revision_of(response: bytes) -> int:
