@@ -24,7 +24,7 @@ from etcd_agent.cli.support import (
     selected,
     store_of,
 )
-from etcd_agent.cli.terminal import json_option, progress
+from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import answer_of, applier_of
@@ -109,7 +109,7 @@ def accept_cluster(load_config: LoadConfig) -> None:
             except AgentError as error:
                 outcome = error
             answer = answer_of(outcome)
-            click.echo(f"{resource.name}: {answer.get('message') or answer.get('error')}")
+            echo(f"{resource.name}: {answer.get('message') or answer.get('error')}")
             status = status or int(answer["exit_status"])
     sys.exit(status)
 
@@ -122,9 +122,9 @@ def _order(config: AgentConfig, path: str, arguments: dict[str, str], limit_s: f
 def _end(answer: Mapping[str, Any]) -> None:
     """Print the answer to an order and exit with its status."""
     if "error" in answer:
-        click.echo(f"etcd-py-agent: {answer['error']}", err=True)
+        echo(f"etcd-py-agent: {answer['error']}", err=True)
     else:
-        click.echo(answer["message"])
+        echo(answer["message"])
     sys.exit(int(answer["exit_status"]))
 
 
@@ -162,11 +162,11 @@ def history(load_config: LoadConfig, name: str, as_json: bool) -> None:
         error = f": {line['error']}" if line["error"] else ""
         revisions = " -> ".join(map(str, line["revisions"]))
         took = f"{revisions} in {line['duration_s']} s"
-        click.echo(f"{_time(line['time'])} {line['result']:12s} {took}, {keys}{error}")
-    click.echo(f"in force: revision {current.revision}")
+        echo(f"{_time(line['time'])} {line['result']:12s} {took}, {keys}{error}")
+    echo(f"in force: revision {current.revision}")
     for each in generations:
         when = _time(each.applied_at) if each.applied_at else "before the first apply"
-        click.echo(f"generation {each.number}: revision {each.content.revision}, {when}")
+        echo(f"generation {each.number}: revision {each.content.revision}, {when}")
 
 
 def _time(seconds: float) -> str:

@@ -17,7 +17,7 @@ import click
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.render import owner_ids
 from etcd_agent.cli.support import LoadConfig
-from etcd_agent.cli.terminal import counted, progress
+from etcd_agent.cli.terminal import counted, echo, progress
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError
@@ -42,10 +42,10 @@ def check_config(load_config: LoadConfig) -> None:
     with progress("checking templates and programs"):
         found = list(problems(config, applier_of(config)))
     for problem in found:
-        click.echo(problem, err=True)
+        echo(problem, err=True)
     if found:
         sys.exit(1)
-    click.echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error")
+    echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error")
 
 
 def problems(config: AgentConfig, applier: ResourceApplier) -> Iterator[str]:

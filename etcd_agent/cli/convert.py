@@ -11,6 +11,7 @@ import click
 from etcd_agent.config.resource_file import load_resource
 from etcd_agent.convert import confd, consul_template
 from etcd_agent.errors import ConfigError, FilesError, RenderError, printable
+from etcd_client.display.streams import echo
 
 
 @click.command()
@@ -36,10 +37,10 @@ def convert(program: str, source: str, output: str, force: bool) -> None:
     resources = [os.path.join(output, name) for name in conversion.files if name.startswith("conf.d/")]
     problems = [*conversion.problems, *_load_errors(resources)]
     for path in files:
-        click.echo(path)
+        echo(path)
     for line in (*(f"note: {note}" for note in conversion.notes), *problems):
-        click.echo(printable(line), err=True)
-    click.echo(f"Resources converted: {len(resources)}. Places to finish by hand: {len(problems)}.")
+        echo(printable(line), err=True)
+    echo(f"Resources converted: {len(resources)}. Places to finish by hand: {len(problems)}.")
     sys.exit(RenderError.exit_status if problems else 0)
 
 

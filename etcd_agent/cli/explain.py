@@ -26,6 +26,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client import EtcdError, PermissionDenied
+from etcd_client.display.streams import styled
 
 _MOST_FILES = 5
 _VERBS = {True: ("reads it", "green"), False: ("ignores it", None), None: ("unknown", "yellow")}
@@ -176,13 +177,13 @@ def _lines(config: AgentConfig, found: Explanation) -> Iterator[str]:
     stored = "this agent's user may not read it" if found.stored is None else "not in the store"
     if found.stored:
         stored = f"{counted(found.stored, 'key')} in the store, changed at revision {found.revision}"
-    yield f"{click.style(printable(found.key), bold=True)}: {stored}"
+    yield styled(printable(found.key), bold=True) + f": {stored}"
     yield ""
     if not found.resources:
-        yield click.style(unread(config, found.key), fg="yellow")
+        yield styled(unread(config, found.key), fg="yellow")
     for resource in found.resources:
         follows = ", ".join(top or "/" for top in resource.follows)
-        yield f"resource {click.style(resource.name, bold=True)} follows {follows} ({resource.source})"
+        yield "resource " + styled(resource.name, bold=True) + f" follows {follows} ({resource.source})"
         if resource.trigger:
             yield f"  it is applied only when {resource.trigger} is put"
         for template in resource.templates:
@@ -190,7 +191,7 @@ def _lines(config: AgentConfig, found: Explanation) -> Iterator[str]:
             if len(template.files) > _MOST_FILES:
                 files += f" and {len(template.files) - _MOST_FILES} more"
             verb, colour = _VERBS[template.reads]
-            yield f"  {click.style(verb.ljust(10), fg=colour)}  {template.src} -> {printable(files)}"
+            yield "  " + styled(verb.ljust(10), fg=colour) + f"  {template.src} -> {printable(files)}"
             if template.error:
                 yield f"  {'':10}  it fails now: {template.error}"
     yield ""
@@ -227,5 +228,8 @@ def explain(load_config: LoadConfig, key: str, as_json: bool) -> None:
         raise ConfigError(f"expected an absolute key, not {key!r}")
     with store_of(config) as store, progress("reading from the store"):
         found = _explanation(config, store, key.rstrip("/"))
-    echo(json.dumps(asdict(found), indent=1) if as_json else "\n".join(_lines(config, found)))
+    if as_json:
+        click.echo(json.dumps(asdict(found), indent=1))
+    else:
+        echo(*_lines(config, found))
     sys.exit(0 if found.resources or found.hosts else CHANGES)

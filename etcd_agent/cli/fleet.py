@@ -32,6 +32,8 @@ from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, KeyValue
+from etcd_client.display.columns import padded, widths
+from etcd_client.display.streams import Styled, joined, styled
 
 _REDRAW_S = 1.0
 _COLOURS = {
@@ -134,21 +136,21 @@ def _note(report: Mapping[str, Any]) -> str:
 def table(cells: Sequence[Sequence[str]]) -> Iterator[str]:
     """Aligned columns; the last one runs on. Control characters in the reports of hosts are escaped."""
     cells = [[printable(text) for text in row] for row in cells]
-    widths = [max(len(row[column]) for row in cells) for column in range(len(cells[0]) - 1)]
+    sizes = widths(row[:-1] for row in cells)
     for number, row in enumerate(cells):
-        padded = [text.ljust(width) for text, width in zip(row, widths, strict=False)]
+        first = [padded(text, size) for text, size in zip(row, sizes, strict=False)]
         if number == 0:
-            yield click.style("  ".join([*padded, row[-1]]).rstrip(), bold=True)
+            yield styled("  ".join([*first, row[-1]]).rstrip(), bold=True)
         else:
-            yield "  ".join([*map(_coloured, padded), row[-1]]).rstrip()
+            yield Styled(joined("  ", [*map(_coloured, first), row[-1]]).rstrip())
 
 
 def _coloured(text: str) -> str:
     word = text.strip()
     if word == "no":
-        return click.style(text, fg="red")
+        return styled(text, fg="red")
     if word in State.__members__:
-        return click.style(text, fg=_COLOURS.get(State(word), "yellow"))
+        return styled(text, fg=_COLOURS.get(State(word), "yellow"))
     return text
 
 
@@ -195,11 +197,11 @@ def group_lines(view: GroupView, now: float) -> Iterator[str]:
     """``rollout status`` for a person."""
     yield f"group    {view.group}: {summary(view.hosts)}"
     if view.halt is None:
-        yield "state    " + click.style("running", fg="green")
+        yield "state    " + styled("running", fg="green")
     else:
         error = f": {view.halt.error}" if view.halt.by == rules.By.AGENT and view.halt.error else ""
         since = f", {age(now - view.halt.at)} ago" if view.halt.at else ""
-        yield "state    " + click.style("HALTED", fg="red") + f": {view.halt.reason}{since}{error}"
+        yield "state    " + styled("HALTED", fg="red") + f": {view.halt.reason}{since}{error}"
     for index, slot in view.slots.items():
         yield (
             f"slot {index:<3} {slot.host}: {slot.resource} to revision {slot.revision}, "
@@ -273,12 +275,12 @@ def _show(hosts: Sequence[Host], prefix: str, as_json: bool, *, compact: bool = 
     """Print the fleet; the exit status."""
     if as_json:
         document = fleet_document(hosts)
-        echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
+        click.echo(json.dumps(document, separators=(",", ":")) if compact else json.dumps(document, indent=1))
     elif hosts:
         for line in (*table(list(rows(hosts, time.time()))), "", summary(hosts)):
             echo(line)
     else:
-        click.echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
+        echo(f"no host has reported under {prefix}; is report.enabled set on them?", err=True)
     return 0 if hosts and all(host.well for host in hosts) else CHANGES
 
 
@@ -321,7 +323,7 @@ def _forget(client: Client, prefix: str, host: str) -> None:
     deleted = client.delete_prefix(f"{key}/").deleted
     if not deleted:
         raise ConfigError(f"{host} has not reported under {prefix}")
-    click.echo(f"{host} is forgotten, with {deleted} report{'' if deleted == 1 else 's'}")
+    echo(f"{host} is forgotten, with {deleted} report{'' if deleted == 1 else 's'}")
 
 
 @click.group()
@@ -355,12 +357,12 @@ def rollout_status(load_config: LoadConfig, group: str | None, as_json: bool, wa
                 hosts = read_hosts(client, config.report.prefix)
                 view = group_of(paths, client.get_prefix(paths.top).kvs, hosts)
                 if as_json:
-                    echo(json.dumps(group_document(view), indent=None if watch else 1))
+                    click.echo(json.dumps(group_document(view), indent=None if watch else 1))
                     continue
                 lines = list(group_lines(view, time.time()))
                 if watch and view.hosts:
                     lines += ["", *table(list(rows(view.hosts, time.time())))]
-                echo("\n".join(lines))
+                echo(*lines)
         except EtcdError as error:
             raise StoreError(f"store: {error}") from error
     sys.exit(CHANGES if view.halt is not None else 0)
@@ -383,7 +385,7 @@ def rollout_halt(load_config: LoadConfig, group: str | None, reason: str) -> Non
             halt_group(client, paths, by=by, reason=reason, now=time.time())
         except EtcdError as error:
             raise StoreError(f"store: {error}") from error
-    click.echo(f"group {paths.group} is halted")
+    echo(f"group {paths.group} is halted")
 
 
 @rollout.command("resume")
@@ -398,7 +400,7 @@ def rollout_resume(load_config: LoadConfig, group: str | None) -> None:
             halted = resume_group(client, paths)
         except EtcdError as error:
             raise StoreError(f"store: {error}") from error
-    click.echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
+    echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
 
 
 def _paths(config: AgentConfig, group: str | None) -> Paths:

@@ -29,6 +29,7 @@ from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_client.display.streams import styled
 
 _UNITS = "/etc/systemd/system"
 _HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
@@ -199,12 +200,10 @@ def init(context: click.Context, /, **options: Any) -> None:
         # The unit can only be allowed to write a folder that exists.
         done += [f"created    {each}/" for each in _folders(sample) if _make_folder(Path(each), undo)]
         undo.pop_all()
-    echo("\n".join(done))
+    echo(*done)
     for path in _hidden(config, sample) if place.is_packaged else ():
         echo(
-            click.style(
-                f"warning: {place.unit}.service cannot see {path}: move it to /etc or /srv", fg="yellow"
-            ),
+            styled(f"warning: {place.unit}.service cannot see {path}: move it to /etc or /srv", fg="yellow"),
             err=True,
         )
     (resource,) = selected(config, [name])
@@ -212,7 +211,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     status = 0
     if options["plan"]:
         status, examples = _first_plan(place, config, resource, examples)
-    echo(click.style("\nNext:", bold=True))
+    echo("", styled("Next:", bold=True))
     for line in _next_steps(place, resource, examples, failed=status != 0):
         echo(f"  {line}")
     sys.exit(status)
@@ -239,7 +238,7 @@ def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
         if options["cert"]:
             ask("key", "File of its key", None, _FILE)
     plugins = _plugins()
-    echo("\n".join(["", *(f"  {name:13s}{sample.summary}" for name, sample in plugins.items()), ""]))
+    echo("", *(f"  {name:13s}{sample.summary}" for name, sample in plugins.items()), "")
     ask("plugin", "Plugin", _NO_PLUGIN, _checked(tables.choice(*plugins)))
     sample = plugins[options["plugin"]]
     ask("target", "File that the agent will write", sample.target, _checked(_target))
@@ -363,11 +362,13 @@ def _first_plan(
             if read(config, store, resource).entries:
                 examples = {}
         except StoreError as error:
-            echo(click.style(f"There is no plan: {error}", fg="red"), err=True)
+            echo(styled(f"There is no plan: {error}", fg="red"), err=True)
             echo(f"Start the store, or correct its address and credentials in {place.path}.", err=True)
             return error.exit_status, examples
         if examples:
-            echo(f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:\n")
+            echo(
+                f"The store has no keys below {resource.prefix} yet. This is the plan with example keys:", ""
+            )
         change = Change({key: value.encode() for key, value in examples.items()})
         found = preview.previews(config, store, [resource], change)
     preview.show(found)

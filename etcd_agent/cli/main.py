@@ -49,6 +49,9 @@ from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, Stat
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_client import textfiles
+from etcd_client.display import printable
+from etcd_client.display.columns import padded
+from etcd_client.display.streams import escape_warnings, write, write_lines
 
 __all__ = ["CHANGES", "cli", "main"]
 _SLOT_WAIT_S = 1.0
@@ -259,7 +262,7 @@ def plugins(load_config: LoadConfig, as_json: bool) -> None:
     for record in records:
         about = record.reason or ", ".join(record.hooks)
         version = f" {record.version}" if record.version else ""
-        click.echo(f"{record.name:12s} {record.state:8s} {record.source}{version}: {about}")
+        echo(f"{padded(printable(record.name), 12)} {record.state:8s} {record.source}{version}: {about}")
 
 
 @cli.command()
@@ -291,8 +294,8 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
     with progress(f"rendering {name}"):
         files = applier.render(resource, snapshot)
     for file in files:
-        click.echo(f"# {file.dest}")
-        click.echo(file.content, nl=False)
+        write_lines(f"# {file.dest}")
+        write(file.content)
 
 
 def _mock(path: str) -> Snapshot:
@@ -321,6 +324,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         signal.signal(signal.SIGINT, _interrupt)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
+    escape_warnings()
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_client.ctl.powershell import register
 
@@ -333,12 +337,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     except click.ClickException as error:
         at = getattr(error, "ctx", None)
         hint = f" (see {at.command_path} --help)" if at else ""
-        click.echo(f"etcd-py-agent: {error.format_message()}{hint}", err=True)
+        echo(f"etcd-py-agent: {error.format_message()}{hint}", err=True)
         sys.exit(USAGE)
     except click.exceptions.Abort:
         sys.exit(INTERRUPTED)
     except AgentError as error:
-        click.echo(f"etcd-py-agent: {error}", err=True)
+        echo(f"etcd-py-agent: {error}", err=True)
         sys.exit(error.exit_status)
     except OSError as error:
         from etcd_client.ctl.commandline import report_lost_output

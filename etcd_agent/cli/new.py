@@ -11,6 +11,7 @@ import re
 
 import click
 
+from etcd_agent.cli.terminal import echo
 from etcd_agent.errors import ConfigError, FilesError
 
 _NAME = re.compile(r"[a-z][a-z0-9]*(?:-[a-z0-9]+)*")
@@ -30,7 +31,7 @@ def plugin_new(name: str, directory: str | None) -> None:
     It is a package with a manual, a template and tests that pass.
     """
     for path in new(name, directory or name):
-        click.echo(path)
+        echo(path)
 
 
 def new(name: str, directory: str) -> list[str]:

@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from etcd_agent.apply.applier import snapshot_with
-from etcd_agent.apply.plan import diff
+from etcd_agent.apply.plan import Plan, diff
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.cli.support import (
     CHANGES,
@@ -44,6 +44,7 @@ from etcd_agent.store import schema
 from etcd_agent.store.follower import Store
 from etcd_client import EtcdError, compare, ops
 from etcd_client.compare import Compare
+from etcd_client.display.streams import joined, styled
 from etcd_client.types import prefix_range_end
 
 # etcd takes 128 comparisons in a transaction.
@@ -104,6 +105,10 @@ def _lines(preview: Preview) -> Iterator[str]:
     if made is None:
         return
     yield from diff(made).split("\n")[:-1]
+    yield from map(printable, _notes(preview, made, name))
+
+
+def _notes(preview: Preview, made: Plan, name: str) -> Iterator[str]:
     if made.reload_pending:
         yield f"# {name}: a reload is pending"
     for dest in made.drift:
@@ -115,11 +120,9 @@ def _lines(preview: Preview) -> Iterator[str]:
 
 
 def _coloured(line: str) -> str:
-    """A value from the store must not send its own control sequences to the terminal."""
+    """Invisible characters are escaped, too: they may be all that differs."""
     text = "\t".join(map(printable, line.split("\t")))
-    return next(
-        (click.style(text, **style) for start, style in _STYLES.items() if line.startswith(start)), text
-    )
+    return next((styled(text, **style) for start, style in _STYLES.items() if line.startswith(start)), text)
 
 
 def totals(found: Sequence[Preview]) -> dict[str, int]:
@@ -145,10 +148,10 @@ def summary(found: Sequence[Preview], *, checked: bool) -> str:
         files = f"{counted(count['create'], 'file')} to create, {count['change']} to change"
         parts.append(f"{count['changed']} of {resources} would change: {files}, {count['remove']} to remove.")
     if count["failed"]:
-        parts.append(click.style(f"{count['failed']} of {resources} would fail.", fg="red"))
+        parts.append(styled(f"{count['failed']} of {resources} would fail.", fg="red"))
     elif count["changed"]:
         parts.append("No check failed." if checked else "The checks did not run.")
-    return " ".join([click.style("Plan:", bold=True), *(parts or [f"no changes in {resources}."])])
+    return joined(" ", [styled("Plan:", bold=True), *(parts or [f"no changes in {resources}."])])
 
 
 def show(found: Sequence[Preview], *, checked: bool = True) -> None:
@@ -167,7 +170,7 @@ def show(found: Sequence[Preview], *, checked: bool = True) -> None:
 def _show_errors(found: Iterable[Preview]) -> None:
     for preview in found:
         if preview.error is not None:
-            echo(click.style(f"{preview.resource.name}: {preview.error}", fg="red"), err=True)
+            echo(styled(f"{preview.resource.name}: {preview.error}", fg="red"), err=True)
 
 
 def _document(preview: Preview) -> dict[str, Any]:
@@ -201,7 +204,7 @@ def _warn_of_unread(config: AgentConfig, change: Change) -> list[str]:
     """Name the keys that no resource reads, and return them."""
     keys = [key for key in change.keys if not readers(config, key)]
     for key in keys:
-        echo(click.style(unread(config, key), fg="yellow"), err=True)
+        echo(styled(unread(config, key), fg="yellow"), err=True)
     return keys
 
 
@@ -256,7 +259,7 @@ def plan(
     unread_keys = _warn_of_unread(config, change)
     if as_json:
         document = {"summary": totals(found), "checked": check, "unread_keys": unread_keys}
-        echo(json.dumps({**document, "resources": [_document(each) for each in found]}, indent=1))
+        click.echo(json.dumps({**document, "resources": [_document(each) for each in found]}, indent=1))
     else:
         show(found, checked=check)
     sys.exit(exit_status(found))
@@ -334,7 +337,7 @@ def _fit_schemas(config: AgentConfig, store: Store, values: Mapping[str, bytes])
     try:
         schema.check(snapshot_with(Snapshot(0, 0, {}, schemas), values))
     except SchemaError as error:
-        echo(click.style(str(error), fg="red"), err=True)
+        echo(styled(str(error), fg="red"), err=True)
         return False
     return True
 

@@ -14,6 +14,7 @@ from etcd_agent.fleet.permissions import needs
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import AgentConfig
 from etcd_client.admin.permissions import Permission
+from etcd_client.display.streams import write_lines
 
 
 @click.command()
@@ -34,7 +35,7 @@ def roles(load_config: LoadConfig, user: str | None, role: str | None, etcdctl: 
     own = f"agent-{key_part(config.host_id)}"
     program = "etcdctl" if etcdctl else "etcd-pyctl"
     for line in commands(config, program, user or config.credentials.username or own, role or own):
-        click.echo(line)
+        write_lines(line)
 
 
 def commands(config: AgentConfig, program: str, user: str, role: str) -> Iterator[str]:

@@ -16,6 +16,9 @@ from contextlib import contextmanager
 
 import click
 
+from etcd_client.display import printable, streams
+from etcd_client.display.columns import cut
+
 QUIET_S = 2.0
 """Work that ends earlier shows no progress."""
 _REDRAW_S = 0.5
@@ -26,12 +29,12 @@ _writing = threading.Lock()
 json_option = click.option("--json", "as_json", is_flag=True, help="print JSON, for programs")
 
 
-def echo(line: str = "", *, err: bool = False) -> None:
-    """Print a line. Its colours are removed if the stream is no terminal, or if NO_COLOR is set."""
+def echo(*lines: str, err: bool = False) -> None:
+    """Print lines as `streams.echo` does, in place of the line of progress."""
     with _writing:
         if _steps:
             _draw("")
-        click.echo(line, err=err, color=False if os.environ.get("NO_COLOR") else None)
+        streams.echo(*lines, err=err)
 
 
 def is_interactive() -> bool:
@@ -81,5 +84,6 @@ def _tick(done: threading.Event) -> None:
 
 def _draw(text: str) -> None:
     """The cursor returns to the start of the line, so that the next output overwrites the text."""
-    sys.stderr.write(f"{_ERASE_LINE}{text[: shutil.get_terminal_size().columns - 1]}\r")
+    shown = cut(printable(text), shutil.get_terminal_size().columns - 1)
+    sys.stderr.write(f"{_ERASE_LINE}{shown}\r")
     sys.stderr.flush()

@@ -12,6 +12,7 @@ import sys
 from typing import TextIO
 
 from etcd_agent.apply.redact import masked
+from etcd_client.display import safe_line
 
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 
@@ -45,7 +46,7 @@ def _line(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     text = record.getMessage()
     if record.exc_info:
         text += " | " + formatter.formatException(record.exc_info).replace("\n", " | ")
-    return " ".join(masked(text).splitlines())
+    return safe_line(" ".join(masked(text).splitlines()))
 
 
 _FORMATTERS: dict[str, type[logging.Formatter]] = {"text": _Text, "journal": _Journal, "json": _Json}

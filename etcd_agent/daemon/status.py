@@ -18,6 +18,8 @@ from typing import Any
 from etcd_agent.disk.manifest import fields_of
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import ResourceStatus, State
+from etcd_client.display import printable
+from etcd_client.display.columns import padded
 
 logger = logging.getLogger(__name__)
 
@@ -124,7 +126,8 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
             left = f", {max(0.0, each.due_at - now):.1f} s left" if each.due_at else ""
             pending += f", {each.waiting}{left}"
         lasted = f"for {now - each.since:.0f} s"
-        yield f"{each.name:10s} {each.state} at revision {each.revision}{pending}, {lasted}"
+        name = padded(printable(each.name), 10)
+        yield f"{name} {each.state} at revision {each.revision}{pending}, {lasted}"
         for dest in each.drift:
             yield f"           changed externally: {dest}"
         for warning in each.warnings:

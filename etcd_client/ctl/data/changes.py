@@ -15,8 +15,8 @@ from etcd_client.client import Client
 from etcd_client.copies.mirror import portions
 from etcd_client.ctl.commandline import Failure
 from etcd_client.ctl.formats.go import size
-from etcd_client.ctl.formats.table import printable
 from etcd_client.ctl.hints import told
+from etcd_client.display import printable
 from etcd_client.errors import EtcdError, InvalidArgument, OutcomeUnknown, PermissionDenied
 from etcd_client.types import KeyValue
 

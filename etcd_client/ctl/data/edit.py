@@ -13,6 +13,7 @@ from etcd_client import compare, ops
 from etcd_client.ctl.commandline import ARGUMENTS, Failure
 from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display.streams import echo
 from etcd_client.textfiles import MARK
 from etcd_client.types import KeyValue
 
@@ -48,27 +49,27 @@ def edit(settings: Settings, *, key: str, begun: Path | None) -> None:
             content = edited(old, path.read_bytes())
             if content == old.encode():
                 os.unlink(path)
-                click.echo("not changed")
+                echo("not changed")
                 return
             unchanged = compare.mod_revision(key) == (before.mod_revision if before else 0)
             write = ops.put(key, content, ignore_lease=before is not None)
             done = client.txn([unchanged], [write])
             if done.succeeded:
                 os.unlink(path)
-                click.echo(f"saved at revision {done.revision}")
+                echo(f"saved at revision {done.revision}")
                 return
             now = _text(client.get(key))
         except BaseException:
             # The text may be the work of an hour, and the server may be down now.
             if path.exists() and path.read_bytes() != first:
-                click.echo(f"your text is in {path}", err=True)
+                echo(f"your text is in {path}", err=True)
             else:
                 path.unlink(missing_ok=True)
             raise
     for line in difflib.unified_diff(
         old.splitlines(), now.splitlines(), "when you began", "now", lineterm=""
     ):
-        click.echo(line, err=True)
+        echo(line, err=True)
     text = f"{key} has changed meanwhile, nothing was written; your text is in {path}"
     raise Failure(f"{text}: `etcd-pyctl edit {key} --file {path}` continues with it")
 

@@ -16,10 +16,11 @@ from etcd_client.ctl.completion import complete_key
 from etcd_client.ctl.data.changes import Change, make, plan, stored
 from etcd_client.ctl.data.files import PARSERS, WRITERS
 from etcd_client.ctl.formats import write
-from etcd_client.ctl.formats.table import printable
 from etcd_client.ctl.moments import AT, chosen
 from etcd_client.ctl.progress import waiting
 from etcd_client.ctl.settings import Settings, with_settings
+from etcd_client.display import printable
+from etcd_client.display.streams import echo, styled
 from etcd_client.errors import InputError
 from etcd_client.types import to_bytes
 
@@ -48,7 +49,11 @@ def export(settings: Settings, *, prefix: str, form: str, revision: int, moment:
     with settings.client() as client, waiting("reading the keys"):
         found = client.get_prefix(prefix, revision=chosen(client, revision, moment))
     cut = len(to_bytes(prefix)) if form == "env" else 0
-    write(WRITERS[form]({kv.key[cut:]: kv.value for kv in found.kvs}))
+    keys = {kv.key[cut:]: kv.value for kv in found.kvs}
+    if form == "env" and sys.stdout.isatty():
+        # Only this form has no escape or indentation for a line break within a value.
+        keys = {key: value.replace(b"\n", rb"\n") for key, value in keys.items()}
+    write(WRITERS[form](keys))
 
 
 @click.command()
@@ -99,9 +104,9 @@ def apply(
             )
             changes: list[Change] = list(plan(present, wanted))
         for change in changes:
-            click.secho(f"{change.sign} {printable(change.key)}", fg=_COLOURS[change.sign])
+            echo(styled(f"{change.sign} {printable(change.key)}", fg=_COLOURS[change.sign]))
         if not changes:
-            click.echo("the keys are as in the files")
+            echo("the keys are as in the files")
         if dry_run or not changes:
             return
         if not yes:
@@ -111,7 +116,7 @@ def apply(
             click.confirm(f"Make these {len(changes)} changes?", abort=True)
         with waiting(f"making {len(changes)} changes"):
             make(client, changes)
-    click.echo(f"{len(changes)} changes made")
+    echo(f"{len(changes)} changes made")
 
 
 def _files(path: Path) -> list[Path]:
@@ -136,7 +141,7 @@ def read(file: Path) -> dict[bytes, bytes]:
         text = textfiles.decode(file.read_bytes()).lstrip(textfiles.MARK)
         # Only between the quotes of a shell can a carriage return be a part of a value.
         text = text if form == "env" else textfiles.with_line_feeds(text)
-        return PARSERS[form](text, lambda doubt: click.echo(f"Warning: {file}: {doubt}", err=True))
+        return PARSERS[form](text, lambda doubt: echo(f"Warning: {file}: {doubt}", err=True))
     except OSError as error:
         raise InputError(f"{file}: {error.strerror}") from None
     except ValueError as error:

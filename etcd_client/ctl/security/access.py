@@ -6,12 +6,11 @@ import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-import click
-
 from etcd_client.admin.access import Access, Change, User, parse
 from etcd_client.admin.permissions import AccessError
 from etcd_client.admin.users import Users
 from etcd_client.ctl.security.users import ask_password
+from etcd_client.display.streams import echo
 from etcd_client.textfiles import TextError, is_in_curly_quotes, read_password, read_text
 
 
@@ -70,5 +69,5 @@ def _read(path: Path, name: str) -> str:
         raise AccessError(f"users.{name}: password_file {path}: expected a password in the file")
     if password != password.strip() or "\n" in password or is_in_curly_quotes(password):
         doubt = "the password has several lines, or spaces or curly quotes around it; they are a part of it"
-        click.echo(f"Warning: users.{name}: password_file {path}: {doubt}", err=True)
+        echo(f"Warning: users.{name}: password_file {path}: {doubt}", err=True)
     return password
