@@ -34,7 +34,7 @@ from etcd_server.storage.directory.files import (
     check_structure,
     make_private,
 )
-from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, FileSystem, sync_file
+from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, FileSystem, failures_of, sync_file
 from etcd_server.storage.directory.upgrade import FORMER_VERSION
 from etcd_server.storage.encryption import DataKey, key_of, open_file
 from etcd_server.storage.errors import DiskFull, damaged, opening, translated
@@ -198,7 +198,8 @@ def _check_room(source: apsw.Connection, target_path: str, least_free_bytes: int
     if not least_free_bytes:
         return
     size_bytes = int(source.pragma("page_count")) * PAGE_SIZE_BYTES
-    status = os.statvfs(os.path.dirname(target_path))
+    with failures_of(target_path):
+        status = os.statvfs(os.path.dirname(target_path))
     free_bytes = status.f_bavail * status.f_frsize
     if free_bytes < size_bytes + least_free_bytes:
         raise DiskFull(

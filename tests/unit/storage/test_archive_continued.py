@@ -14,6 +14,7 @@ from etcd_server.storage.archive import manifest
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.folder import NotInArchive
 from etcd_server.storage.errors import StorageError
+from etcd_server.storage.snapshots import snapshot
 from tests.archives import Member, flip, keys_of, record_ends, restored
 
 REFUSED = "of another cluster, or of this one before it was restored"
@@ -143,3 +144,10 @@ def test_a_foreign_file_is_not_overwritten_nor_continued(tmp_path: Path) -> None
     (problem,) = check(str(member.archive)).problems
     assert f"{foreign.name}.other" in problem
     assert restored(member.archive, tmp_path / "work")[1] == keys_of(member.lab)
+
+
+def test_a_base_copy_to_a_missing_device_is_an_error_of_storage(tmp_path: Path) -> None:
+    """Any other error of the thread that copies ends the server."""
+    state_path = Member(tmp_path, 1).lab.machine.database.path
+    with pytest.raises(StorageError, match="No such file or directory"):
+        snapshot.make(state_path, str(tmp_path / "missing" / "base.part"), least_free_bytes=1)
