@@ -133,9 +133,11 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     if settings is None or not settings.check:
         return None
     parent = os.path.dirname(staged.directory)
+    failure = "the configuration cannot be copied for nginx -t"
     try:
         with tempfile.TemporaryDirectory(prefix="nginx-check-", dir=parent) as directory:
             copy = tree.copy_tree(settings.conf, staged, directory)
+            failure = "nginx -t cannot be run"
             command = _command(settings, copy.main, "-t", "-q")
             result = commands.run(command, timeout_s=resource.check.timeout_s)
             if result.ok:
@@ -145,7 +147,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     except CheckError as error:
         return Problem(str(error))
     except OSError as error:
-        return Problem(f"the configuration cannot be copied for nginx -t: {error}")
+        return Problem(f"{failure}: {error}")
 
 
 @hookimpl
