@@ -11,7 +11,9 @@ from __future__ import annotations
 import logging
 import random
 import threading
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -31,6 +33,7 @@ from etcd_client import (
     PermissionDenied,
     RangeResult,
     Srv,
+    Unauthenticated,
     WatchBatch,
     ops,
 )
@@ -80,6 +83,12 @@ def _password(path: str) -> str:
         raise ValueError(f"password_file {path}: cannot be read: {error}") from error
 
 
+def _has_mark(path: str) -> bool:
+    with suppress(OSError), open(path, "rb") as file:
+        return file.read(len(BOM_UTF8)) == BOM_UTF8
+    return False
+
+
 class Changes(Protocol):
     """A watch, of either API."""
 
@@ -107,6 +116,7 @@ class Store:
             self.client = connect(config)
         except ValueError as error:
             raise ConfigError(f"{config.source}: {error}") from error
+        self._credentials = config.credentials
         self._tree: Tree | None = None
         if backend.type == "etcd":
             from etcd_agent.store.tree_v2 import Tree
@@ -138,7 +148,7 @@ class Store:
             try:
                 return self._tree.read(tops)
             except (EtcdError, ValueError) as error:
-                raise _store_error(error, tops) from error
+                raise self._error(error, tops) from error
         wanted = [above] if above is not None and len(tops) > _MOST_RANGES else list(tops)
         try:
             if len(wanted) == 1:
@@ -153,7 +163,7 @@ class Store:
                 results[0].cluster_id or self.client.range(*subtree_range(tops[0]), limit=1).cluster_id
             )
         except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
-            raise _store_error(error, wanted) from error
+            raise self._error(error, wanted) from error
         entries = {
             key_text(kv.key): Entry(kv.value, kv.mod_revision, bool(kv.lease))
             for top, result in zip(wanted, results, strict=True)
@@ -161,6 +171,15 @@ class Store:
             if in_subtree(key_text(kv.key), top)
         }
         return Snapshot(cluster_id, results[0].revision, entries)
+
+    def _error(self, error: Exception, tops: Sequence[str]) -> StoreError:
+        user, path = self._credentials.username, self._credentials.password_file
+        if isinstance(error, Unauthenticated | NotPermitted) and path and _has_mark(path):
+            return StoreError(
+                f"store: {error}; {path} begins with a byte order mark, which is no part of the password; "
+                f"if it was stored with the mark, set it again: etcd-pyctl user passwd {user}"
+            )
+        return _store_error(error, tops)
 
     def watch(self, above: str, tops: Sequence[str], start_revision: int) -> Changes:
         """Changes of keys below ``above`` from ``start_revision`` on. It resumes automatically."""

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from etcd_agent.apply.formats import problem
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.store import follower
+from etcd_client import Client, Unauthenticated
 from tests.unit.agent.command import run
 from tests.unit.agent.support import load_config
 
@@ -51,3 +55,20 @@ def test_mock_data_and_templates(tmp_path: Path, codec: str) -> None:
 def test_a_mark_is_no_part_of_the_password(tmp_path: Path) -> None:
     (tmp_path / "password").write_bytes(b"\xef\xbb\xbfsecret\r\n")
     assert follower._password(str(tmp_path / "password")) == "secret"
+
+
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"])
+def test_a_refused_password_names_the_mark_that_was_once_a_part_of_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mark: bytes
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise Unauthenticated("authentication failed, invalid user ID or password")
+
+    (tmp_path / "password").write_bytes(mark + b"secret\n")
+    config = load_config(tmp_path, {}, {})
+    credentials = replace(config.credentials, username="app", password_file=str(tmp_path / "password"))
+    monkeypatch.setattr(Client, "range", refuse)
+    store = follower.Store(replace(config, credentials=credentials))
+    with closing(store), pytest.raises(StoreError, match="authentication failed") as raised:
+        store.read(["/a"])
+    assert bool(re.search("byte order mark.*user passwd app", str(raised.value))) == bool(mark)
