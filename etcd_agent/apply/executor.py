@@ -105,7 +105,6 @@ class Executor:
         # The evidence for blame, by resource. Losing it at a restart costs one more attempt.
         self._before: dict[str, Before] = {}
         self._recovered: set[str] = set()
-        self._suspects: dict[str, Bad] = {}
         # The last manifest of each resource with its text, so that an unchanged file is not parsed again.
         self._parsed: dict[str, tuple[bytes, Manifest]] = {}
         self._owners = Owners(resources, lambda resource: self._stored(resource).owned)
@@ -156,7 +155,7 @@ class Executor:
         return {dest: self._files.read(dest) for dest in destinations}
 
     def leased(self, resource: Resource) -> frozenset[str]:
-        """The keys of the resource that had a lease when they were last seen."""
+        """The keys whose absence is no loss: they had a lease, or were gone before a rollback by hand."""
         state = self._files.read(self._path(resource, "leased"))
         with contextlib.suppress(ValueError, TypeError):  # damaged: all keys count for the guard
             return frozenset(json.loads(state.content) if state else ())
@@ -164,12 +163,16 @@ class Executor:
 
     def note_leased(self, resource: Resource, snapshot: Snapshot) -> None:
         """Record the keys with a lease. One that has expired stays recorded until that has been applied."""
-        known, applied = self.leased(resource), self.manifest(resource).current.keys
+        known, manifest = self.leased(resource), self.manifest(resource)
         leased = {key for key, entry in snapshot.entries.items() if entry.leased}
-        leased.update(key for key in known if key in applied and key not in snapshot.entries)
+        for content in filter(None, (manifest.current, manifest.target)):
+            leased.update(key for key in known if key in content.keys and key not in snapshot.entries)
         if leased != known:
-            self._files.make_directory(self._path(resource, ""))
-            self._files.write_private(self._path(resource, "leased"), json.dumps(sorted(leased)).encode())
+            self._save_leased(resource, leased)
+
+    def _save_leased(self, resource: Resource, keys: Iterable[str]) -> None:
+        self._files.make_directory(self._path(resource, ""))
+        self._files.write_private(self._path(resource, "leased"), json.dumps(sorted(keys)).encode())
 
     def generations(self, resource: Resource) -> Generations:
         return Generations(self._files, self._path(resource, "generations"))
@@ -219,7 +222,7 @@ class Executor:
             return refusal
         if manifest.bad is not None and (manifest.bad.is_by_hand or manifest.refuses(plan.target)):
             manifest = replace(manifest, bad=None)
-        with self._reloads.in_turn(resource) if resource.name in self._suspects else contextlib.nullcontext():
+        with self._reloads.in_turn(resource) if self._suspect(resource) else contextlib.nullcontext():
             if manifest.phase is not Phase.WRITTEN:
                 is_well = not manifest.reload_pending and self._is_healthy(resource, manifest.current)
                 failures = self._reloads.failures_of_others(resource)
@@ -267,6 +270,8 @@ class Executor:
             self.check(resource, plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
             if self._locks is not None:
                 self._locks.take(plan.changed)
+        if gone := plan.target.keys.keys() - manifest.current.keys.keys():
+            self._save_leased(resource, self.leased(resource) | gone)
         manifest = self._swap(resource, plan, replace(manifest, bad=bad))
         manifest = replace(manifest, phase=Phase.RELOADING)
         self._save(resource, manifest)
@@ -414,7 +419,7 @@ class Executor:
             self._reloads.note_failure(resource)
             return self._restore(resource, self._restoring(resource, manifest), error)
         changed = manifest.changed
-        self._suspects.pop(resource.name, None)
+        self._note_suspect(resource, b"")
         # An operator's rollback holds the keys; any other apply has ended that before its swap.
         bad = (
             manifest.bad
@@ -538,19 +543,28 @@ class Executor:
             before.is_well and not works and not self._is_healthy(resource, manifest.current)
         )
         after = After(works, is_sick, self._reloads.failures_of_others(resource))
-        content = replace(bad, error="")
-        is_suspect = self._suspects.get(resource.name) == content
+        content = f"{bad.data_revision} {bad.hash}".encode()
+        is_suspect = self._suspect(resource) == content
         verdict = judge(before, after, is_suspect=is_suspect) if cause else Verdict.SERVICE
         if verdict is Verdict.CONTENT:
-            self._suspects.pop(resource.name, None)
+            self._note_suspect(resource, b"")
             self._save(resource, replace(manifest, bad=bad))
             return verdict
         if verdict is Verdict.SUSPECT:
-            self._suspects[resource.name] = content
+            self._note_suspect(resource, content)
         # Each attempt saves the same old files again, which would push out the earlier generations.
         self._save(resource, replace(manifest, generation=manifest.generation - 1))
         self.generations(resource).remove(manifest.generation)
         return verdict
+
+    def _suspect(self, resource: Resource) -> bytes:
+        """Names the content with the verdict SUSPECT. On disk, because ``once`` makes one attempt a run."""
+        state = self._files.read(self._path(resource, "suspect"))
+        return state.content if state else b""
+
+    def _note_suspect(self, resource: Resource, content: bytes) -> None:
+        if content != self._suspect(resource):
+            self._files.write_private(self._path(resource, "suspect"), content)
 
     def _restore_files(self, resource: Resource, manifest: Manifest) -> None:
         states = self.generations(resource).read(manifest.generation).states
@@ -618,9 +632,8 @@ class Executor:
         if resource.sensitive or not self._keep_stage:
             self._files.remove_directory(self._path(resource, "stage"))
         self._files.remove_directory(self._path(resource, "overlay"))
-        self._files.discard(self._manifest_path(resource))
-        self._files.discard(self._path(resource, "checks"))
-        self._files.discard(self._path(resource, "leased"))
+        for name in ("manifest.json", "checks", "leased", "suspect"):
+            self._files.discard(self._path(resource, name))
         kept = 0 if resource.sensitive and not self._safety.sensitive_backups else self._safety.backups
         self.generations(resource).keep(kept)
 
