@@ -10,6 +10,7 @@ from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, 
 from etcd_agent.hooks.attachment import attached, templates_beside
 from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
 from etcd_agent.model import syntax
+from etcd_agent.model.omissions import warn
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import commands
@@ -40,4 +41,5 @@ __all__ = [
     "syntax",
     "tables",
     "templates_beside",
+    "warn",
 ]

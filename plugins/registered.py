@@ -1,8 +1,9 @@
 """Reads the instances of a service: keys that people put, and keys that programs register. Pure.
 
 The agent's ``[service]`` and ``etcd_client.registry`` write ``{"Op":0,"Addr":"host:port","Metadata":...}``
-under any ID. Neither the ID nor the metadata is written for one reader, so neither may make a resource fail:
-an ID becomes a name that every service accepts, and metadata that does not fit is ignored.
+under any ID. A registration is not written for one reader, so it must not make a resource fail: an ID becomes
+a name that every service accepts, metadata that does not fit is ignored, and an instance without a usable
+address is left out with a warning. So is any other key in the folder of services, which many programs share.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from etcd_agent import Resource, Table, View, tables
+from etcd_agent import RenderError, Resource, Table, View, tables, warn
 from etcd_client import registry
 
-from .key_reader import NAME, Reader
+from .key_reader import NAME, Reader, host_port
 
 SETTING = "services"
+_MOST_REASON = 200  # characters: it may quote the value
 _PLAIN_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,99}")
 _NUMBER = re.compile(r"\s*([0-9]{1,18})(?:\.0*)?\s*")
 
@@ -73,39 +75,56 @@ class Instances(Reader):
         """The instances below ``top`` and those of the service, by name. One below ``top`` comes first."""
         found: dict[str, Instance] = {}
         for each in filter(self._view.resource.covers, self._tops(top, service)):
-            if self._view.exists(each):
-                self.fail(each, "expected one key below it for each instance, and no value here")
-            for instance in self._below(each):
+            for instance in self._own(top) if each == top else self._shared(each):
                 found.setdefault(_name(instance.key[len(each) + 1 :]), instance)
         return found
 
     def _tops(self, top: str, service: str) -> list[str]:
         return list(filter(None, (top, self.folder and service and f"{self.folder}/{service}")))
 
-    def _below(self, top: str) -> Iterator[Instance]:
+    def _own(self, top: str) -> Iterator[Instance]:
         """The ID of a registration may contain "/". Another key at that depth is a misplaced field."""
-        keys = self._sorted_keys
-        for key in keys[bisect_left(keys, f"{top}/") : bisect_left(keys, f"{top}0")]:  # "0" follows "/"
+        if self._view.exists(top):
+            self.fail(top, "expected one key below it for each instance, and no value here")
+        for key in self._below(top):
             name, slash, _ = key[len(top) + 1 :].partition("/")
-            instance = None if key.endswith("/") else self.instance(key)
-            if instance is None or (slash and instance.metadata is None):
+            if not key.endswith("/") and self.is_registration(key):
+                yield from self.registered(key)
+            elif slash or not name:
                 self.fail(f"{top}/{name}", "expected one value here and no keys below it")
-            yield instance
+            else:
+                yield Instance(key, self.fields(key, "address"))
+
+    def _shared(self, top: str) -> Iterator[Instance]:
+        if self._view.exists(top):
+            self._leave_out(top, "expected one key below it for each instance, and no value here")
+        for key in self._below(top):
+            yield from self.registered(key)
+
+    def _below(self, top: str) -> list[str]:
+        keys = self._sorted_keys
+        return keys[bisect_left(keys, f"{top}/") : bisect_left(keys, f"{top}0")]  # "0" follows "/"
 
     @cached_property
     def _sorted_keys(self) -> list[str]:
         return sorted(self._view.keys())
 
-    def instance(self, key: str) -> Instance:
-        """The value of one key."""
-        fields = self.fields(key, "address")
-        if "Addr" not in fields:
-            return Instance(key, fields)
+    def is_registration(self, key: str) -> bool:
+        return "Addr" in self.fields(key, "address")
+
+    def registered(self, key: str) -> Iterator[Instance]:
+        """The instance that the key registers; none if it has no usable address."""
         try:
             endpoint = registry.parse(key, self._view.getv(key))
-        except ValueError as error:
-            self.fail(key, f"Addr: {error}")
-        return Instance(key, {"address": endpoint.address}, endpoint.metadata)
+            if "%" in host_port(endpoint.address):
+                raise ValueError("expected an address without %: an interface has no meaning on other hosts")
+        except (ValueError, RecursionError, RenderError) as error:
+            self._leave_out(key, str(error))
+        else:
+            yield Instance(key, {"address": endpoint.address}, endpoint.metadata)
+
+    def _leave_out(self, key: str, reason: str) -> None:
+        warn(f"key {self._view.resource.prefix}{key} is left out: {reason[:_MOST_REASON]}")
 
 
 def _name(identifier: str) -> str:

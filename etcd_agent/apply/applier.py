@@ -137,8 +137,9 @@ class ResourceApplier:
         manifest = self._executor.manifest(resource)
         disk = self._executor.disk({*manifest.owned, *(file.dest for file in files)})
         with concealed(self._secrets(resource, snapshot)):
-            files, warnings = self._plugins.adapt(resource, files, disk)
-            warnings = tuple(printable(masked(each)) for each in warnings)
+            files, adapted = self._plugins.adapt(resource, files, disk)
+            rendered = (each for file in files for each in file.warnings)
+            warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
         safety = self._config.safety
         if snapshot.cluster_id == self._accepted.get(resource.name):
             safety = replace(safety, accept_cluster=True)

@@ -22,6 +22,7 @@ from jinja2.exceptions import SecurityError
 from etcd_agent.apply.sandbox import ADDRESS, Sandbox, printed
 from etcd_agent.apply.template_check import mistakes
 from etcd_agent.errors import RenderError
+from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
@@ -170,7 +171,8 @@ class Renderer:
         uid, gid = owner_ids(template)
         for item in _items(template, view):
             variables = {**context, "labels": dict(self._labels), **({} if item is None else {"item": item})}
-            text = self._run(template.src, partial(compiled.render, variables))
+            with omissions.collected() as warnings:
+                text = self._run(template.src, partial(compiled.render, variables))
             if " at 0x" in text:
                 _refuse_addresses(template.src, text, view)
             content = _encoded(template.src, text)
@@ -179,7 +181,9 @@ class Renderer:
                     f"{template.src}: renders to {len(content)} bytes; at most {MAX_FILE_BYTES}"
                 )
             dest = template.dest if item is None else self._destination(template, variables)
-            yield RenderedFile(dest, content, template.mode, uid, gid, template.sensitive, index)
+            yield RenderedFile(
+                dest, content, template.mode, uid, gid, template.sensitive, index, tuple(warnings)
+            )
 
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
         pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))

@@ -97,6 +97,7 @@ class RenderedFile:
     gid: int | None = None
     sensitive: bool = False
     template: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,8 +87,8 @@ class _Reader(Instances):
         if not self.exists(key):
             return self.instances(name, key)
         self.leaf(key)
-        if (instance := self.instance(key)).metadata is not None:
-            return self._host_of(name, [instance])
+        if self.is_registration(key):
+            return self._host_of(name, self.registered(key))
         fields = self.fields(key, "addresses")
         self.names(key, fields, ("addresses", "aliases"))
         return Host(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_agent import warn
 from etcd_agent.apply.plan import vanished
 from etcd_agent.daemon.control import Order
 from etcd_agent.errors import CheckError, GuardError, ReloadError
@@ -304,6 +305,53 @@ def test_keys_with_a_lease_may_expire_but_hide_no_loss(tmp_path: Path) -> None:
     assert run(1, 8, range(20)) == run(2, 8, range(1)) == APPLIED
     with pytest.raises(GuardError, match="8 of 9 keys vanished"):
         run(3, 0, range(20))
+
+
+def with_backends(revision: int, names: str) -> Snapshot:
+    entries = {f"{KEY}/{name}": Entry(b"", revision, leased=True) for name in names}
+    return Snapshot(7, revision, {KEY: Entry(b"%d" % revision, revision), **entries})
+
+
+def test_keys_that_went_before_a_rollback_are_not_lost_again(tmp_path: Path) -> None:
+    host = Host(tmp_path, configure(tmp_path))
+    for keys in (with_backends(1, "abcde"), with_backends(2, "fghij"), with_backends(2, "fghij")):
+        host.applier.run(host.resource, keys)
+    host.applier.roll_back(host.resource, None, keys)
+    assert host.applier.run(host.resource, keys).kind == HELD
+    assert host.applier.run(host.resource, with_backends(3, "fg")).kind == APPLIED
+
+
+def test_keys_may_expire_while_their_files_wait_for_the_reload(tmp_path: Path) -> None:
+    host = Host(tmp_path, configure(tmp_path))
+    host.applier.run(host.resource, with_backends(1, ""))
+    host.applier.run(host.resource, with_backends(2, "abcde"), defer=True)
+    host.executor.note_leased(host.resource, with_backends(3, ""))  # a pass whose new files are refused
+    host.executor.settle(host.resource)
+    assert host.applier.run(host.resource, with_backends(4, "")).kind == APPLIED
+
+
+def test_once_holds_content_that_stops_the_service_the_second_time(tmp_path: Path) -> None:
+    daemon = Daemon(is_quiet=True)
+    host = host_with(tmp_path, daemon)
+    for retry in (True, False):
+        daemon.runs = True
+        host.applier, _ = make_applier(host.config, daemon)
+        assert attempt(host, "KILL").retry == retry
+    daemon.runs = True
+    assert attempt(host, "KILL").held and daemon.runs
+
+
+def test_the_warnings_of_a_function_reach_the_outcome(tmp_path: Path) -> None:
+    class Skipping(Service):
+        @hookimpl
+        def agent_register_functions(self, register: Callable[..., None]) -> None:
+            register("skip", lambda view: warn("a key is left out") or "")
+
+    resource = f'[resource]\nkeys = ["/app"]\n[[template]]\nsrc = "t"\ndest = "{tmp_path}/a"\n'
+    config = load_config(tmp_path, {"app": resource}, {"t": "a{{ skip() }}{{ skip() }}"})
+    applier, _ = make_applier(config, Skipping())
+    for _ in range(2):
+        assert applier.run(config.resources[0], snapshot({KEY: ""})).warnings == ("a key is left out",)
 
 
 @pytest.mark.parametrize("form", ["confd", "own", "variable"])

@@ -13,8 +13,17 @@ from hypothesis import strategies as st
 
 from etcd_agent import RenderError
 from etcd_agent.errors import ConfigError
+from etcd_agent.model.settings import Template
 from etcd_client.registry import dump
-from tests.plugin_support import installed_plugins, plugin_module, rendered, resource_of
+from tests.plugin_support import (
+    functions_of,
+    installed_plugins,
+    plugin_module,
+    rendered,
+    renderer_of,
+    resource_of,
+    snapshot_of,
+)
 
 # The plugin, its template, the folder of the instances of "web", and the keys that use it.
 READERS = {
@@ -87,11 +96,43 @@ def test_services_count_only_with_the_setting_and_after_own_keys(reader: str) ->
     assert sorted(re.findall(r"10\.0\.0\.(\d)", text)) == ["2", "3"]
 
 
+ODD_REGISTRATIONS = [
+    '{"Addr": 5}',
+    *(dump(each, {}) for each in ("10.0.0.1", "a; b:80", "10.0.0.256:80", "[fe80::1%eth0]:80", "unix:///a")),
+]
+ODD_VALUES = ["", "up", "{", '{"port": 80}', "\udcff", '{"Addr":' + "[" * 100_000]
+
+
+def assert_left_out(reader: str, key: str, value: str) -> None:
+    plugin, template, _, others = READERS[reader]
+    resource = resource_of(plugin, SERVICES, templates=(Template(f"{plugin}:{template}", "/x"),))
+    keys = {**others, "/services/web/good": dump("10.9.9.9:80", {})}
+    clean, odd = (
+        renderer_of(plugin).render(resource, snapshot_of(each), functions_of(plugin, resource))[0]
+        for each in (keys, {**keys, key: value})
+    )
+    assert odd.content == clean.content and b"10.9.9.9" in odd.content and not clean.warnings
+    (warning,) = odd.warnings
+    assert warning.startswith(f"key {key} is left out: ")
+
+
 @pytest.mark.parametrize("reader", READERS)
-@pytest.mark.parametrize("value", ['{"Addr": 5}', '{"Addr": "10.0.0.1"}', '{"Addr": "a; b:80"}'])
-def test_a_wrong_address_names_its_key(reader: str, value: str) -> None:
-    with pytest.raises(RenderError, match=r"key /services/web/a: (Addr|address): expected"):
-        text_of(reader, {"/services/web/a": value}, SERVICES)
+def test_an_odd_registration_is_left_out_with_a_warning(reader: str) -> None:
+    for value in ODD_REGISTRATIONS:
+        assert_left_out(reader, f"{READERS[reader][2]}/a", value)
+    for value in (*ODD_REGISTRATIONS, *ODD_VALUES):
+        assert_left_out(reader, "/services/web/a", value)
+    for key in ("/services/web", "/services/web/", "/services/web/good/state"):
+        assert_left_out(reader, key, "up")
+    if READERS[reader][0] == "hosts":
+        assert_left_out(reader, "/hosts/one", ODD_REGISTRATIONS[0])
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_wrong_address_that_was_typed_is_refused(reader: str) -> None:
+    key = f"{READERS[reader][2]}/a"
+    with pytest.raises(RenderError, match=f"key {key}: address: expected"):
+        text_of(reader, {key: "10.0.0.1"})
 
 
 @pytest.mark.parametrize("plugin", ["nginx", "haproxy", "prometheus", "hosts"])
