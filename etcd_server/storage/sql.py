@@ -75,7 +75,7 @@ VIEWS: Final = {
                (SELECT enabled FROM main.auth) AS authentication
         FROM main.meta""",
 }
-"""Name -> statement. `docs/operations.md` has their columns."""
+"""Name -> statement. `docs/queries.md` has their columns."""
 
 Value = str | int | float | bytes | None
 _FILE_ERRORS = (

@@ -235,8 +235,8 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
 
 
 def test_the_documented_fleet_survives_the_loss_of_each_member(tmp_path: Path) -> None:
-    """The commands of docs/operations.md, with free ports for their addresses."""
-    section = markdown.section(markdown.read("docs/operations.md"), "Proxies in a large fleet")
+    """The commands of docs/proxies.md, with free ports for their addresses."""
+    section = markdown.section(markdown.read("docs/proxies.md"), "Proxies in a large fleet")
     lines = [
         line for block in markdown.blocks(section) for line in block.text.replace("\\\n", " ").splitlines()
     ]

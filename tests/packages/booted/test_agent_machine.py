@@ -159,7 +159,7 @@ def test_an_overlay_needs_a_drop_in(store: Computer, web: Computer) -> None:
     web.shell("systemctl reload etcd-py-agent")
     put(store, "/web/motto", "first")
     web.wait_for("journalctl -u etcd-py-agent -o cat | grep 'motto.*failed.*unshare'")
-    blocks = markdown.blocks(markdown.section(markdown.read("docs/operations.md"), PERMITS))
+    blocks = markdown.blocks(markdown.section(markdown.read("docs/install.md"), PERMITS))
     (drop_in,) = (block.text for block in blocks if "RestrictNamespaces" in block.text)
     web.write("/etc/systemd/system/etcd-py-agent.service.d/overlay.conf", drop_in)
     web.shell("systemctl daemon-reload && systemctl restart etcd-py-agent")

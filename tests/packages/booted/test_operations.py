@@ -18,7 +18,17 @@ from tests import markdown
 from tests.packages.booted.computer import LIMIT_S, Computer, Make
 from tests.packages.booted.network import Network
 
-PAGES = ("operations", "recovery", "backups", "moving")
+PAGES = (
+    "install",
+    "cluster",
+    "certificates",
+    "encryption",
+    "operations",
+    "queries",
+    "recovery",
+    "backups",
+    "moving",
+)
 DOCUMENT = "\n".join(markdown.read(f"docs/{page}.md") for page in PAGES)
 ran: set[str] = set()
 SECURED = ("Certificates", "A cluster with TLS and users")
@@ -29,8 +39,6 @@ DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from
 """Their commands run in `test_first_cluster.py`."""
 ENCRYPTION = "Encrypting the data"
 """It needs a package that these machines cannot download; tests/encryption runs `rekey`."""
-PROXIES = "Proxies in a large fleet"
-"""Its commands run in tests/integration/test_proxies.py."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -291,7 +299,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS, PROXIES)
+        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere
