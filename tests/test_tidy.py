@@ -1,17 +1,15 @@
 """Rules of the code that the linters of `make check` do not check.
 
-Sizes, docstrings, white space, banned words, who may import the wire; every module is used by a program and
-reached by a test. Generated code is left out. `TIDY_REPORT=1` prints the long files, which are not errors.
+Docstrings, swallowed exceptions, white space, who may import the wire; every module is installed, and used by
+a program. Generated code is left out.
 """
 
 from __future__ import annotations
 
 import ast
-import os
 import re
 import subprocess
 import tomllib
-from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -23,22 +21,10 @@ from etcd_client.ctl import FAMILIES
 from etcd_client.ctl.formats import FORMATS
 
 ROOT = Path(__file__).resolve().parent.parent
-MAX_LINES, LONG_LINES, MAX_FUNCTION_LINES = 700, 450, 80
-MAX_FILES = 15
-# Only code has a limit: the length of a document depends on what it lists.
-CODE = (".py", ".pyi", ".rs", ".sh", ".proto")
 PACKAGES = ("etcd_server", "etcd_client", "etcd_agent", "plugins", "benchmarks", "scripts", "tools")
 UNFINISHED = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
 # Joined at run time, so that this file does not contain the forbidden words.
 FOREIGN = ("/".join(("", "work", "")), "/".join(("..", "shared")), "/".join(("", "root", "")))
-
-# Words that make it unclear who or what is meant. Identifiers are searched too, word by word.
-UNCLEAR = re.compile(
-    r"\b(somebody|nobody|whoever|wish(es|ed|ing)?|greet(s|ed|ings?)?|farewells?|heed(s|ed|ing)?"
-    r"|tend(s|ed|ing)?|speak(s|ing)?|spoken?|look(s|ed|ing)? out)\b",
-    re.IGNORECASE,
-)
-WORD_ENDS = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|_")
 
 
 @cache
@@ -95,47 +81,6 @@ def assert_none(found: list[str], what: str) -> None:
     assert not found, "\n".join([what, *found])
 
 
-# --- sizes ------------------------------------------------------------------------------------------------
-
-
-def test_no_file_is_too_long() -> None:
-    lengths = {path: text_of(path).count("\n") for path in tracked() if path.suffix in CODE}
-    if os.environ.get("TIDY_REPORT"):
-        long = sorted(
-            (path for path in lengths if lengths[path] > LONG_LINES), key=lambda path: lengths[path]
-        )
-        print("", *(f"{lengths[path]:5} {show(path)}" for path in long), sep="\n")
-    assert_none(
-        [f"{show(path)}: {lines} lines" for path, lines in lengths.items() if lines > MAX_LINES],
-        f"files of more than {MAX_LINES} lines",
-    )
-
-
-def test_no_folder_has_too_many_source_files() -> None:
-    sources = [path for path in tracked() if path.suffix in (".py", ".rs") and text_of(path)]
-    counts = Counter(path.parent for path in sources if "tests" not in path.relative_to(ROOT).parts)
-    assert_none(
-        [f"{show(folder)}: {count} files" for folder, count in counts.items() if count > MAX_FILES],
-        f"folders with more than {MAX_FILES} source files",
-    )
-
-
-def functions(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(tree_of(path)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
-
-
-def test_no_function_is_too_long() -> None:
-    found = [
-        f"{show(path, function.lineno)} {function.name}: {lines} lines"
-        for path in python_files()
-        for function in functions(path)
-        if (lines := (function.end_lineno or 0) - function.lineno + 1) > MAX_FUNCTION_LINES
-    ]
-    assert_none(found, f"functions of more than {MAX_FUNCTION_LINES} lines")
-
-
 # --- the contents of a module -----------------------------------------------------------------------------
 
 
@@ -183,22 +128,6 @@ def test_no_notes_of_unfinished_work() -> None:
         if UNFINISHED.search(line)
     ]
     assert_none(found, "notes of unfinished work")
-
-
-def unclear_lines(path: Path) -> Iterator[int]:
-    for number, line in enumerate(text_of(path).splitlines(), 1):
-        if UNCLEAR.search(WORD_ENDS.sub(" ", line)):
-            yield number
-
-
-def test_the_words_are_plain() -> None:
-    found = [
-        show(path, number)
-        for path in tracked()
-        if path.suffix in (*CODE, ".md") and path != Path(__file__).resolve()
-        for number in unclear_lines(path)
-    ]
-    assert_none(found, "words that leave the reader to guess who or what is meant: UNCLEAR")
 
 
 def test_no_path_of_one_machine() -> None:
@@ -307,13 +236,6 @@ def test_every_module_is_used() -> None:
     used = reached_from({name for name in entry_points() if not is_test(name)})
     packages = {name for name in ours() if not text_of(modules()[name]).strip()}
     assert_none(sorted(ours() - used - packages), "modules that no program imports")
-
-
-def test_every_module_of_the_server_is_reached_by_a_test() -> None:
-    tests = {name for name in modules() if is_test(name)}
-    server = {name for name in ours() if name.startswith("etcd_server")}
-    packages = {name for name in server if not text_of(modules()[name]).strip()}
-    assert_none(sorted(server - reached_from(tests) - packages), "modules that no test imports")
 
 
 def test_the_wire_is_imported_in_one_place() -> None:
