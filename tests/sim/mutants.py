@@ -1,9 +1,9 @@
 """Planted bugs: each changes one thing in the product's code, and is of a type that etcd or another
 system once had.
 
-They show that the simulator finds bugs: each must be found within 200 seeds (`search.py`). The numbers are
-those of the list of bug classes; mutants that begin with R are in the consensus core, those with V in the v2
-API. The `canary` fails in every run, and shows that failures are reported at all.
+They show that the simulator finds bugs: each must be found within 200 seeds (`search.py`). Mutants that begin
+with R are in the consensus core, those with V in the v2 API. The `canary` fails in every run, and shows that
+failures are reported at all.
 
 M23 needs a feature that the simulated members do not have: addresses. A second snapshot during an
 installation (M16) cannot occur, because an installation takes no time here.

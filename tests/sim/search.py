@@ -2,7 +2,7 @@
 [NAME...]`.
 
 For each bug the seeds are tried in order, at most 200, until a run fails that passes without the bug. The
-results are in a table of docs/reliability.md, which the tests try first. When a change of the code has
+results are in a table of tests/sim/README.md, which the tests try first. When a change of the code has
 changed the runs, `--refresh` searches again and writes the table.
 """
 
@@ -20,7 +20,7 @@ from tests.sim.run import run_seed
 from tests.sim.tally import Report
 
 MOST_SEEDS = 200
-PAGE = "docs/reliability.md"
+PAGE = "tests/sim/README.md"
 MISFITS = ("AttributeError", "KeyError", "NameError", "TypeError")
 HEADING = "Planted bugs"
 HEAD = ("| bug | description | found by | seed |", "| --- | --- | --- | --- |")
