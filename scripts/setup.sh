@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [setup|demo|test|packages]: installs and builds the requirements of that task in .venv; a second run does
+# setup.sh [setup|demo|test|test-all|packages]: installs and builds the requirements of that task in .venv; a second run does
 # nothing. Python packages have the versions and hashes of packaging/rpm/*requirements.txt, those of the RPMs.
 # System packages are installed with apt-get or dnf if the user may do so; otherwise it prints their names.
 set -eu
@@ -7,33 +7,35 @@ cd "$(dirname "$0")/.."
 
 say() { printf '%s\n' "$*" >&2; }
 
-# tool, Debian package, EL package, and the task that needs it: setup (the README's tour), demo, test, packages; * is all
+# tool, Debian package, EL package, and the task that needs it: setup (the README's tour), demo, test, test-all
+# (which includes test), packages; * is all
 needs='cc gcc gcc *
 curl curl curl setup,test
-etcdctl etcd-client etcd setup,test
+git git git test
+etcdctl etcd-client etcd setup,test-all
 nginx nginx nginx demo,test
-ngx_stream_module.so libnginx-mod-stream nginx-mod-stream test
-haproxy haproxy haproxy test
-psql postgresql postgresql-server test
-pgbouncer pgbouncer pgbouncer test
-dnsmasq dnsmasq-base dnsmasq test
-my_print_defaults mariadb-client-core mariadb test
-keepalived keepalived keepalived test
-logrotate logrotate logrotate test
-rsyslogd rsyslog rsyslog test
-unbound unbound unbound test
-nsd-checkzone nsd nsd test
-redis-server redis-server redis test
-ruby ruby ruby test
-php php-cli php-cli test
-etcd etcd-server etcd test,packages
-strace strace strace test
-ip iproute2 iproute test
-tc iproute2 iproute-tc test
-nft nftables nftables test
-promtool prometheus golang-github-prometheus test
-chromium chromium chromium test,packages
-certutil libnss3-tools nss-tools test,packages
+ngx_stream_module.so libnginx-mod-stream nginx-mod-stream test-all
+haproxy haproxy haproxy test-all
+psql postgresql postgresql-server test-all
+pgbouncer pgbouncer pgbouncer test-all
+dnsmasq dnsmasq-base dnsmasq test-all
+my_print_defaults mariadb-client-core mariadb test-all
+keepalived keepalived keepalived test-all
+logrotate logrotate logrotate test-all
+rsyslogd rsyslog rsyslog test-all
+unbound unbound unbound test-all
+nsd-checkzone nsd nsd test-all
+redis-server redis-server redis test-all
+ruby ruby ruby test-all
+php php-cli php-cli test-all
+etcd etcd-server etcd test-all,packages
+strace strace strace test-all
+ip iproute2 iproute test-all
+tc iproute2 iproute-tc test-all
+nft nftables nftables test-all
+promtool prometheus golang-github-prometheus test-all
+chromium chromium chromium test-all,packages
+certutil libnss3-tools nss-tools test-all,packages
 apt-ftparchive apt-utils apt-utils packages
 rpmbuild rpm rpm-build packages
 createrepo_c createrepo-c createrepo_c packages
@@ -44,13 +46,13 @@ mmdebstrap mmdebstrap mmdebstrap packages'
 
 purpose=${1:-setup}
 case $purpose in
-    setup | demo | test | packages) ;;
-    *) say "setup: expected setup, demo, test or packages, not $purpose"; exit 2 ;;
+    setup | demo | test | test-all | packages) ;;
+    *) say "setup: expected setup, demo, test, test-all or packages, not $purpose"; exit 2 ;;
 esac
 
 missing() {
     printf '%s\n' "$needs" | while read -r tool debian el purposes; do
-        case ",$purposes," in *",$purpose,"* | ",*,") ;; *) continue ;; esac
+        case ",$purposes," in *",$purpose,"* | *",${purpose%-all},"* | ",*,") ;; *) continue ;; esac
         if [ -e "/usr/lib/nginx/modules/$tool" ] || [ -e "/usr/lib64/nginx/modules/$tool" ]; then continue; fi
         # Debian has some of them in /usr/sbin, which is not in every user's PATH.
         PATH="$PATH:/usr/sbin:/sbin" command -v "$tool" >/dev/null 2>&1 || printf '%s %s %s\n' "$tool" "$debian" "$el"
@@ -124,7 +126,7 @@ compile() { .venv/bin/python -m compileall -qq etcd_server etcd_client etcd_agen
 
 install_missing
 # Only the tests cannot do without the console.
-console/build.sh || case $purpose in test | packages) exit 1 ;; *) say "setup: continuing without the console" ;; esac
+console/build.sh || case $purpose in test* | packages) exit 1 ;; *) say "setup: continuing without the console" ;; esac
 cargo=$(cargo_path)
 PATH="$(dirname "$cargo"):$PATH"
 export PATH
