@@ -21,7 +21,7 @@ Messages name the key but never contain a value from the store, which may be a s
 
 from __future__ import annotations
 
-from etcd_client.display import printable as printable
+from etcd_common.display import printable as printable
 
 
 class AgentError(Exception):

@@ -19,7 +19,7 @@ def main(arguments: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except OSError as error:
-        from etcd_client.ctl.commandline import report_lost_output
+        from etcd_common.display.streams import report_lost_output
 
         return report_lost_output("etcd-py", error)
 

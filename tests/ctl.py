@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from etcd_client.ctl import main
+from etcd_ctl import main
 
 
 class Done(NamedTuple):

@@ -23,6 +23,7 @@ import pytest
 import requests
 import toml
 
+import etcd_ctl as ctl
 from etcd_agent import errors as agent_errors
 from etcd_agent.cli import main as agent_cli
 from etcd_agent.cli import support as cli_support
@@ -30,8 +31,7 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.config.resource_file import load_resource
 from etcd_agent.config.toml_table import Table
 from etcd_agent.hooks.specs import AgentSpecs
-from etcd_client import ctl
-from etcd_client.ctl import commandline
+from etcd_ctl import commandline
 from etcd_server import cli as server_cli
 from etcd_server.api.errors import every_error
 from etcd_server.api.methods import METHODS, Kind
@@ -327,7 +327,7 @@ def test_the_exit_statuses_of_the_command_line() -> None:
 
 
 @pytest.mark.parametrize(
-    ("program", "status"), [("etcd_server.cli", 2), ("etcd_agent.cli.main", 2), ("etcd_client.ctl", 1)]
+    ("program", "status"), [("etcd_server.cli", 2), ("etcd_agent.cli.main", 2), ("etcd_ctl", 1)]
 )
 @pytest.mark.parametrize("arguments", [["--nonsense"], ["nonsense"]])
 def test_a_wrong_command_line(program: str, status: int, arguments: list[str]) -> None:

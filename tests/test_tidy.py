@@ -17,11 +17,21 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.cli.main import MODULES
-from etcd_client.ctl import FAMILIES
-from etcd_client.ctl.formats import FORMATS
+from etcd_ctl import FAMILIES
+from etcd_ctl.formats import FORMATS
 
 ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("etcd_server", "etcd_client", "etcd_agent", "plugins", "benchmarks", "scripts", "tools")
+PACKAGES = (
+    "etcd_server",
+    "etcd_client",
+    "etcd_ctl",
+    "etcd_common",
+    "etcd_agent",
+    "plugins",
+    "benchmarks",
+    "scripts",
+    "tools",
+)
 UNFINISHED = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
 # Joined at run time, so that this file does not contain the forbidden words.
 FOREIGN = ("/".join(("", "work", "")), "/".join(("..", "shared")), "/".join(("", "root", "")))
@@ -142,7 +152,7 @@ def test_no_path_of_one_machine() -> None:
 
 def test_every_package_is_installed() -> None:
     """An editable installation also finds those that `packages` in pyproject.toml omits; an RPM does not."""
-    names = ("etcd_agent", "etcd_client", "etcd_server")
+    names = ("etcd_agent", "etcd_client", "etcd_common", "etcd_ctl", "etcd_server")
     found = {name_of(path) for path in repository() if path.name == "__init__.py"}
     listed = set(tomllib.loads(text_of(ROOT / "pyproject.toml"))["tool"]["setuptools"]["packages"])
     assert {name for name in found if name.startswith(names)} == {
@@ -228,7 +238,7 @@ def entry_points() -> set[str]:
 def imported_by_name() -> set[str]:
     """The modules with the commands and the output formats of etcd-pyctl, and the agent's commands."""
     places = [place.partition(":")[0] for family in FAMILIES.values() for place in family.values()]
-    of_ctl = {f"etcd_client.ctl.{name}" for name in (*places, *(f"formats.{name}" for name in FORMATS))}
+    of_ctl = {f"etcd_ctl.{name}" for name in (*places, *(f"formats.{name}" for name in FORMATS))}
     return of_ctl | {f"etcd_agent.cli.{name}" for name in MODULES.values()}
 
 

@@ -7,8 +7,8 @@ import json
 from collections.abc import Callable, Mapping
 from xml.etree import ElementTree
 
-from etcd_client.textfiles import TextError
-from etcd_client.textfiles.toml_text import parse_toml
+from etcd_common.textfiles import TextError
+from etcd_common.textfiles.toml_text import parse_toml
 
 
 def problem(content: bytes, name: str) -> str | None:

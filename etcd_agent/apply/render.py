@@ -29,7 +29,7 @@ from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
-from etcd_client import textfiles
+from etcd_common import textfiles
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024

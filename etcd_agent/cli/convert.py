@@ -11,7 +11,7 @@ import click
 from etcd_agent.config.resource_file import load_resource
 from etcd_agent.convert import confd, consul_template
 from etcd_agent.errors import ConfigError, FilesError, RenderError, printable
-from etcd_client.display.streams import echo
+from etcd_common.display.streams import echo
 
 
 @click.command()

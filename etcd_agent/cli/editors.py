@@ -12,7 +12,7 @@ from etcd_agent.cli.support import COMPLETE
 from etcd_agent.config import json_schema
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.settings import PluginsConfig, Resource
-from etcd_client.ctl.completion import script
+from etcd_common.completion import script
 
 _KINDS = {"conf.d": "resource", "services.d": "service"}
 """The kind of the files in a folder."""

@@ -26,7 +26,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client import EtcdError, PermissionDenied
-from etcd_client.display.streams import styled
+from etcd_common.display.streams import styled
 
 _MOST_FILES = 5
 _VERBS = {True: ("reads it", "green"), False: ("ignores it", None), None: ("unknown", "yellow")}

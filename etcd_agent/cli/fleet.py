@@ -32,8 +32,8 @@ from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, KeyValue
-from etcd_client.display.columns import padded, widths
-from etcd_client.display.streams import Styled, joined, styled
+from etcd_common.display.columns import padded, widths
+from etcd_common.display.streams import Styled, joined, styled
 
 _REDRAW_S = 1.0
 _COLOURS = {

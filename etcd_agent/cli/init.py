@@ -29,7 +29,7 @@ from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError, FilesError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_client.display.streams import styled
+from etcd_common.display.streams import styled
 
 _UNITS = "/etc/systemd/system"
 _HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")

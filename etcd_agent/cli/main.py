@@ -48,10 +48,10 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
-from etcd_client import textfiles
-from etcd_client.display import printable
-from etcd_client.display.columns import padded
-from etcd_client.display.streams import escape_warnings, write, write_lines
+from etcd_common import textfiles
+from etcd_common.display import printable
+from etcd_common.display.columns import padded
+from etcd_common.display.streams import escape_warnings, write, write_lines
 
 __all__ = ["CHANGES", "cli", "main"]
 _SLOT_WAIT_S = 1.0
@@ -326,7 +326,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
     escape_warnings()
     if os.environ.get(COMPLETE, "").startswith("powershell"):
-        from etcd_client.ctl.powershell import register
+        from etcd_common.completion import register
 
         register()
     try:
@@ -345,7 +345,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         echo(f"etcd-py-agent: {error}", err=True)
         sys.exit(error.exit_status)
     except OSError as error:
-        from etcd_client.ctl.commandline import report_lost_output
+        from etcd_common.display.streams import report_lost_output
 
         sys.exit(report_lost_output("etcd-py-agent", error))
 

@@ -44,8 +44,8 @@ from etcd_agent.store import schema
 from etcd_agent.store.follower import Store
 from etcd_client import EtcdError, compare, ops
 from etcd_client.compare import Compare
-from etcd_client.display.streams import joined, styled
 from etcd_client.types import prefix_range_end
+from etcd_common.display.streams import joined, styled
 
 # etcd takes 128 comparisons in a transaction.
 _MOST_COMPARISONS = 120

@@ -14,7 +14,7 @@ from etcd_agent.fleet.permissions import needs
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import AgentConfig
 from etcd_client.admin.permissions import Permission
-from etcd_client.display.streams import write_lines
+from etcd_common.display.streams import write_lines
 
 
 @click.command()

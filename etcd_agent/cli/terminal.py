@@ -16,8 +16,8 @@ from contextlib import contextmanager
 
 import click
 
-from etcd_client.display import printable, streams
-from etcd_client.display.columns import cut
+from etcd_common.display import printable, streams
+from etcd_common.display.columns import cut
 
 QUIET_S = 2.0
 """Work that ends earlier shows no progress."""

@@ -18,8 +18,8 @@ from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import urlsplit
 
 from etcd_agent.errors import ConfigError
-from etcd_client import textfiles
-from etcd_client.textfiles import toml_text
+from etcd_common import textfiles
+from etcd_common.textfiles import toml_text
 
 logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from etcd_agent.convert.go_lexer import DELIMITERS, SourceError
 from etcd_agent.convert.names import jinja_name, resource_name
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import minimal_ranges
-from etcd_client import textfiles
+from etcd_common import textfiles
 
 _INTERVAL = "10m"
 _OWNERS = {"user": "owner", "uid": "owner", "group": "group", "gid": "group"}

@@ -12,7 +12,7 @@ from etcd_agent.convert.go_lexer import DELIMITERS
 from etcd_agent.convert.names import jinja_name
 from etcd_agent.convert.translator import Translation, translate
 from etcd_agent.errors import ConfigError
-from etcd_client import textfiles
+from etcd_common import textfiles
 
 
 def read_text(path: str) -> str:

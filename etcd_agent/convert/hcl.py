@@ -9,7 +9,7 @@ import re
 from typing import Any, NoReturn
 
 from etcd_agent.convert.go_lexer import SourceError, unquoted
-from etcd_client.textfiles import look_alike
+from etcd_common.textfiles import look_alike
 
 _MAX_DEPTH = 20
 _TOKEN = re.compile(

@@ -12,7 +12,7 @@ import sys
 from typing import TextIO
 
 from etcd_agent.apply.redact import masked
-from etcd_client.display import safe_line
+from etcd_common.display import safe_line
 
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 

@@ -18,8 +18,8 @@ from typing import Any
 from etcd_agent.disk.manifest import fields_of
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import ResourceStatus, State
-from etcd_client.display import printable
-from etcd_client.display.columns import padded
+from etcd_common.display import printable
+from etcd_common.display.columns import padded
 
 logger = logging.getLogger(__name__)
 

@@ -37,8 +37,8 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
-from etcd_client.textfiles import TextError, read_password
 from etcd_client.v2.keys import NotPermitted
+from etcd_common.textfiles import TextError, read_password
 
 if TYPE_CHECKING:
     from etcd_agent.store.tree_v2 import Tree

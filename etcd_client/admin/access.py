@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_client.admin.permissions import KINDS, OPEN_END, ROOT, AccessError, Permission, Span
-from etcd_client.textfiles import TextError
-from etcd_client.textfiles.toml_text import parse_toml
 from etcd_client.types import prefix_range_end
+from etcd_common.textfiles import TextError
+from etcd_common.textfiles.toml_text import parse_toml
 
 
 @dataclass(frozen=True, slots=True)

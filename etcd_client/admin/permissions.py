@@ -11,9 +11,9 @@ from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_client.display import printable
 from etcd_client.errors import InputError
 from etcd_client.types import Json, base64_text, prefix_range_end
+from etcd_common.display import printable
 
 OPEN_END = b"\0"
 ROOT = "root"

@@ -86,7 +86,7 @@ def is_in_curly_quotes(value: str) -> bool:
     """For the value of a variable: systemd takes such quotes in an environment file as a part of it."""
     if value.isascii():
         return False
-    from etcd_client import textfiles  # imported here, as in `_parse`
+    from etcd_common import textfiles  # imported here, as in `_parse`
 
     return textfiles.is_in_curly_quotes(value)
 
@@ -103,7 +103,7 @@ def _flattened(keys: dict[Any, Any], known: Collection[str], prefix: str = "") -
 
 def _parse(path: str, warn: Callable[[str], object]) -> dict[str, Any]:
     # Imported here: a start without a file needs none of them, and YAML is slow to load.
-    from etcd_client.textfiles import TextError, read_text
+    from etcd_common.textfiles import TextError, read_text
 
     try:
         text = read_text(path)
@@ -115,11 +115,11 @@ def _parse(path: str, warn: Callable[[str], object]) -> dict[str, Any]:
     is_toml = path.lower().endswith(".toml")
     try:
         if is_toml:
-            from etcd_client.textfiles.toml_text import parse_toml
+            from etcd_common.textfiles.toml_text import parse_toml
 
             content: Any = parse_toml(text, doubts.append)
         else:
-            from etcd_client.textfiles.yaml_text import parse_yaml
+            from etcd_common.textfiles.yaml_text import parse_yaml
 
             content = parse_yaml(text, doubts.append)
     except TextError as error:

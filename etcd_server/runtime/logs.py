@@ -143,7 +143,7 @@ def one_line(text: str) -> str:
     """The text with its control characters escaped."""
     if text.isprintable():
         return text
-    from etcd_client.display import printable  # Most members never import the client.
+    from etcd_common.display import printable  # Most members never import the client.
 
     return printable(text)
 

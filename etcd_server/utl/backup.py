@@ -60,7 +60,7 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
     Example:
       etcd-pyutl backup create /var/backups/etcd-py --keep-days 30
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.archive import inspecting
     from etcd_server.storage.archive import folder
     from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
@@ -93,7 +93,7 @@ def list_copies(archive: str) -> None:
 
     It warns of files that are missing or not of this archive. Only `verify` reads everything.
     """
-    from etcd_client.ctl.formats.go import size
+    from etcd_common.display.sizes import size
     from etcd_server.storage.archive.folder import shown
     from etcd_server.storage.archive.survey import Survey
 
@@ -113,7 +113,7 @@ def verify(archive: str, allow_gaps: bool) -> None:
     The exit status is 0 only if every state from the first base copy on can be restored, and no file
     is damaged, missing, doubled or of another history.
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.archive import check
     from etcd_server.storage.archive.folder import shown
 
@@ -158,7 +158,7 @@ def restore(
       etcd-pyutl backup restore /var/backups/etcd-py --to-time 2026-07-01T12:00:00Z --data-dir new
       etcd-pyutl backup restore /var/backups/etcd-py --before-key-change /app/config --data-dir new
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.archive import rebuild
     from etcd_server.storage.archive.folder import shown
 
@@ -198,7 +198,7 @@ def copy(source: Path, data_key_file: str, decrypt: bool, **member: Any) -> None
     Example:
       etcd-pyutl backup copy /var/lib/etcd-py --data-dir /backup/etcd-py
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.member import copy_state
     from etcd_server.storage.encryption import DataKey
 

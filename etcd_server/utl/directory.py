@@ -37,8 +37,8 @@ def defrag(data_dir: str, data_key_file: str) -> None:
     Example:
       etcd-pyutl defrag --data-dir /var/lib/etcd-py
     """
-    from etcd_client.ctl.formats.go import size
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
+    from etcd_common.display.sizes import size
     from etcd_server.storage.rekey import defragment
 
     key = _key_in(data_key_file)

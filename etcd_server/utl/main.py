@@ -73,8 +73,8 @@ def status(file: str) -> None:
     Example:
       etcd-pyutl snapshot status backup.db -w table
     """
-    from etcd_client.ctl.formats.go import size
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
+    from etcd_common.display.sizes import size
     from etcd_server.interchange.status import status_of
     from etcd_server.storage.bolt.reader import BoltFile
 
@@ -101,7 +101,7 @@ def hashkv(file: str, rev: int) -> None:
     Example:
       etcd-pyutl hashkv backup.db
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.hashes import hash_kv
     from etcd_server.storage.bolt.reader import BoltFile
 
@@ -203,7 +203,7 @@ def completion(shell: str) -> None:
     Example:
       source <(etcd-pyutl completion bash)
     """
-    from etcd_client.ctl.completion import script
+    from etcd_common.completion import script
 
     click.echo(script(shell, COMPLETE))
 
@@ -246,11 +246,10 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     """The program: every failure is one line on standard error, and an exit status of `commands`' help."""
     text, status = "", 0
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
-    from etcd_client.ctl.commandline import end
-    from etcd_client.display.streams import echo
+    from etcd_common.display.streams import echo, end
 
     if os.environ.get(COMPLETE, "").startswith("powershell"):
-        from etcd_client.ctl.powershell import register
+        from etcd_common.completion import register
 
         register()
     arguments = sys.argv[1:] if arguments is None else arguments

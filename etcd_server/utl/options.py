@@ -120,7 +120,7 @@ def make_member(
     file: Path, log_folder: Path | None, *, bump_revision: int, mark_compacted: bool, **member: str
 ) -> str:
     """Make the data directory of a new member from a database file of etcd. Returns a line on what it has."""
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.interchange.load import Source
     from etcd_server.startup.restore import restore
     from etcd_server.storage.bolt.reader import BoltFile
@@ -138,7 +138,7 @@ def new_member(member: dict[str, Any]) -> Iterator[str]:
 
     It is in a private folder of the new data directory. That is not left behind if the block fails.
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.startup.restore import new_directory
 
     flags = dict(member)

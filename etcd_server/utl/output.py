@@ -38,7 +38,7 @@ def write(figures: Sequence[Figure], form: str) -> None:
         for each in figures:
             click.echo(f'"{each.field}" : {each.number}')
     elif form == "table":
-        from etcd_client.ctl.formats.table import drawn
+        from etcd_common.display.tables import drawn
 
         click.echo(drawn([each.title for each in figures], [[each.shown for each in figures]]), nl=False)
     else:

@@ -29,7 +29,7 @@ def reset_root_password(data_dir: Path, is_v2: bool) -> None:
     Example:
       etcd-pyutl reset-root-password --data-dir /var/lib/etcd-py
     """
-    from etcd_client.ctl.security.users import ask_password
+    from etcd_common.display.streams import ask_password
     from etcd_server.services.access.passwords import MAX_PASSWORD_BYTES, perform
     from etcd_server.services.turn.events import PasswordWork
     from etcd_server.storage.directory import root_password

@@ -81,7 +81,7 @@ def sql(
       etcd-pyutl sql "SELECT time, key FROM history WHERE change = 'DELETE' ORDER BY revision DESC LIMIT 10"
       etcd-pyutl sql "SELECT key, length(value_blob) AS size FROM keys ORDER BY size DESC LIMIT 10" -w csv
     """
-    from etcd_client.ctl.progress import waiting
+    from etcd_common.display.progress import waiting
     from etcd_server.storage.encryption import DataKey, check_key, is_encrypted, use_key
     from etcd_server.storage.sql import query
 
@@ -129,8 +129,8 @@ def write(
 
     raw: cells of CSV may be formulas. terminal: control characters are escaped in CSV and JSON, too.
     """
-    from etcd_client.ctl.formats.table import drawn_lines
-    from etcd_client.display import printable, safe_line, safe_text
+    from etcd_common.display import printable, safe_line, safe_text
+    from etcd_common.display.tables import drawn_lines
 
     shown = (list(map(_shown, row)) for row in rows)
     if form == "csv":

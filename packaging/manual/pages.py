@@ -24,7 +24,7 @@ from etcd_agent.cli.editors import schema_of
 from etcd_agent.cli.main import cli as agent
 from etcd_agent.cli.samples import OWN_TEMPLATE, samples, template_text
 from etcd_agent.config import json_schema
-from etcd_client.ctl import commands as ctl
+from etcd_ctl import commands as ctl
 from etcd_server.config.flags import GROUPS, HONOURED, Flag, Kind
 from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.startup.commands import USAGE

@@ -139,7 +139,7 @@ command() {
     chmod 755 %{buildroot}%{_bindir}/$1
 }
 command etcd-py etcd_server.cli:main
-command etcd-pyctl etcd_client.ctl:main
+command etcd-pyctl etcd_ctl:main
 command etcd-pyutl etcd_server.utl.main:main
 ln -s etcd-pyctl %{buildroot}%{_bindir}/etcdctl
 ln -s etcd-pyutl %{buildroot}%{_bindir}/etcdutl

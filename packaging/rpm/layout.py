@@ -24,7 +24,12 @@ PACKAGE_OF = {
     "attrs": "agent", "typing-extensions": "agent", "google-re2": "agent",
 }  # fmt: skip
 """Who needs a distribution alone; the others are for both."""
-PART_OF = {"etcd_server": "server", "etcd_agent": "agent", "etcd_agent_plugins": "agent"}
+PART_OF = {
+    "etcd_server": "server",
+    "etcd_ctl": "server",
+    "etcd_agent": "agent",
+    "etcd_agent_plugins": "agent",
+}
 """The same for the packages of etcd-py itself."""
 LEFT_OUT = ("RECORD", "WHEEL", "INSTALLER", "top_level.txt")
 """Files of dist-info that describe one wheel, not the distribution."""

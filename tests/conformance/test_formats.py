@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from etcd_client import ctl
-from etcd_client.ctl.formats import show
+import etcd_ctl as ctl
+from etcd_ctl.formats import show
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.utl import main as utl
 from tests import etcd_programs
@@ -66,7 +66,7 @@ def ours(capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPa
 
     def run(command: Command, words: list[str]) -> Ended:
         if command.interrupted:
-            monkeypatch.setattr("etcd_client.ctl.data.locks.show", show_and_interrupt)
+            monkeypatch.setattr("etcd_ctl.data.locks.show", show_and_interrupt)
         (tmp_path / "stdin").write_text(command.stdin)
         with (tmp_path / "stdin").open() as stdin, pytest.raises(SystemExit) as ended:
             monkeypatch.setattr(sys, "stdin", stdin)

@@ -16,8 +16,8 @@ from etcd_agent.cli.main import cli
 from etcd_agent.fleet.report import parse
 from etcd_client import Client, OutcomeUnknown, PermissionDenied
 from etcd_client.certificates.issue import Use
-from etcd_client.ctl import commands
 from etcd_client.registry import find
+from etcd_ctl import commands
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.live import wait_until

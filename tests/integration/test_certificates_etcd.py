@@ -27,7 +27,7 @@ LIMIT_S = 60.0
 
 def cert(folder: Path, *arguments: str) -> str:
     done = subprocess.run(
-        [sys.executable, "-c", "from etcd_client.ctl import main; main()", "cert", *arguments],
+        [sys.executable, "-c", "from etcd_ctl import main; main()", "cert", *arguments],
         cwd=folder, capture_output=True, text=True, timeout=LIMIT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

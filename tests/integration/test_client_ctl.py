@@ -17,11 +17,11 @@ from pathlib import Path
 import click
 import pytest
 
-from etcd_client.ctl import commands
+from etcd_ctl import commands
 from tests.servers import Server, available_servers, free_ports, start_server
 
 LIMIT_S = 60.0
-PROGRAM = [sys.executable, "-c", "from etcd_client.ctl import main; main()"]
+PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 
 
 @pytest.fixture(scope="module", params=available_servers())

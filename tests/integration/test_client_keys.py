@@ -258,7 +258,7 @@ def test_a_signal_gives_the_terminal_back(store: Store) -> None:
     command = [
         sys.executable,
         "-c",
-        "from etcd_client.ctl import main; main()",
+        "from etcd_ctl import main; main()",
         "--endpoints",
         store.url,
         "top",

@@ -18,7 +18,7 @@ from tests.live import wait_until
 from tests.servers import Server, available_servers, etcdctl_path, start_server
 
 LIMIT_S = 60.0
-PROGRAM = [sys.executable, "-c", "from etcd_client.ctl import main; main()"]
+PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 
 
 @pytest.fixture(scope="module", params=available_servers())

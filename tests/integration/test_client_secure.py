@@ -394,7 +394,7 @@ def test_files_that_cannot_be_used_are_named(authority: Issuer, tmp_path: Path) 
 
 def run(endpoints: str, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-c", "from etcd_client.ctl import main; main()", *arguments],
+        [sys.executable, "-c", "from etcd_ctl import main; main()", *arguments],
         env={**os.environ, "ETCDCTL_ENDPOINTS": endpoints, **environment},
         stdin=subprocess.DEVNULL,
         capture_output=True,

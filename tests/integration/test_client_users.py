@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from etcd_client import Client
-from etcd_client.ctl.security.users import ask_password
+from etcd_common.display.streams import ask_password
 from tests.ctl import Done, run_ctl
 from tests.servers import Server, available_servers, start_server
 

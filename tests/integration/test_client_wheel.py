@@ -20,7 +20,7 @@ from tests.servers import start_server
 LIMIT_S = 300.0
 IMPORT_ALL = """
 import importlib, importlib.util, pkgutil, etcd_client
-assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "apsw", "click")))
+assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "etcd_ctl", "apsw", "click")))
 for module in pkgutil.walk_packages(etcd_client.__path__, "etcd_client."):
     importlib.import_module(module.name)
 """

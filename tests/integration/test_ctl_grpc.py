@@ -19,9 +19,9 @@ import pytest
 from etcd_client import Client
 from etcd_client.connection import grpc
 from etcd_client.connection.tls import Tls
-from etcd_client.ctl.cluster import check
-from etcd_client.ctl.grpc.load import Load
-from etcd_client.ctl.settings import Settings
+from etcd_ctl.cluster import check
+from etcd_ctl.grpc.load import Load
+from etcd_ctl.settings import Settings
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import SecureEtcd
 from tests.live import wait_until
@@ -117,7 +117,7 @@ def test_the_hash_needs_no_page_of_the_gateway(server: Server) -> None:
 
 
 def test_progress_is_the_revision_of_the_server(server: Server) -> None:
-    program = [sys.executable, "-c", "from etcd_client.ctl import main; main()", "watch", "-i"]
+    program = [sys.executable, "-c", "from etcd_ctl import main; main()", "watch", "-i"]
     with subprocess.Popen(
         [*program, "--endpoints", server.url], cwd=ROOT, env=os.environ | LIMITS,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0,

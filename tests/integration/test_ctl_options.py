@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from etcd_client.ctl import progress
+from etcd_common.display import progress
 from tests.ctl import run_ctl
 from tests.markdown import ROOT
 from tests.servers import Server, start_server
@@ -28,7 +28,8 @@ def test_debug_shows_requests_and_no_secret(server: Server) -> None:
     import logging
 
     done = run_ctl(server.address, "get", "a", "--debug", "--user", "app:secret")
-    logging.getLogger("etcd_client").handlers.clear()
+    for name in ("etcd_client", "etcd_ctl"):
+        logging.getLogger(name).handlers.clear()
     assert f"ETCDCTL_ENDPOINTS={server.address}\n" in done.stderr
     assert "ETCDCTL_USER=***\n" in done.stderr and "secret" not in done.stderr
     assert f"{server.url}/v3/kv/range: 200 in " in done.stderr
@@ -37,7 +38,7 @@ def test_debug_shows_requests_and_no_secret(server: Server) -> None:
 @pytest.mark.parametrize("redirection", ["<&-", ">&-", "2>&-", "< input"])
 def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path: Path) -> None:
     (tmp_path / "input").write_bytes(b"\nget \xff\n\n\n")
-    program = f'"{sys.executable}" -c "from etcd_client.ctl import main; main()" --endpoints {server.url}'
+    program = f'"{sys.executable}" -c "from etcd_ctl import main; main()" --endpoints {server.url}'
     done = subprocess.run(
         f"{program} txn {redirection}", shell=True, cwd=tmp_path, stdin=subprocess.DEVNULL,
         capture_output=True, text=True, timeout=60, check=False,
@@ -54,6 +55,7 @@ def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path
         ("etcd_server.cli", "--version"),
         ("etcd_server.utl.main", "--help"),
         ("etcd_agent.cli.main", "--help"),
+        ("etcd_ctl", "--help"),
         ("etcd_client.ctl", "--help"),
     ],
 )

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_client.ctl.v2 import users as users_v2
+from etcd_ctl.v2 import users as users_v2
 from tests.ctl import run_ctl
 from tests.servers import EtcdPy, Server, start_server
 
@@ -231,7 +231,7 @@ def test_import(server: Server, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "program", [[sys.executable, "-c", "from etcd_client.ctl import main; main()"], ["etcdctl"]]
+    "program", [[sys.executable, "-c", "from etcd_ctl import main; main()"], ["etcdctl"]]
 )
 def test_each_change_runs_a_command(server: Server, program: list[str]) -> None:
     """`exec-watch` as a process, which the test ends."""

@@ -16,8 +16,8 @@ from etcd_client import Client, ops
 from etcd_client.admin.users import Users
 from etcd_client.copies.replay import Replay, changes_between, position
 from etcd_client.copies.takeover import Takeover
-from etcd_client.ctl.grpc.pipeline import Pipeline
 from etcd_client.errors import Corrupt, InputError, Unavailable
+from etcd_ctl.grpc.pipeline import Pipeline
 from tests.ctl import Done, run_ctl
 from tests.etcd_programs import newest_utility
 from tests.integration.test_restore_etcd import flags_of, run

@@ -17,7 +17,7 @@ import pytest
 
 from etcd_agent.cli.main import main as agent
 from etcd_client import Client
-from etcd_client.ctl import main as ctl
+from etcd_ctl import main as ctl
 from etcd_server.utl.main import main as utl
 from tests.ctl import run_ctl
 from tests.live import LiveServer, wait_until

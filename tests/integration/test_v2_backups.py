@@ -14,7 +14,7 @@ from tests.ctl import run_ctl
 from tests.integration.test_restore_etcd import run
 from tests.servers import EtcdPy, RealEtcd, Server, etcdctl_path
 
-PROGRAM = [sys.executable, "-c", "from etcd_client.ctl import main; main()"]
+PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 V2 = {"ETCDCTL_API": "2"}
 
 

@@ -15,7 +15,7 @@ import pytest
 from etcd_agent.cli.main import cli as agent
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_table import Table
-from etcd_client.ctl import commands as ctl
+from etcd_ctl import commands as ctl
 from etcd_server.config.flags import FLAGS, HONOURED
 from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.utl.main import commands as utl

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-PLAIN_CLIENT = "from etcd_client.ctl.settings import Settings; Settings().client()"
+PLAIN_CLIENT = "from etcd_ctl.settings import Settings; Settings().client()"
 HEAVY = {
     "requests",
     "urllib3",
@@ -38,7 +38,7 @@ def imported(code: str) -> set[str]:
     ("code", "most"),
     [
         ("import etcd_client", 65),
-        (f"from etcd_client.ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
+        (f"from etcd_ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
         ("from etcd_agent.cli.main import main", 305),
         ("import etcd_agent.cli.main, etcd_agent.daemon.agent", 330),
     ],

@@ -1,4 +1,4 @@
-/** Keys in a file, in the formats of `etcd-pyctl export` and `apply` (etcd_client/ctl/data/files.py). */
+/** Keys in a file, in the formats of `etcd-pyctl export` and `apply` (etcd_ctl/data/files.py). */
 
 import { isMap, isScalar, parseDocument } from "yaml";
 import { t } from "../strings";

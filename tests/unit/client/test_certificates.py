@@ -22,7 +22,7 @@ from etcd_client.certificates import CertificateError, cluster
 from etcd_client.certificates.folder import Folder
 from etcd_client.certificates.issue import Use, Wanted, hosts_from
 from etcd_client.certificates.pem import read_certificates, read_key, read_revocation_list
-from etcd_client.ctl import commands
+from etcd_ctl import commands
 from tests import markdown
 
 NOW = datetime.datetime(2026, 5, 1, 12, tzinfo=datetime.UTC)
@@ -301,7 +301,7 @@ def test_the_commands_of_the_manual(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 def test_an_error_is_one_line_and_status_1(tmp_path: Path) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", "from etcd_client.ctl import main; main()", "cert", "client", "--cn", "a"],
+        [sys.executable, "-c", "from etcd_ctl import main; main()", "cert", "client", "--cn", "a"],
         cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)

@@ -15,9 +15,9 @@ from h2.connection import H2Connection
 
 from etcd_client.admin.gateway import decode, methods
 from etcd_client.connection.transport import ConnectionLost
-from etcd_client.ctl.grpc.calls import path_of
-from etcd_client.ctl.grpc.load import Calls
-from etcd_client.ctl.grpc.messages import document, encoded
+from etcd_ctl.grpc.calls import path_of
+from etcd_ctl.grpc.load import Calls
+from etcd_ctl.grpc.messages import document, encoded
 from etcd_server.api.proto import rpc_pb2
 
 RPCS = {

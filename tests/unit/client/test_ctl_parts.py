@@ -17,19 +17,21 @@ import pytest
 from etcd_client import Client, Event, EventKind, KeyValue, ops
 from etcd_client.copies.changes import by_revision
 from etcd_client.copies.mirror import portions
-from etcd_client.ctl import commands, main
-from etcd_client.ctl.cluster.metrics import parsed
-from etcd_client.ctl.commandline import Failure
-from etcd_client.ctl.completion import steps
-from etcd_client.ctl.data.edit import edited
-from etcd_client.ctl.data.files import parse_env, parse_json, parse_yaml
-from etcd_client.ctl.data.transfer import read
-from etcd_client.ctl.data.txn import comparison, operation, words_of
-from etcd_client.ctl.formats.go import duration, quoted, size, unquoted
-from etcd_client.ctl.moments import parse_moment
-from etcd_client.ctl.security.audit import authors_of
-from etcd_client.ctl.settings import Duration
 from etcd_client.errors import InputError
+from etcd_common.display.sizes import size
+from etcd_common.durations import duration
+from etcd_ctl import commands, main
+from etcd_ctl.cluster.metrics import parsed
+from etcd_ctl.commandline import Failure
+from etcd_ctl.completion import steps
+from etcd_ctl.data.edit import edited
+from etcd_ctl.data.files import parse_env, parse_json, parse_yaml
+from etcd_ctl.data.transfer import read
+from etcd_ctl.data.txn import comparison, operation, words_of
+from etcd_ctl.formats.go import quoted, unquoted
+from etcd_ctl.moments import parse_moment
+from etcd_ctl.security.audit import authors_of
+from etcd_ctl.settings import Duration
 
 
 @pytest.mark.parametrize(
@@ -264,7 +266,7 @@ def test_a_signal_is_repeated_if_a_finalizer_drops_it(
 
         run = __enter__ = __exit__ = __iter__ = wait
 
-    monkeypatch.setattr(f"etcd_client.ctl.data.{module}.{waiter}", Waiting)
+    monkeypatch.setattr(f"etcd_ctl.data.{module}.{waiter}", Waiting)
     with pytest.raises(SystemExit) as ended:
         main(arguments)
     assert (ended.value.code or 0, steps_done) == (status, ["cleaned up"])
@@ -283,7 +285,7 @@ def test_a_lock_starts_no_command_after_a_dropped_signal(
         vars(held).update(key=b"job/1", held_revision=2)
         return held
 
-    monkeypatch.setattr("etcd_client.ctl.data.locks.Lock", lock)
+    monkeypatch.setattr("etcd_ctl.data.locks.Lock", lock)
     with pytest.raises(SystemExit) as ended:
         main(["lock", "job", "touch", str(tmp_path / "started")])
     assert (ended.value.code, list(tmp_path.iterdir())) == (1, [])
@@ -308,7 +310,7 @@ def test_a_signal_interrupts_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
     def end(number: int, frame: object) -> None:
         """Instead of ending the tests."""
 
-    monkeypatch.setattr("etcd_client.ctl.data.mirror.Takeover", Moving)
+    monkeypatch.setattr("etcd_ctl.data.mirror.Takeover", Moving)
     usual = signal.signal(signal.SIGTERM, end)
     try:
         with pytest.raises(SystemExit) as ended:

@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent.daemon.logs import _FORMATTERS
-from etcd_client.ctl.formats.table import drawn
-from etcd_client.display import LineFormatter, printable, safe_line, safe_text
-from etcd_client.display.columns import cut, width
-from etcd_client.display.streams import joined, styled
+from etcd_common.display import LineFormatter, printable, safe_line, safe_text
+from etcd_common.display.columns import cut, width
+from etcd_common.display.streams import joined, styled
+from etcd_common.display.tables import drawn
 from etcd_server.runtime.logs import ConsoleFormatter, JSONFormatter
 from etcd_server.utl.sql import write
 

@@ -13,12 +13,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from etcd_client.admin.access import Change, User
-from etcd_client.ctl.data.edit import edited
-from etcd_client.ctl.data.files import PARSERS, WRITERS, parse_env, parse_yaml
-from etcd_client.ctl.data.transfer import read
-from etcd_client.ctl.security.access import passwords
 from etcd_client.errors import InputError
-from etcd_client.textfiles import TextError
+from etcd_common.textfiles import TextError
+from etcd_ctl.data.edit import edited
+from etcd_ctl.data.files import PARSERS, WRITERS, parse_env, parse_yaml
+from etcd_ctl.data.transfer import read
+from etcd_ctl.security.access import passwords
 
 SEEDED = settings(max_examples=150, derandomize=True, database=None, deadline=None)
 PIECES = [

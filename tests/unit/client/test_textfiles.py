@@ -10,9 +10,9 @@ import tomli_w
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_client.textfiles import TextError, parse_json, text_of
-from etcd_client.textfiles.toml_text import parse_toml
-from etcd_client.textfiles.yaml_text import parse_yaml
+from etcd_common.textfiles import TextError, parse_json, text_of
+from etcd_common.textfiles.toml_text import parse_toml
+from etcd_common.textfiles.yaml_text import parse_yaml
 
 SEEDED = settings(max_examples=100, derandomize=True, database=None, deadline=None)
 LINES = st.lists(st.text("a =#\t\x0c\x85\u00e9\u2028\u4e00\u4e2d\U0001f600", min_size=1), min_size=1)

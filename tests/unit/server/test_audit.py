@@ -225,7 +225,7 @@ def test_a_file_that_cannot_be_opened(tmp_path: Path) -> None:
 
 
 def test_a_read_of_the_log_finds_keys_in_ranges() -> None:
-    from etcd_client.ctl.security.audit import concerns
+    from etcd_ctl.security.audit import concerns
 
     spans: Sequence[tuple[str | list[str], bool]] = [
         ("/app/db", True), ("/other", False), (["/app/", "/app0"], True), (["/", "\0"], True),

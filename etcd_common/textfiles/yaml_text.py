@@ -1,0 +1,174 @@
+"""YAML, and the places where it means something else than what a person has probably meant.
+
+Without quotes, a value that begins with `!`, `&` or `#` is a tag, an anchor or a comment, and curly quotes
+are a part of the value. Importing this module imports PyYAML, which is slow.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+import yaml
+
+from etcd_common.textfiles import (
+    STRAIGHT_QUOTES,
+    TextError,
+    error_at,
+    is_in_curly_quotes,
+    is_invisible,
+    look_alike,
+)
+
+TAG = "tag:yaml.org,2002:"
+_TAGS = {f"{TAG}{name}" for name in ("str", "binary", "int", "float", "bool", "null", "timestamp")}
+_COMMENT_WITHOUT_SPACE = re.compile(r"[ \t]+#+[^\s#]")
+_CURE = "if that is text, put it in 'single quotes'"
+
+
+class Slip(NamedTuple):
+    """`loses_text`: what was written is not in the value at all."""
+
+    error: TextError
+    loses_text: bool
+
+
+class Document(NamedTuple):
+    """`root` is None for a text without a document."""
+
+    root: yaml.Node | None
+    slips: list[Slip]
+
+
+class _Loader(yaml.SafeLoader):
+    """Notes the slips while it composes."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+        self.slips: list[Slip] = []
+        self.unused_anchors: dict[str, Slip] = {}
+
+    def scan_line_break(self) -> str:
+        """Keeps U+0085, which PyYAML writes as it is, and would read as a space."""
+        is_next_line = self.peek() == "\x85"
+        found: str = super().scan_line_break()  # type: ignore[no-untyped-call]
+        return "\x85" if is_next_line else found
+
+    def get_event(self) -> Any:
+        event = super().get_event()  # type: ignore[no-untyped-call]
+        if isinstance(event, yaml.AliasEvent):
+            self.unused_anchors.pop(str(event.anchor), None)
+        elif isinstance(event, yaml.ScalarEvent):
+            if event.anchor:
+                self.unused_anchors[event.anchor] = _slip(event, f"& begins an anchor; {_CURE}", True)
+            if found := _doubt(event, self.text):
+                self.slips.append(_slip(event, *found))
+        return event
+
+
+def _slip(event: Any, reason: str, loses_text: bool) -> Slip:
+    return Slip(TextError(reason, event.start_mark.line + 1, event.start_mark.column + 1), loses_text)
+
+
+def _doubt(event: Any, text: str) -> tuple[str, bool] | None:
+    """What is doubtful about a key or value, and whether text is lost by it."""
+    value = event.value
+    if event.tag is not None and event.tag not in _TAGS:
+        return f"! begins a tag; {_CURE}", True
+    if event.style in ("|", ">") and not value:
+        header = text[event.start_mark.index : event.end_mark.index].partition("#")[0]
+        return f"{event.style} begins a block, which is empty; {_CURE}", any(map(str.isdigit, header))
+    if event.style is not None:
+        return None
+    if is_in_curly_quotes(value):
+        return f"the curly quotes are a part of the text; {STRAIGHT_QUOTES}", False
+    if _COMMENT_WITHOUT_SPACE.match(text, event.end_mark.index):
+        return f"# begins a comment; {_CURE}", not value
+    if edge := next(filter(is_invisible, value[:1] + value[-1:]), None):
+        return f"the text begins or ends with {look_alike(edge)}", False
+    return None
+
+
+def compose_yaml(text: str) -> Document:
+    """The nodes of the only document, whose values are still text. Raises TextError."""
+    with _errors_of(text):
+        loader = _Loader(text)
+        root = loader.get_single_node()
+    slips = [*loader.slips, *loader.unused_anchors.values()]
+    return Document(root, sorted(slips, key=lambda slip: slip.error.line))
+
+
+def parse_yaml(text: str, warn: Callable[[TextError], object]) -> Any:
+    """As `yaml.safe_load`; `warn` gets each slip. Raises TextError."""
+    root, slips = compose_yaml(text)
+    if root is None:
+        return None
+    with _errors_of(text):
+        loader = _Loader("")
+        for doubt in (*(slip.error for slip in slips), *_changed(root, loader, set())):
+            warn(doubt)
+        return loader.construct_document(root)
+
+
+def _changed(node: yaml.Node, loader: _Loader, seen: set[int]) -> Iterator[TextError]:
+    """Keys that replace earlier ones, and digits that become other ones: 010 is 8, and 1.10 is 1.1."""
+    if id(node) in seen:
+        return
+    seen.add(id(node))
+    if isinstance(node, yaml.MappingNode):
+        names = set()
+        for key, value in node.value:
+            if str(key.value) in names:
+                yield TextError("the key is there twice; the last one counts", key.start_mark.line + 1)
+            names.add(str(key.value))
+            yield from _changed(value, loader, seen)
+    elif node.tag in (f"{TAG}int", f"{TAG}float"):
+        is_plain = re.fullmatch(r"[0-9.:]+", str(node.value))
+        if is_plain and str(loader.construct_object(node)) != node.value:
+            reason = f"YAML reads this as a number with other digits; {_CURE}"
+            yield TextError(reason, node.start_mark.line + 1)
+
+
+@contextmanager
+def _errors_of(text: str) -> Iterator[None]:
+    try:
+        yield
+    except yaml.MarkedYAMLError as error:
+        raise _explained(error, text) from None
+    except yaml.reader.ReaderError as error:
+        reason = f"unacceptable character #x{error.character:04x} for YAML, at position {error.position}"
+        raise error_at(text, error.position, reason) from None
+    except RecursionError:
+        raise TextError("nested too deeply") from None
+    except (ValueError, KeyError, AttributeError, OverflowError):  # such as the date 2026-13-01
+        raise TextError(f"a date, a number or an escape is not valid; {_CURE}") from None
+
+
+def _explained(error: Any, text: str) -> TextError:
+    """The error at its cause: for an open quote or key, that is where it began."""
+    context, problem = error.context or "", error.problem or "not YAML or JSON"
+    mark = error.problem_mark
+    if "quoted scalar" in context and "escape" not in problem:
+        mark, problem = error.context_mark, "the quote is not closed"
+    elif "simple key" in context:
+        mark, problem = error.context_mark, "expected KEY: VALUE, with a space after the colon"
+    elif "flow" in context and "stream end" in problem:
+        mark, problem = error.context_mark, "the bracket is not closed"
+    elif "undefined alias" in problem:
+        problem = f"* begins an alias; {_CURE}"
+    elif "tag" in problem or "tag" in context:
+        problem = f"! begins a tag; {_CURE}"
+    elif "'\\t'" in problem:
+        problem = "a tab; expected spaces"
+    elif "single document" in context:
+        problem = "expected one document, but --- begins another"
+    lines = text.split("\n")
+    # A line whose colon is not recognized is noticed only at the colon of the next one.
+    for number in (mark.line, mark.line - 1)[: 2 if "mapping values" in problem else 1]:
+        if cause := look_alike("".join(lines[number : number + 1])):
+            problem = f"{problem}; line {number + 1} has {cause}"
+            break
+    return TextError(problem, mark.line + 1, mark.column + 1)

@@ -1,0 +1,251 @@
+"""The commands on keys: get, put, del, compaction.
+
+`range_request`, `put_request` and `delete_request` make the requests from the options of their command; `txn`
+uses the same options and functions for its lines.
+"""
+
+from __future__ import annotations
+
+import sys
+from datetime import datetime
+from threading import Event
+from typing import Any
+
+import click
+
+from etcd_client import ops
+from etcd_client.admin.gateway import call
+from etcd_client.types import Json, to_bytes
+from etcd_common.display.progress import waiting
+from etcd_common.display.streams import echo, write_lines
+from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
+from etcd_ctl.completion import complete_key
+from etcd_ctl.formats import as_text, show, write
+from etcd_ctl.moments import AT, chosen
+from etcd_ctl.output import show_answer
+from etcd_ctl.settings import Settings, with_settings
+
+SORT_TARGETS = {"CREATE": "CREATE", "KEY": "KEY", "MODIFY": "MOD", "VALUE": "VALUE", "VERSION": "VERSION"}
+_WARNING_S = 2.0
+_KEY = click.argument("key", shell_complete=complete_key)
+_END = click.argument("range_end", required=False, shell_complete=complete_key)
+
+
+class HexLease(click.ParamType[int]):
+    """A lease id, in hexadecimal as `etcdctl lease list` prints it."""
+
+    name = "LEASE"
+
+    def convert(self, value: object, param: click.Parameter | None, context: click.Context | None) -> int:
+        try:
+            return int(str(value), 16)
+        except ValueError:
+            text = f"bad lease ID {value!r}: expected it in hexadecimal, such as 694d7f3a2b1c0d05"
+            raise Failure(text, ARGUMENTS) from None
+
+
+def span(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes | None]:
+    """The keys that are meant, as (key, range_end). Raises Failure if the arguments exclude each other."""
+    if [range_end is not None, prefix, from_key].count(True) > 1:
+        raise Failure("RANGE_END, --prefix and --from-key exclude each other", ARGUMENTS)
+    if prefix:
+        return ops.prefix_of(key)
+    if from_key:
+        return to_bytes(key) or b"\0", b"\0"
+    return to_bytes(key), None if range_end is None else to_bytes(range_end)
+
+
+@click.command()
+@_KEY
+@_END
+@click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
+@click.option("--from-key", is_flag=True, help="All keys from KEY on.")
+@click.option("--rev", "revision", type=int, default=0, help="As it was at this revision.")
+@AT
+@click.option("--limit", type=int, default=0, help="At most so many keys.")
+@click.option(
+    "--order", type=click.Choice(["ASCEND", "DESCEND"], case_sensitive=False), help="Order of the keys."
+)
+@click.option("--sort-by", type=click.Choice(list(SORT_TARGETS), case_sensitive=False), help="Sort by this.")
+@click.option("--keys-only", is_flag=True, help="No values.")
+@click.option("--count-only", is_flag=True, help="Only the number of keys.")
+@click.option("--print-value-only", is_flag=True, help="Only the values (simple output).")
+@click.option("--consistency", type=click.Choice(["l", "s"]), default="l", help="Linearizable, serializable.")
+@click.option("--min-create-rev", type=int, default=0, help="Only keys created at this revision or later.")
+@click.option("--max-create-rev", type=int, default=0, help="Only keys created at this revision or before.")
+@click.option("--min-mod-rev", type=int, default=0, help="Only keys changed at this revision or later.")
+@click.option("--max-mod-rev", type=int, default=0, help="Only keys changed at this revision or before.")
+@click.option("--stream", is_flag=True, help="Receive the keys in parts (etcd 3.7, etcd-py).")
+@with_settings
+def get(settings: Settings, /, **options: Any) -> None:
+    """Read KEY, the range from KEY to RANGE_END (exclusive), or a prefix.
+
+    A key that does not exist is no error: nothing is printed.
+
+    \b
+    Examples:
+      etcd-pyctl get /app/db
+      etcd-pyctl get --prefix /app/ --keys-only
+      etcd-pyctl get --prefix "" --count-only        (every key)
+      etcd-pyctl get /app/db --rev 1200 --print-value-only
+      etcd-pyctl get /app/db --at 10m-ago            (servers of etcd-py)
+    """
+    value_only, count_only = options["print_value_only"], options["count_only"]
+    if value_only and settings.write_out != "simple":
+        raise Failure("print-value-only is only for `--write-out=simple`", ARGUMENTS)
+    moment = options.pop("moment")
+    request = range_request(**options)
+    with settings.client() as client, waiting("reading"):
+        if moment is not None:
+            request["revision"] = str(chosen(client, options["revision"], moment))
+        found = call(client, "RangeStream" if options["stream"] else "Range", request)
+    show(settings, "Range", found, value_only=value_only, count_only=count_only)
+
+
+def range_request(
+    *, key: str, range_end: str | None, prefix: bool, from_key: bool, revision: int, limit: int,
+    order: str | None, sort_by: str | None, keys_only: bool, count_only: bool, consistency: str,
+    min_create_rev: int, max_create_rev: int, min_mod_rev: int, max_mod_rev: int,
+    moment: datetime | None = None, **_: Any,
+) -> Json:  # fmt: skip
+    """RangeRequest for the options of `get`. Raises Failure."""
+    if moment is not None:
+        raise Failure("--at is not possible in a txn: expected --rev", ARGUMENTS)
+    if keys_only and count_only:
+        raise Failure("--keys-only and --count-only exclude each other", ARGUMENTS)
+    for first, last, name in (
+        (min_create_rev, max_create_rev, "create"),
+        (min_mod_rev, max_mod_rev, "mod"),
+    ):
+        if 0 < last < first:
+            raise Failure(f"--min-{name}-rev {first} is larger than --max-{name}-rev {last}", FEATURE)
+    start, end = span(key, range_end, prefix=prefix, from_key=from_key)
+    return ops.range_body(
+        start,
+        end,
+        revision=max(revision, 0),
+        limit=limit,
+        sort_order=(order or "NONE").upper(),
+        sort_target=SORT_TARGETS[(sort_by or "KEY").upper()],
+        keys_only=keys_only,
+        count_only=count_only,
+        serializable=consistency == "s",
+        min_create_revision=max(min_create_rev, 0),
+        max_create_revision=max(max_create_rev, 0),
+        min_mod_revision=max(min_mod_rev, 0),
+        max_mod_revision=max(max_mod_rev, 0),
+    )
+
+
+@click.command()
+@_KEY
+@click.argument("value", required=False)
+@click.option("--lease", type=HexLease(), default="0", help="Attach the key to this lease (hexadecimal id).")
+@click.option("--prev-kv", is_flag=True, help="Show the former value.")
+@click.option("--ignore-value", is_flag=True, help="Keep the stored value (only change the lease).")
+@click.option("--ignore-lease", is_flag=True, help="Keep the lease that the key has.")
+@with_settings
+def put(settings: Settings, /, **options: Any) -> None:
+    """Write KEY. Without VALUE the value is read from standard input.
+
+    \b
+    Examples:
+      etcd-pyctl put /app/db postgres://db1/app
+      etcd-pyctl put /app/tls.crt < server.crt
+      etcd-pyctl put -- /app/offset -5
+    """
+    request = put_request(**options)
+    show_answer(settings, "Put", request)
+
+
+def put_request(
+    *,
+    key: str,
+    value: str | None,
+    lease: int,
+    prev_kv: bool,
+    ignore_value: bool,
+    ignore_lease: bool,
+    **_: Any,
+) -> Json:
+    """PutRequest for the options of `put`; reads standard input if there is no value. Raises Failure."""
+    if ignore_value and value is not None:
+        raise Failure("with --ignore-value expected the key alone", ARGUMENTS)
+    content = to_bytes(value or "")
+    if value is None and not ignore_value:
+        content = sys.stdin.buffer.read()
+        if not content:
+            raise Failure("expected a value, as an argument or on standard input", ARGUMENTS)
+    return ops.put_body(
+        key, content, lease=lease, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
+    )
+
+
+@click.command(name="set")
+@_KEY
+@click.argument("value")
+@with_settings
+def set_(settings: Settings, *, key: str, value: str) -> None:
+    """Write KEY and print VALUE, as etcdctl did before v3. With ETCDCTL_API=2 it writes a key of the v2 API.
+
+    \b
+    Example:
+      etcd-pyctl set site www.example.com
+    """
+    with settings.client() as client:
+        call(client, "Put", ops.put_body(key, to_bytes(value)))
+    write_lines(value)
+
+
+@click.command(name="del")
+@_KEY
+@_END
+@click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
+@click.option("--from-key", is_flag=True, help="All keys from KEY on.")
+@click.option("--range", "at_once", is_flag=True, help="Delete the range to RANGE_END without a delay.")
+@click.option("--prev-kv", is_flag=True, help="Show what was deleted.")
+@with_settings
+def delete(settings: Settings, /, **options: Any) -> None:
+    """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
+
+    \b
+    Examples:
+      etcd-pyctl del /app/db
+      etcd-pyctl del --prefix /app/ --prev-kv
+      etcd-pyctl del --range /app/a /app/c
+    """
+    request = delete_request(**options)
+    show_answer(settings, "DeleteRange", request)
+
+
+def delete_request(
+    *, key: str, range_end: str | None, prefix: bool, from_key: bool, at_once: bool, prev_kv: bool, **_: Any
+) -> Json:
+    """DeleteRangeRequest for the options of `del`; a range waits two seconds first. Raises Failure."""
+    start, end = span(key, range_end, prefix=prefix, from_key=from_key)
+    if range_end is not None and not at_once:
+        echo(
+            f"Warning: the keys from {as_text(start)!r} to {range_end!r} will be deleted in 2 seconds. "
+            "Interrupt the command to cancel. With --range there is no delay.",
+            err=True,
+        )
+        Event().wait(_WARNING_S)
+    return ops.delete_body(start, end, prev_kv=prev_kv)
+
+
+@click.command()
+@click.argument("revision")
+@click.option("--physical", is_flag=True, help="Wait until the old revisions are deleted from the disk.")
+@with_settings
+def compaction(settings: Settings, *, revision: str, physical: bool) -> None:
+    """Delete the history before REVISION.
+
+    \b
+    Example:
+      etcd-pyctl compaction 1200
+    """
+    if not revision.isdigit():
+        raise Failure(f"revision {revision!r}: expected a number")
+    with settings.client() as client, waiting("compacting"):
+        call(client, "Compact", {"revision": revision, "physical": physical})
+    write(f"compacted revision {revision}\n")

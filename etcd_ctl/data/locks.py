@@ -1,0 +1,135 @@
+"""The commands `lock` and `elect` (etcdctl: lock_command.go, elect_command.go)."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator, Sequence
+
+import click
+
+from etcd_client import ops
+from etcd_client.admin.gateway import Message, call
+from etcd_client.client import Client
+from etcd_client.recipes.lock import Lock
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data.watch import message_of
+from etcd_ctl.formats import show
+from etcd_ctl.interruption import Interrupted, handling, interrupted_by
+from etcd_ctl.settings import Settings, with_settings
+
+_ELECTION_TTL_S = 60
+_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+def _go_on(number: int, frame: object) -> None:
+    """For the time in which another command runs: the terminal sends it the signal, too."""
+
+
+@click.command()
+@click.argument("name")
+@click.argument("command", nargs=-1)
+@click.option("--ttl", "ttl_s", type=int, default=10, help="Seconds until a dead holder loses it.")
+@with_settings
+def lock(settings: Settings, *, name: str, command: tuple[str, ...], ttl_s: int) -> None:
+    """Wait for a lock, and hold it until COMMAND ends, or without one until interrupted.
+
+    COMMAND has the variables ETCD_LOCK_KEY and ETCD_LOCK_REV. Its exit status is that of this command.
+    Without COMMAND, the key of the lock is printed when it is held. Put `--` before a command with options.
+
+    \b
+    Examples:
+      etcd-pyctl lock nightly-job -- rsync -a /data backup:/data
+      etcd-pyctl lock deploy
+    """
+    with settings.client() as client, interrupted_by(_SIGNALS) as received:
+        _hold(client, settings, Lock(client, name, ttl_s=ttl_s, timeout_s=None), received, command)
+
+
+def _hold(
+    client: Client, settings: Settings, held: Lock, received: Sequence[int], command: tuple[str, ...] = ()
+) -> None:
+    """Wait for a lock, show its key, and keep it until a signal arrives; or run a command.
+
+    received: the signals so far.
+    """
+    is_held = False
+    try:
+        with held:
+            if received:  # Its exception was dropped, and would be repeated while the command runs.
+                raise Interrupted
+            is_held = True
+            if command:
+                _run(command, held)
+                return
+            show(settings, "Range", call(client, "Range", ops.range_body(held.key)))
+            held.lost.wait()
+            raise Failure("session expired")
+    except Interrupted:
+        if not is_held:
+            raise Failure("context canceled") from None
+
+
+def _run(command: tuple[str, ...], held: Lock) -> None:
+    """Run a command. Raises Failure with its exit status."""
+    variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.held_revision)}
+    try:
+        with handling(_SIGNALS, _go_on):
+            done = subprocess.run(command, env=variables | os.environ, check=False)
+    except OSError as error:
+        raise Failure(f"command {command[0]}: {error.strerror}") from None
+    if done.returncode:
+        status = done.returncode if done.returncode > 0 else 255
+        raise Failure(f"command {command[0]} ended with exit status {status}", status)
+
+
+@click.command()
+@click.argument("name")
+@click.argument("proposal", required=False)
+@click.option("-l", "--listen", is_flag=True, help="Print the leaders instead of taking part.")
+@with_settings
+def elect(settings: Settings, *, name: str, proposal: str | None, listen: bool) -> None:
+    """Take part in an election with the value PROPOSAL, and lead until interrupted; or print the leaders.
+
+    \b
+    Examples:
+      etcd-pyctl elect scheduler host1
+      etcd-pyctl elect --listen scheduler
+    """
+    if listen == (proposal is not None):
+        text = "proposal given but -l is set" if listen else "no proposal argument but -l not set"
+        raise Failure(text, ARGUMENTS)
+    with settings.client() as client, interrupted_by(_SIGNALS) as received:
+        if proposal is None:
+            try:
+                for leader in _leaders(client, name):
+                    show(settings, "Range", leader)
+            except Interrupted:
+                return
+        value = (proposal or "").encode(errors="surrogateescape")
+        _hold(
+            client, settings, Lock(client, name, ttl_s=_ELECTION_TTL_S, timeout_s=None, value=value), received
+        )
+
+
+def _leaders(client: Client, name: str) -> Iterator[Message]:
+    """The leader's key, each change of it, and then the next leader's."""
+    key, range_end = ops.prefix_of(f"{name}/")
+    first = ops.range_body(key, range_end, limit=1, sort_order="ASCEND", sort_target="CREATE")
+    while True:
+        found = call(client, "Range", first)
+        revision = found["header"]["revision"] + 1
+        if not found["kvs"]:
+            with client.watch(key, range_end, start_revision=revision, deletes=False) as candidates:
+                next(batch for batch in candidates if batch.events)
+            continue
+        yield found | {"count": 0}
+        with client.watch(found["kvs"][0]["key"], start_revision=revision) as changes:
+            for message in map(message_of, changes):
+                deleted = [event for event in message["events"] if event["type"] == "DELETE"]
+                for event in message["events"]:
+                    if not deleted:
+                        yield {"header": message["header"], "kvs": [event["kv"]], "more": False, "count": 0}
+                if deleted:
+                    break

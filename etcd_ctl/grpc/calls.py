@@ -1,0 +1,269 @@
+"""A transport that takes the requests of the JSON gateway, makes them as gRPC calls, and answers in JSON.
+
+So the library's rules for endpoints, retries, tokens and watches are the same for both protocols.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from urllib.parse import urlsplit
+
+from etcd_client.admin.gateway import decode, methods
+from etcd_client.connection.grpc import (
+    INVALID_ARGUMENT,
+    PREFIX,
+    Connection,
+    Options,
+    Status,
+    framed,
+    request_headers,
+)
+from etcd_client.connection.tls import LiveContext, Tls
+from etcd_client.connection.transport import (
+    Answer,
+    ConnectFailed,
+    ConnectionLost,
+    OtherProtocol,
+    Request,
+    Response,
+)
+from etcd_client.types import Json
+from etcd_ctl.grpc.messages import document, encoded, parts
+from etcd_ctl.grpc.pipeline import Pipeline
+
+_NAMES = {method.path: name for name, method in methods().items()}
+_METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader"}
+_ALL_WATCHES = "-1"
+"""The ID in the answer to a request for progress."""
+
+
+def path_of(name: str) -> str:
+    """gRPC's path of a method. The gateway's path begins with the service."""
+    service = methods()[name].path.split("/")[2]
+    return f"/etcdserverpb.{'KV' if service == 'kv' else service.title()}/{name}"
+
+
+class GrpcTransport:
+    """Each call has a connection to itself, which later calls use again. Thread-safe."""
+
+    def __init__(self, tls: Tls, context: LiveContext, options: Options) -> None:
+        self._tls = tls
+        self._context = context
+        self._options = options
+        self._lock = threading.Lock()
+        self._idle: dict[str, list[Connection]] = defaultdict(list)
+        self._pipelines: dict[str, list[Pipeline]] = defaultdict(list)
+        self._without_grpc: set[str] = set()
+        self._watches: set[_Stream] = set()
+        self._closed = False
+
+    def send(self, request: Request) -> Response:
+        """Raises OtherProtocol, too."""
+        path = urlsplit(request.url).path
+        name, endpoint = _NAMES[path], request.url.removesuffix(path)
+        kind = methods()[name].request
+        try:
+            content = framed(encoded(kind, decode(kind, json.loads(request.body))), self._options)
+        except ValueError as error:
+            return _refusal(Status(INVALID_ARGUMENT, str(error)))
+        except Status as status:
+            return _refusal(status)
+        connection = self._connection(endpoint, request.connect_timeout_s)
+        try:
+            metadata = [(_METADATA[header], value) for header, value in request.headers.items()]
+            connection.begin(path_of(name), metadata, content, is_last=name != "Watch")
+            if request.body_timeout_s is not None:
+                return self._stream(connection, name, request.read_timeout_s, request.body_timeout_s)
+            answer = _whole(connection, name, request.read_timeout_s)
+        except Status as status:
+            answer = _refusal(status)
+        except BaseException:
+            connection.close()
+            raise
+        self._give_back(endpoint, connection)
+        return answer
+
+    def send_all(self, request: Request, bodies: Sequence[Json], gap_s: float) -> list[Json | None]:
+        """The same request with each of these bodies, on one connection; see `Session.try_all`."""
+        path = urlsplit(request.url).path
+        name, endpoint = _NAMES[path], request.url.removesuffix(path)
+        kind, contents = methods()[name].request, []
+        with suppress(Status):  # One is too large: those before it are sent.
+            for body in bodies:
+                contents.append(framed(encoded(kind, decode(kind, body)), self._options))
+        pipeline = self._pipeline(endpoint, request.connect_timeout_s)
+        if pipeline is None:
+            return []
+        metadata = [(_METADATA[header], value) for header, value in request.headers.items()]
+        headers = request_headers(endpoint, path_of(name), metadata)
+        try:
+            answers = pipeline.call_all(headers, contents, gap_s, request.read_timeout_s)
+        except BaseException:
+            pipeline.close()
+            raise
+        with self._lock:
+            if pipeline.is_usable and not self._closed:
+                self._pipelines[endpoint].append(pipeline)
+            else:
+                pipeline.close()
+        return [None if answer is None else _parsed_or_none(name, answer) for answer in answers]
+
+    def _pipeline(self, endpoint: str, timeout_s: float) -> Pipeline | None:
+        with self._lock:
+            if self._pipelines[endpoint]:
+                return self._pipelines[endpoint].pop()
+        if endpoint in self._without_grpc:
+            return None
+        context = self._context.current() if endpoint.startswith("https:") else None
+        try:
+            return Pipeline(endpoint, self._tls, context, timeout_s)
+        except ConnectFailed as error:
+            if isinstance(error, OtherProtocol):
+                self._without_grpc.add(endpoint)
+            return None
+
+    def request_progress(self, tell: Callable[[Json], None]) -> int:
+        """Ask the server of each open watch for its revision; returns how many were asked.
+
+        tell: gets each WatchResponse in the thread of its watch, after the events that came before it.
+        """
+        with self._lock:
+            watches = list(self._watches)
+        for watch in watches:
+            watch.request_progress(tell)
+        return len(watches)
+
+    def close(self) -> None:
+        with self._lock:
+            self._closed = True
+            idle: list[Connection | Pipeline] = [each for found in self._idle.values() for each in found]
+            idle += [each for found in self._pipelines.values() for each in found]
+            self._idle.clear()
+            self._pipelines.clear()
+        for connection in idle:
+            connection.close()
+
+    def _stream(
+        self, connection: Connection, name: str, first_timeout_s: float, timeout_s: float
+    ) -> Response:
+        stream = _Stream(connection, name, connection.receive(first_timeout_s), timeout_s, self._forget)
+        if name == "Watch":
+            with self._lock:
+                self._watches.add(stream)
+        return stream
+
+    def _forget(self, stream: _Stream) -> None:
+        with self._lock:
+            self._watches.discard(stream)
+
+    def _connection(self, endpoint: str, timeout_s: float) -> Connection:
+        while True:
+            with self._lock:
+                if not self._idle[endpoint]:
+                    break
+                connection = self._idle[endpoint].pop()
+            if connection.is_free():
+                return connection
+            connection.close()
+        context = self._context.current() if endpoint.startswith("https:") else None
+        return Connection(endpoint, self._tls, context, self._options, timeout_s)
+
+    def _give_back(self, endpoint: str, connection: Connection) -> None:
+        with self._lock:
+            if not self._closed:
+                self._idle[endpoint].append(connection)
+                return
+        connection.close()
+
+
+def _whole(connection: Connection, name: str, timeout_s: float) -> Response:
+    """The answer of a call that ends by itself. Raises as `Connection.receive`."""
+    messages = list(iter(partial(connection.receive, timeout_s), None))
+    if not messages:
+        raise ConnectionLost("the server has ended the call without an answer")
+    found = _parsed(name, b"".join(messages))  # protobuf merges messages that follow each other
+    return Answer(200, _line({"result": found} if methods()[name].stream else found))
+
+
+def _parsed(name: str, message: bytes) -> Json:
+    try:
+        if name == "RangeStream":
+            message = b"".join(
+                part for number, part in parts(message) if number == 1 and isinstance(part, bytes)
+            )
+        return document(methods()[name].response, message)
+    except ValueError as error:
+        raise ConnectionLost(f"the answer is no message of etcd: {error}") from error
+
+
+def _parsed_or_none(name: str, message: bytes) -> Json | None:
+    with suppress(ConnectionLost):
+        return _parsed(name, message)
+    return None
+
+
+def _line(found: Json) -> bytes:
+    return json.dumps(found, separators=(",", ":")).encode() + b"\n"
+
+
+def _refusal(status: Status) -> Response:
+    return Answer(500, _line({"code": status.code, "message": status.text}))
+
+
+class _Stream:
+    """The messages of a watch or a snapshot, as the lines of the gateway."""
+
+    status = 200
+
+    def __init__(
+        self,
+        connection: Connection,
+        name: str,
+        first: bytes | None,
+        timeout_s: float,
+        forget: Callable[[_Stream], None],
+    ) -> None:
+        self._connection = connection
+        self._name = name
+        self._first = first
+        self._timeout_s = timeout_s
+        self._forget = forget
+        self._tell: Callable[[Json], None] | None = None
+
+    def request_progress(self, tell: Callable[[Json], None]) -> None:
+        self._tell = tell
+        request = encoded("WatchRequest", decode("WatchRequest", {"progress_request": {}}))
+        self._connection.send(PREFIX.pack(0, len(request)) + request)
+
+    def header(self, name: str) -> str:
+        return ""
+
+    def read(self) -> bytes:
+        return b"".join(self.chunks())
+
+    def chunks(self) -> Iterator[bytes]:
+        message = self._first
+        try:
+            while message is not None:
+                found = _parsed(self._name, message)
+                # etcd before 3.5.9 answers before it has sent all events up to that revision, so a watch
+                # must not resume from there.
+                if self._tell and found.get("watch_id") == _ALL_WATCHES and not found.get("canceled"):
+                    self._tell(found)
+                else:
+                    yield _line({"result": found})
+                message = self._connection.receive(self._timeout_s)
+        except Status as status:
+            yield _line({"error": {"code": status.code, "message": status.text}})
+
+    def abort(self) -> None:
+        self._connection.abort()
+
+    def close(self) -> None:
+        self._forget(self)
+        self._connection.close()
