@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager, closing, nullcontext
 
 import apsw
 
+from etcd_server.storage.directory import journal_link
 from etcd_server.storage.directory.files import (
     FRAME_SIZE_BYTES,
     JOURNAL_SHARE,
@@ -240,6 +241,7 @@ class StateDatabase:
         """
         with translated(self.path):
             self.connection.close()
+        journal_link.unlink_if_alone(self.path)
 
     def _committed(self, connection: apsw.Connection, name: str, pages: int) -> int:
         self._journal_pages = pages

@@ -20,6 +20,8 @@ from google.protobuf.message import DecodeError
 from etcd_server.api.proto import kv_pb2
 from etcd_server.storage import revision_times
 from etcd_server.storage.database import APPLICATION_ID
+from etcd_server.storage.directory import journal_link
+from etcd_server.storage.directory.datadir import is_of_format_1
 from etcd_server.storage.directory.files import (
     FIRST_VERSION_WITH_CHECKSUMS,
     abandon,
@@ -28,6 +30,7 @@ from etcd_server.storage.directory.files import (
 )
 from etcd_server.storage.encryption import key_of
 from etcd_server.storage.errors import StorageError, translate
+from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 
 STEPS_BETWEEN_LOOKS = 10_000
@@ -166,8 +169,9 @@ def _version(path: str) -> tuple[int, ...]:
 
 
 def _open(path: str, end_s: float) -> apsw.Connection:
+    is_repairable = journal_link.is_repairable(path, is_of_format_1=is_of_format_1(os.path.dirname(path)))
     try:
-        connection = connect_read_only(path)
+        connection = connect_read_only(path, PLAIN_VFS if is_repairable else None)
     except apsw.Error as error:
         raise translate(error, path) from error
     try:

@@ -83,7 +83,9 @@ def test_root_leaves_the_files_to_their_owner(tmp_path: Path, monkeypatch: pytes
 
 def test_both_files_need_room_on_one_device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     make(tmp_path, None)
-    needed_bytes = sum(path.stat().st_size for path in tmp_path.glob("*.db*") if path.suffix != ".db-shm")
+    needed_bytes = sum(
+        path.stat().st_size for path in tmp_path.iterdir() if path.suffix in (".db", ".db-wal")
+    )
     free_bytes = needed_bytes + (16 << 20) - 1
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_bavail=free_bytes, f_frsize=1))
     with pytest.raises(DiskFull, match=f"no room for a second copy of {needed_bytes} bytes"):

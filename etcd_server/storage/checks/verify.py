@@ -15,7 +15,7 @@ Checks:
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -25,12 +25,14 @@ from google.protobuf.message import DecodeError
 from etcd_server.api.proto import kv_pb2
 from etcd_server.raft.messages import EntryKind
 from etcd_server.storage import database, raftlog
-from etcd_server.storage.directory.datadir import DataDirectory
+from etcd_server.storage.directory import journal_link
+from etcd_server.storage.directory.datadir import DataDirectory, is_of_format_1
 from etcd_server.storage.directory.files import abandon, check_format, connect_read_only
 from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
 from etcd_server.storage.directory.upgrade import FORMER_VERSION, has_former_format
 from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.errors import StorageError, opening
+from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.extent import Extent
 from etcd_server.storage.schema import (
     FIRST_VERSION_WITH_AUTH,
@@ -134,7 +136,9 @@ def verify(data_dir: str | os.PathLike[str], key: DataKey | None = None) -> Repo
     try:
         if (pending := pending_plan(directory)) is not None:
             raise pending
-        report = verify_files(directory.raft_log_path, directory.state_path)
+        paths, is_former = directory.database_paths, is_of_format_1(directory.path)
+        copied = [path for path in paths if journal_link.is_repairable(path, is_of_format_1=is_former)]
+        report = verify_files(*paths, repairable=copied)
         _check_identity(report, directory)
         return report
     finally:
@@ -157,11 +161,19 @@ def _check_identity(report: Report, directory: DataDirectory) -> None:
         report.problems.append(f"{IDENTITY_FILE}: it names {stored}, and raft.db {logged}")
 
 
-def verify_files(raft_log_path: str, state_path: str, *, vfs: str | None = None) -> Report:
-    """Check the two files of a member; `vfs`: name of SQLite's VFS to use."""
+def verify_files(
+    raft_log_path: str, state_path: str, *, vfs: str | None = None, repairable: Sequence[str] = ()
+) -> Report:
+    """Check the two files of a member.
+
+    vfs: name of SQLite's VFS to use. repairable: those of the paths whose checksums need no other check.
+    """
     report = Report()
-    extent = _read(report, raft_log_path, vfs, lambda log: _check_log(report, log, raft_log_path))
-    _read(report, state_path, vfs, lambda state: _check_state(report, state, state_path, extent))
+    for name in map(os.path.basename, repairable):
+        report.facts.append(f"{name}: another SQLite has left old checksums; the next start corrects them")
+    log_vfs, state_vfs = (PLAIN_VFS if path in repairable else vfs for path in (raft_log_path, state_path))
+    extent = _read(report, raft_log_path, log_vfs, lambda log: _check_log(report, log, raft_log_path))
+    _read(report, state_path, state_vfs, lambda state: _check_state(report, state, state_path, extent))
     return report
 
 

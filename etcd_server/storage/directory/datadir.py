@@ -4,6 +4,7 @@
       format      the format of the directory; written first, so that a partly created directory is recognised
       identity    the IDs of the member and its cluster; written after the log has been created
       origin      the revision that it was restored at, and the marks of the members' directories
+      releases    what the other members have last announced; a cache
       archive.claim  which archive holds the history of this member, with --archive-dir
       discovery   the ID with which the member has registered at a discovery service
       lock        locked (flock) by the process that uses the directory
@@ -17,7 +18,10 @@
       rekey       exists while `etcd-py rekey` replaces the databases
       root-password   exists from `etcd-pyutl reset-root-password` until the cluster has the new password
 
-Both databases also have a journal (-wal) and its index (-shm).
+Both databases also have a journal (-wal), its index (-shm), and a link to it (`journal_link.py`).
+
+Format 2 has the files of format 1. Programs that know only format 1 must not open them: the oldest one would
+damage them by that. So the format is raised before a database is opened for writing, and never by a reader.
 
 Only the owner may read the files: the directory is created with mode 0700, and wider permissions of
 files are removed. A directory with any other content, such as the data directory of etcd itself, is
@@ -34,8 +38,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from etcd_server.storage.directory import rekey_plan
-from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, match_disk
+from etcd_server.storage.directory import journal_link, rekey_plan
+from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, match_disk, sync_file
 from etcd_server.storage.directory.identity import IDENTITY_FILE
 from etcd_server.storage.encryption import DataKey, check_key, use_key
 from etcd_server.storage.errors import (
@@ -47,7 +51,8 @@ from etcd_server.storage.errors import (
     damaged,
 )
 
-FORMAT = "etcd-py data directory, format 1\n"
+FORMAT = "etcd-py data directory, format 2\n"
+FORMAT_1 = "etcd-py data directory, format 1\n"
 _FORMAT_PREFIX = "etcd-py data directory, format "
 # Names that an otherwise empty directory may have: a file system, a package or the start created them.
 HARMLESS = frozenset({"lost+found", ".snapshot", ".keep", "lock", "format.new", "fixtures"})
@@ -62,6 +67,8 @@ class DataDirectory:
         self._locks = locks
         self.log_written_s = _last_written_s(self.raft_log_path)
         """Unix time of the last write to the raft log before the directory was opened."""
+        self.repairs: list[journal_link.Repair] = []
+        """What `open` has repaired."""
 
     @property
     def mode(self) -> int:
@@ -77,6 +84,7 @@ class DataDirectory:
     ) -> DataDirectory:
         """Create the directory (mode 0700) unless it exists, check its format and lock it.
 
+        A former format is raised, and what a SQLite without checksums has left is repaired.
         The databases and the names of all files are on disk afterwards, even if a process has died here.
         log_path: the directory for raft.db, if it is another one; a link leads there.
         Raises UnknownFormat, WrongKey, DirectoryInUse, DiskFull, DiskFailed, SyncFailed.
@@ -96,6 +104,7 @@ class DataDirectory:
                 opened._make_durable()
                 rekey_plan.recover(str(directory), opened.database_paths)
                 opened.apply_key()
+                opened._make_current()
             except BaseException:
                 for lock in locks:
                     os.close(lock)
@@ -139,6 +148,18 @@ class DataDirectory:
             OPERATING_SYSTEM.sync_directory(folder)
         for path in self.database_paths:
             match_disk(f"{path}-wal")
+
+    def _make_current(self) -> None:
+        """Repair the databases, then raise the format, on which the repair depends. Raises OSError, too."""
+        is_former = is_of_format_1(self.path)
+        for path in self.database_paths if self.key is None else ():
+            if repair := journal_link.repair(path, is_of_format_1=is_former):
+                self.repairs.append(repair)
+        if is_former:
+            # One byte changes, so this is atomic. A new file would need space, and could get another owner.
+            with open(self.path / "format", "r+b") as file:
+                file.write(FORMAT.encode())
+        sync_file(str(self.path / "format"))  # Also if a process has died after the write.
 
     def apply_key(self) -> None:
         """Open the databases of this directory with its key from now on. Raises WrongKey, StorageError."""
@@ -237,6 +258,14 @@ class DataDirectory:
             os.close(lock)
 
 
+def is_of_format_1(directory: str | os.PathLike[str]) -> bool:
+    """Whether this is a data directory that only earlier versions have written."""
+    try:
+        return Path(directory, "format").read_bytes() == FORMAT_1.encode()
+    except OSError:
+        return False
+
+
 def _last_written_s(raft_log_path: str) -> float:
     """Now if there is no log yet. The times of files are up to 10 ms old, so this much is added."""
     found = 0.0
@@ -292,7 +321,7 @@ def _refuse_foreign(directory: Path) -> None:
     names = set(os.listdir(directory))
     if "format" in names:
         found = (directory / "format").read_text(encoding="utf-8", errors="replace")
-        if found != FORMAT:
+        if found not in (FORMAT, FORMAT_1):
             what = "of a newer version of etcd-py" if found.startswith(_FORMAT_PREFIX) else "not of etcd-py"
             raise UnknownFormat(
                 f"{directory}: {what} (its file 'format' reads {found[:60]!r}, expected {FORMAT!r})"

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
+from etcd_server.storage.directory import journal_link
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM as FILES
 from etcd_server.storage.directory.filesystem import sync_file
 
@@ -49,8 +50,8 @@ def recover(directory: str, paths: Sequence[str]) -> None:
         return
     for path in paths:
         if FILES.exists(new_path(path)):
-            # The old journal must never be applied to the new file.
-            for suffix in ("-wal", "-shm"):
+            # The old journal must never be applied to the new file, nor stay readable by its link.
+            for suffix in ("-wal", "-shm", journal_link.SUFFIX):
                 FILES.remove(path + suffix)
             FILES.sync_directory(os.path.dirname(path))
             FILES.rename(new_path(path), path)

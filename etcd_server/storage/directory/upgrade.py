@@ -15,6 +15,7 @@ from types import MappingProxyType
 
 import apsw
 
+from etcd_server.storage.directory import journal_link
 from etcd_server.storage.directory.copying import copy_tables, create
 from etcd_server.storage.directory.files import (
     abandon,
@@ -23,7 +24,7 @@ from etcd_server.storage.directory.files import (
     create_or_check,
 )
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, sync_file
-from etcd_server.storage.encryption import attach
+from etcd_server.storage.encryption import attach, key_of
 from etcd_server.storage.errors import DiskFull, damaged, opening, translated
 from etcd_server.storage.extensions.checksums import lacks_checksums
 
@@ -59,10 +60,14 @@ def connect_current(
             abandon(connection)
             _rewrite(path, schema, application_id, schema_version)
             connection = again()
+        if vfs is None and key_of(path) is None:
+            connection.pragma("user_version")  # The first read creates the journal.
+            journal_link.link(path)
         _add(connection, path, application_id, schema_version, additions)
         create_or_check(connection, path, schema, application_id, schema_version)
     except BaseException:
         abandon(connection)
+        journal_link.unlink_if_alone(path)
         raise
     return connection
 

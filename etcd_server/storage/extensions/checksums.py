@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import struct
 import threading
 
 import apsw
@@ -22,8 +23,10 @@ from etcd_server.storage.errors import StorageError
 from etcd_server.storage.extensions.rows import coalescing_vfs
 
 RESERVED_BYTES = 8
+PLAIN_VFS = "unix"
+"""SQLite's own, which neither writes nor verifies checksums."""
 _NAME = "cksmvfs"
-_DEFAULT = "unix"
+_WORDS = struct.Struct("<II")
 _loading = threading.Lock()
 
 
@@ -51,6 +54,20 @@ def lacks_checksums(connection: apsw.Connection) -> bool:
     return bool(connection.pragma("checksum_verification") == "0")
 
 
+def header_has_checksums(header: bytes) -> bool:
+    """Whether a file that begins with these bytes has checksums. False for an encrypted one."""
+    return header.startswith(b"SQLite format 3\0") and header[20:21] == bytes([RESERVED_BYTES])
+
+
+def page_checksum(page: bytes) -> bytes:
+    """What the VFS writes to the end of this page (https://sqlite.org/cksumvfs.html)."""
+    first = second = 0
+    for even, odd in _WORDS.iter_unpack(page[:-RESERVED_BYTES]):
+        first = (first + even + second) & 0xFFFFFFFF
+        second = (second + odd + first) & 0xFFFFFFFF
+    return _WORDS.pack(first, second)
+
+
 def _load() -> None:
     # As apsw.sqlite_extra.load, without its imports, which take 20 ms.
     library = os.path.join(os.path.dirname(apsw.__file__), "sqlite_extra_binaries", "cksumvfs.so")
@@ -65,4 +82,4 @@ def _load() -> None:
     finally:
         connection.close()
     # The extension makes itself the default VFS, on which a VFS written in Python cannot be based.
-    apsw.set_default_vfs(_DEFAULT)
+    apsw.set_default_vfs(PLAIN_VFS)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcd_server.storage.database import StateDatabase
-from etcd_server.storage.directory.datadir import FORMAT, DataDirectory
+from etcd_server.storage.directory.datadir import FORMAT, FORMAT_1, DataDirectory
 from etcd_server.storage.directory.reserve import START_SIZE_BYTES, Reserve
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, DiskFailed, UnknownFormat
 from etcd_server.storage.raftlog import RaftLog
@@ -79,9 +79,20 @@ def test_a_directory_with_other_files_is_refused_and_not_changed(tmp_path: Path,
 
 
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
-    (tmp_path / "format").write_text(FORMAT.replace("1", "2"))
+    (tmp_path / "format").write_text(FORMAT.replace("2", "3"))
     with pytest.raises(UnknownFormat, match="of a newer version of etcd-py"):
         DataDirectory.open(tmp_path)
+
+
+def test_a_former_format_is_raised_before_a_database_is_opened_but_not_by_readers(tmp_path: Path) -> None:
+    DataDirectory.open(tmp_path).close()
+    (tmp_path / "format").write_text(FORMAT_1)
+    inode = (tmp_path / "format").stat().st_ino
+    DataDirectory.open_offline(tmp_path).close()
+    assert (tmp_path / "format").read_text() == FORMAT_1
+    DataDirectory.open(tmp_path).close()
+    assert (tmp_path / "format").read_text() == FORMAT != FORMAT_1
+    assert (tmp_path / "format").stat().st_ino == inode, "it keeps its owner, and needs no space"
 
 
 def test_unusable_paths(tmp_path: Path) -> None:
