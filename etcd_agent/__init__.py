@@ -4,6 +4,10 @@ Plugins import from this module: the hook marker, the types of the hooks' argume
 helpers. The agent imports ``etcd_client`` and never ``etcd_server``.
 """
 
+from importlib import import_module
+from types import ModuleType
+from typing import TYPE_CHECKING
+
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table
 from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
@@ -43,3 +47,13 @@ __all__ = [
     "templates_beside",
     "warn",
 ]
+
+__path__.append(f"{__path__[0]}/compat")
+
+if not TYPE_CHECKING:  # a type checker would accept every name
+
+    def __getattr__(name: str) -> ModuleType:
+        """The modules that ``import etcd_agent`` used to import."""
+        if name not in ("hookspecs", "keyspace", "values", "workers"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return import_module(f"{__name__}.{name}")

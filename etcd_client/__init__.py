@@ -130,9 +130,12 @@ __all__ = [
     "registry",
 ]
 
+__path__.append(f"{__path__[0]}/compat")
+
 # What not every program needs is imported when it is first named: a command that reads a key does without.
 _LATER = {
-    "registry": "",
+    **dict.fromkeys(("follow", "lease", "live", "registry", "watch"), ""),
+    **dict.fromkeys(("auth", "session", "tls", "transport"), ""),
     "Lease": "lease",
     "Watch": "watch",
     "Lock": "recipes.lock",

@@ -31,14 +31,18 @@ class BaseLease(Scope):
     `lost`: an event that is set once the lease is known, or must be assumed, to be gone.
     """
 
-    def __init__(self, session: BaseSession, lease_id: int, ttl_s: int, ends_at_s: float) -> None:
-        """ends_at_s: the earliest time, on the session's clock, at which it ends without a renewal."""
+    def __init__(
+        self, session: BaseSession, lease_id: int, ttl_s: int, ends_at_s: float | None = None
+    ) -> None:
+        """ends_at_s: the earliest time, on the session's clock, at which it ends without a renewal; by
+        default `ttl_s` from now.
+        """
         self.lease_id = lease_id
         self.ttl_s = ttl_s
         self.lost: Flag = session.runtime.flag()
         self.last_error: EtcdError | None = None
         self._session = session
-        self._ends_at_s = ends_at_s
+        self._ends_at_s = session.clock() + ttl_s if ends_at_s is None else ends_at_s
         self._stopping = session.runtime.flag()
         self._task: Task | None = None
         self._on_lost: Callable[[], None] | None = None

@@ -102,14 +102,9 @@ def txn(
     comparisons = all_of("compare", compare, Compare, "comparisons, made with etcd_client.compare")
     successes = all_of("success", success, Operation, "operations, made with etcd_client.ops")
     failures = all_of("failure", failure, Operation, "operations, made with etcd_client.ops")
-    body: Json = {
-        "compare": [comparison.body for comparison in comparisons],
-        "success": [operation.body for operation in successes],
-        "failure": [operation.body for operation in failures],
-    }
     operations = (*successes, *failures)
     return Operation(
-        {"request_txn": body},
+        {"request_txn": txn_body(comparisons, successes, failures)},
         repeatable=all(operation.repeatable for operation in operations),
         serializable=all(operation.serializable for operation in operations),
     )
@@ -183,3 +178,12 @@ def delete_body(key: BytesLike, range_end: BytesLike | None = None, *, prev_kv: 
     if prev_kv:
         body["prev_kv"] = True
     return body
+
+
+def txn_body(compare: Iterable[Compare], success: Iterable[Operation], failure: Iterable[Operation]) -> Json:
+    """etcdserverpb.TxnRequest in proto3 JSON."""
+    return {
+        "compare": [comparison.body for comparison in compare],
+        "success": [operation.body for operation in success],
+        "failure": [operation.body for operation in failure],
+    }

@@ -21,11 +21,11 @@ async def receive(session: BaseSession, endpoint: str, file: BinaryIO) -> str:
 
     Returns the version of its layout, "" for etcd before 3.6. Raises EtcdError, OSError.
     """
-    response = await session.open_stream(
+    response = await session.open_stream_async(
         endpoint,
         "/v3/maintenance/snapshot",
         {},
-        token=await session.token(endpoint),
+        token=await session.token_async(endpoint),
         headers={},
         idle_timeout_s=WAIT_S,
         head_timeout_s=WAIT_S,

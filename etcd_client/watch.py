@@ -204,7 +204,7 @@ class BaseWatch(Scope):
         if self.next_revision:
             request["start_revision"] = str(self.next_revision)
         before = self._session.history.position
-        response = await self._session.open_stream(
+        response = await self._session.open_stream_async(
             self._endpoint,
             "/v3/watch",
             {"create_request": request},
@@ -238,7 +238,7 @@ class BaseWatch(Scope):
     async def _current_token(self, endpoint: str) -> str:
         """The user's token; another one when the last stream was refused with it."""
         refused = self._token if self._token_refused else None
-        self._token = await self._session.token(endpoint, instead_of=refused)
+        self._token = await self._session.token_async(endpoint, instead_of=refused)
         self._token_renewed, self._token_refused = self._token_refused, False
         return self._token
 

@@ -132,6 +132,16 @@ def uses(command: Command, variable: str) -> bool:
     return any(match.group(1) == variable for match in _VARIABLE.finditer(text))
 
 
+def expand(command: Command, variables: Mapping[str, str]) -> Command:
+    """Replace ``{{src}}`` and ``{{dest}}``; in a shell string each becomes one quoted word.
+
+    That is wrong for a placeholder that is already in quotes; ``expanded`` is safe there too.
+    """
+    if isinstance(command, str):
+        variables = {name: shlex.quote(variables.get(name, "")) for name in ("src", "dest")}
+    return _replaced(command, variables)
+
+
 @contextlib.contextmanager
 def expanded(command: Command, paths: Mapping[str, str]) -> Iterator[Command]:
     """The command with ``{{src}}`` and ``{{dest}}`` replaced by ``paths``, to be run inside this context.

@@ -183,9 +183,14 @@ def _translated(error: Exception) -> TransportError:
             return IdleTimeout("no answer within the time allowed")
     for cause in causes:
         if isinstance(cause, ssl.SSLError):
-            words = (cause.reason or "").lower().replace("_", " ") or "unexpected end"
-            return ConnectionLost(f"the TLS connection ended: {words}")
+            return ConnectionLost(lost_connection(cause))
     return ConnectionLost(text)
+
+
+def lost_connection(error: ssl.SSLError) -> str:
+    """The text for an error of TLS after the handshake."""
+    words = (error.reason or "").lower().replace("_", " ") or "unexpected end"
+    return f"the TLS connection ended: {words}"
 
 
 def _innermost_text(causes: list[BaseException]) -> str:

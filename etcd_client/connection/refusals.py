@@ -93,13 +93,13 @@ def problem_of(error: BaseException, request: Request, tls: Tls) -> str | None:
     return None
 
 
-def handshake_problem(error: OSError, attempt: Attempt) -> str | None:
+def handshake_problem(error: OSError, attempt: Attempt | None = None) -> str | None:
     """Why there is no TLS connection, if the error says that the request was certainly not received."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _server_refused(error, attempt)
     alert = _alert(error)
     if alert is not None:
-        return _client_refused(alert, attempt)
+        return _ALERTS[alert] if attempt is None else _client_refused(alert, attempt)
     if any(frame.f_code.co_name == "do_handshake" for frame, _ in walk_tb(error.__traceback__)):
         reason = (error.reason or "") if isinstance(error, ssl.SSLError) else ""
         words = reason.lower().replace("_", " ") or error.strerror or "no reason given"
@@ -112,9 +112,11 @@ def _alert(error: OSError) -> str | None:
     return next((name for name in _ALERTS if reason.endswith(f"ALERT_{name}")), None)
 
 
-def _server_refused(error: ssl.SSLCertVerificationError, attempt: Attempt) -> str:
+def _server_refused(error: ssl.SSLCertVerificationError, attempt: Attempt | None) -> str:
     """Which check the server's certificate failed."""
     message = f"the server's certificate is not valid: {error.verify_message.rstrip('.')}"
+    if attempt is None:
+        return message
     try:
         certificate = attempt.certificate()
         hosts = _listed(hosts_of(certificate))

@@ -35,6 +35,10 @@ class Tls:
     def files(self) -> tuple[str, ...]:
         return (*([self.ca_file] if self.ca_file is not None else []), *(self.cert or ()))
 
+    def check_files(self) -> None:
+        """Raises ValueError with the file and the reason if one cannot be used."""
+        self.context()
+
     def context(self) -> ssl.SSLContext:
         """For new connections. Raises ValueError with the file and the reason if one cannot be used."""
         from etcd_client.certificates.context import VerifyingContext  # A slow import, needed only for TLS.

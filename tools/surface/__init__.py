@@ -1,0 +1,15 @@
+"""The public surface of a release: what programs, scripts and configuration files may rely on.
+
+`released.txt` has one line for each fact of every release. `python -m tools.surface` adds those of a release;
+tests/unit/test_surface.py checks that all lines still hold. The modules here import the product only when
+they are called, because it may be that of another checkout.
+"""
+
+from pathlib import Path
+
+RECORD = Path(__file__).with_name("released.txt")
+
+
+def recorded() -> list[str]:
+    """The lines of the record, without its comments."""
+    return [line for line in RECORD.read_text().splitlines() if not line.startswith("#")]
