@@ -7,7 +7,6 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from etcd_server.raft.messages import Entry, HardState, Ready
 from etcd_server.runtime.reports import DiskState, Persisted, Post, start_thread
@@ -19,8 +18,6 @@ QUICK_S = 0.002
 """While writes take less than this, the loop makes a write itself if it has nothing else to do."""
 UNCHECKED_BYTES = 1024 * 1024
 """The free space is checked each time this much has been written to the log."""
-
-T = TypeVar("T")
 
 
 class LogWriter:
@@ -62,26 +59,22 @@ class LogWriter:
         """Whether `append_here` may be called: the thread is idle, and the disk has been fast."""
         return self._queued == self._finished and self._typical_s < QUICK_S
 
-    def append_here(self, readies: Sequence[Ready], meanwhile: Callable[[], T]) -> T | None:
-        """Write in the calling thread, and call `meanwhile` while the disk works. Returns its result when the
-        entries are on disk; None if the disk is full, which leaves them to `append`. Raises StorageError.
+    def append_here(self, readies: Sequence[Ready]) -> bool:
+        """Write in the calling thread. Returns whether the entries are on disk; if the disk is full, they are
+        left to `append`. Raises StorageError.
 
         Handing over to the thread and back would add about half of a sync to the latency.
         """
         hard_state, entries = _merged(readies)
         started_s = time.monotonic()
         try:
-            self._log.write(hard_state, entries)
+            self._log.append(hard_state, entries)
         except DiskFull:
             self._post(DiskState("log", full=True))
             self.append(readies)
-            return None
-        paused_s = time.monotonic()
-        result = meanwhile()
-        started_s += time.monotonic() - paused_s
-        self._log.sync()
+            return False
         self._record(started_s, entries)
-        return result
+        return True
 
     def finish(self, timeout_s: float) -> None:
         """Wait until everything queued is on disk. Raises DiskFailed after `timeout_s`."""

@@ -280,14 +280,9 @@ class Loop:
             self._write(effects)
 
     def _write(self, effects: Effects) -> None:
-        """Append to the log in this thread. The engine handles the completed write while the disk is still
-        working, and its effects wait for the sync (docs/adr/0004-one-client-at-a-time.md)."""
-        number = effects.persist[-1].number
-        following = self._writer.append_here(
-            effects.persist, lambda: self._engine.persisted(number, time.monotonic(), effects)
-        )
-        if following is not None:
-            self._perform(following)
+        """Append to the log in this thread, and then let the engine handle the completed write."""
+        if self._writer.append_here(effects.persist):
+            self._perform(self._engine.persisted(effects.persist[-1].number, time.monotonic(), effects))
 
     def _checkpoint_wal(self) -> None:
         """Checkpoint the journal of state.db after a commit.

@@ -35,7 +35,7 @@ def open_archive(
         directory.raft_log_path,
         str(directory.path / CLAIM_FILE),
         Times(raft_log.last_index(), int(directory.log_written_s * 1000)),
-        lambda: raft_log.synced_part(machine.applied_index),
+        lambda: machine.applied_index,
         lambda: core.leader_id != 0,
         snapshot_worker,
         snapshot_worker.post,

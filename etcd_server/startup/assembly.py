@@ -153,7 +153,7 @@ def run(config: Config) -> int:
         raft_log = open_log(config, directory, stack)
         if recover(directory, raft_log, reserve):
             log.info("completed the installation of a snapshot")
-        database = open_state(directory, reserve, raft_log)
+        database = open_state(directory, reserve)
         stack.callback(database.close)
         with opening(directory.state_path):
             machine = Machine(database)
@@ -265,10 +265,9 @@ def open_log(config: Config, directory: DataDirectory, stack: ExitStack) -> Raft
     return raft_log
 
 
-def open_state(directory: DataDirectory, reserve: Reserve, raft_log: RaftLog) -> StateDatabase:
+def open_state(directory: DataDirectory, reserve: Reserve) -> StateDatabase:
     """The state of the member. Raises StorageError."""
     database = StateDatabase.open(directory.state_path, STATE_SCHEMA, STATE_SCHEMA_VERSION, reserve=reserve)
-    database.before_commit = raft_log.sync
     reserve.keep_for_next_start()
     return database
 

@@ -1,13 +1,12 @@
 """raft.db: the log entries and the hard state of one member, synced before they are used.
 
-Each `append` is one transaction and one sync (journal WAL, `synchronous=FULL`); `write` and `sync` are the
-same in two steps. The journal is allocated in advance and reused, because syncing a growing file takes half
-as long again. Every entry has a checksum over its index, term, kind and data, which is verified with every
-read.
+Each `append` is one transaction and one sync (journal WAL, `synchronous=FULL`). The journal is allocated in
+advance and reused, because syncing a growing file takes half as long again. Every entry has a checksum over
+its index, term, kind and data, which is verified with every read.
 
 Threads, each with its own connection:
 
-- log thread: `append`. While it is idle, the loop may use its connection for `write` and `sync`.
+- log thread: `append`. While it is idle, the loop may call it, too.
 - loop: `initial`, `first_index`, `last_index`, `term`, `entries`. They see an append once it has returned. An
   entry that is being overwritten must not be read meanwhile (raft has the new one in memory).
 - maintenance (any other thread): `cut`, `checkpoint`, `release_space`, `free_size_bytes`, one at a time. They
@@ -21,7 +20,7 @@ import ctypes
 import os
 import threading
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from struct import Struct
 from types import TracebackType
 from zlib import crc32
@@ -41,7 +40,6 @@ from etcd_server.storage.directory.files import (
 )
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.directory.upgrade import connect_current
-from etcd_server.storage.directory.writeback import Writeback
 from etcd_server.storage.errors import StorageError, SyncFailed, damaged, opening, translate, translated
 from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.extent import Extent
@@ -120,13 +118,8 @@ class RaftLog:
         hard_state: HardState,
         extent: Extent,
         journal_size_bytes: int,
-        writeback: Writeback | None,
     ) -> None:
-        """writeback: of the journal; None: syncs are left to SQLite."""
         self.path = path
-        self._writeback = writeback
-        self._defers_sync = False
-        self._unsynced_index: int | None = None
         self._checkpoint_at_bytes = journal_size_bytes // 2
         self._journal_path = f"{path}-wal"
         self._allocated_bytes = 0
@@ -181,13 +174,12 @@ class RaftLog:
                     other = connect(path, synchronous="NORMAL", cache_size_bytes=_CACHE_SIZE_BYTES, vfs=vfs)
                     connections.append(other)
                     keep_journal(other)
-                writeback = Writeback(append.filename_wal) if is_synced and vfs is None else None
         except BaseException:
             for connection in connections:
                 abandon(connection)
             raise
         append, read, maintenance = connections
-        return cls(path, (append, read, maintenance), hard_state, extent, journal_size_bytes, writeback)
+        return cls(path, (append, read, maintenance), hard_state, extent, journal_size_bytes)
 
     # Used by the loop
 
@@ -237,7 +229,6 @@ class RaftLog:
     def set_identity(self, identity: Identity) -> None:
         """Store the member that this log belongs to, synced. Raises StorageError."""
         with self._writing, translated(self.path):
-            self._defer_sync(False)
             member, cluster = f"{identity.member_id:x}", f"{identity.cluster_id:x}"
             self._append_connection.execute(_SET_IDENTITY, (member, cluster))
 
@@ -254,50 +245,6 @@ class RaftLog:
         changed; the same call can be repeated), SyncFailed (also for every later call: the process must end),
         DiskFailed, DamagedFile, ValueError (entries that do not follow the log).
         """
-        self._append(hard_state, entries, snapshot, defers_sync=False)
-
-    def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """As `append`, but it returns while the disk is still writing. Nothing that depends on the write may
-        leave the process, or be committed to another file, until `sync` has returned."""
-        self.sync()
-        self._append(hard_state, entries, None, defers_sync=self._writeback is not None)
-        if self._writeback is not None:
-            self._unsynced_index = entries[0].index if entries else self.last_index() + 1
-            self._checked(self._writeback.start)
-
-    def sync(self) -> None:
-        """Wait until the latest `write` is on disk, if it is not yet. Raises SyncFailed."""
-        if self._unsynced_index is not None and self._writeback is not None:
-            self._checked(self._writeback.finish)
-            self._unsynced_index = None
-
-    def synced_part(self, index: int) -> int:
-        """`index`, or less if entries up to it wait for `sync` (any thread)."""
-        unsynced_index = self._unsynced_index
-        return index if unsynced_index is None else min(index, unsynced_index - 1)
-
-    def _checked(self, sync: Callable[[], None]) -> None:
-        if self._failure is not None:
-            raise self._failure
-        try:
-            sync()
-        except SyncFailed as error:
-            self._failure = error
-            raise
-
-    def _defer_sync(self, defers_sync: bool) -> None:
-        if defers_sync != self._defers_sync:
-            self._append_connection.pragma("synchronous", "NORMAL" if defers_sync else "FULL")
-            self._defers_sync = defers_sync
-
-    def _append(
-        self,
-        hard_state: HardState | None,
-        entries: Sequence[Entry],
-        snapshot: Snapshot | None,
-        *,
-        defers_sync: bool,
-    ) -> None:
         entries = _joined(entries)
         with self._writing:
             if self._failure is not None:
@@ -315,7 +262,6 @@ class RaftLog:
             # A single statement is a transaction of its own, which saves a lone put two statements.
             is_single = len(statements) == 1
             try:
-                self._defer_sync(defers_sync)
                 if not is_single:
                     execute("BEGIN IMMEDIATE")
                 for statement, values in statements:
@@ -402,8 +348,6 @@ class RaftLog:
             # The last connection to close checkpoints the journal, and the appending one would truncate it.
             for connection in (self._maintenance_connection, self._read_connection, self._append_connection):
                 stack.callback(connection.close)
-            if self._writeback is not None:
-                stack.callback(self._writeback.close)
 
     def _leave_room(self, entries: Sequence[Entry]) -> None:
         """Allocate enough space in the journal's file for these entries. Raises DiskFull."""

@@ -2,8 +2,7 @@
 
 Each seed opens one log several times. Appends (with overwritten suffixes, membership changes and large
 entries), cuts, checkpoints and clean restarts follow at random, until the power fails at a random access.
-Then the log must contain exactly the acknowledged entries, or these and the whole interrupted append. Some
-appends are synced in a second step, as the loop does, with maintenance in between.
+Then the log must contain exactly the acknowledged entries, or these and the whole interrupted append.
 """
 
 from __future__ import annotations
@@ -20,8 +19,7 @@ import pytest
 
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.storage.directory import files
-from etcd_server.storage.directory.writeback import Writeback
-from etcd_server.storage.errors import StorageError, translated
+from etcd_server.storage.errors import StorageError
 from etcd_server.storage.raftlog import RaftLog
 from tests.faults.simdisk import SimulatedDisk
 
@@ -83,13 +81,7 @@ class Life:
             hard_state = HardState(term, vote, commit)
         after = self.model.appended(hard_state, entries)
         self.possible = [self.model, after]
-        if self.random.random() < 0.5:
-            self.log.append(hard_state, entries)
-        else:
-            self.log.write(hard_state, entries)
-            if self.random.random() < 0.3:
-                self._maintain()
-            self.log.sync()
+        self.log.append(hard_state, entries)
         self.model = self.possible[-1]
         self.possible = [self.model]
 
@@ -125,26 +117,6 @@ def check(log: RaftLog, possible: list[Model]) -> Model:
     raise AssertionError(f"{hard_state}, entries {first}..{last}: none of {len(possible)} possible outcomes")
 
 
-class SimulatedWriteback(Writeback):
-    """The two steps of a sync on the simulated disk."""
-
-    def __init__(self, disk: SimulatedDisk, path: str) -> None:
-        self._disk, self._path, self._descriptor = disk, path, -1
-
-    def start(self) -> None:
-        """Any pending write may survive a power failure anyway."""
-
-    def finish(self) -> None:
-        with translated(self._path):
-            self._disk.sync(self._disk.open(self._path))
-
-
-def open_log(disk: SimulatedDisk) -> RaftLog:
-    log = RaftLog.open(disk.path("raft.db"), journal_size_bytes=0, vfs=disk.vfs_name)
-    log._writeback = SimulatedWriteback(disk, disk.path("raft.db-wal"))
-    return log
-
-
 def live(
     seed: int, scratch: Path, prepare: Callable[[SimulatedDisk], None] = lambda disk: None
 ) -> SimulatedDisk:
@@ -174,7 +146,7 @@ def live(
 
 @contextmanager
 def opened(disk: SimulatedDisk) -> Iterator[RaftLog]:
-    log = open_log(disk)
+    log = RaftLog.open(disk.path("raft.db"), journal_size_bytes=0, vfs=disk.vfs_name)
     try:
         yield log
     finally:
@@ -241,14 +213,7 @@ def test_the_harness_notices_a_log_that_does_not_sync(
     raftlog_connect = files.connect
     monkeypatch.setattr("etcd_server.storage.directory.upgrade.connect", careless)
     monkeypatch.setattr("etcd_server.storage.raftlog.connect", careless)
-    monkeypatch.setattr(RaftLog, "_defer_sync", lambda log, defers_sync: None)
-    monkeypatch.setattr(SimulatedWriteback, "finish", lambda writeback: None)
     assert failures(tmp_path, 30) >= 15
-
-
-def test_the_harness_notices_a_missing_second_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SimulatedWriteback, "finish", lambda writeback: None)
-    assert failures(tmp_path, 30) >= 5
 
 
 def test_the_harness_notices_a_disk_that_lies(tmp_path: Path) -> None:

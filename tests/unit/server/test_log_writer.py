@@ -29,7 +29,6 @@ class Log:
         self.open.set()
         self.entered = threading.Event()
         self.errors: list[Exception] = []
-        self.is_synced = True
 
     def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         self.entered.set()
@@ -38,13 +37,6 @@ class Log:
             raise self.errors.pop(0)
         self.indexes += [entry.index for entry in entries]
         self.threads.append(threading.current_thread().name)
-
-    def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        self.append(hard_state, entries)
-        self.is_synced = False
-
-    def sync(self) -> None:
-        self.is_synced = True
 
 
 class World:
@@ -62,7 +54,7 @@ class World:
     def append(self, number: int, *, alone: bool) -> bool:
         """As the loop; returns whether the calling thread has written."""
         if alone and self.writer.is_quick:
-            return self.writer.append_here([ready(number)], lambda: True) or False
+            return self.writer.append_here([ready(number)])
         self.writer.append([ready(number)])
         return False
 
@@ -85,8 +77,7 @@ def ready(number: int) -> Ready:
 
 def test_a_lone_write_is_done_by_the_calling_thread(world: World) -> None:
     assert world.writer.is_quick
-    meanwhile = world.writer.append_here([ready(1)], lambda: (world.log.indexes[:], world.log.is_synced))
-    assert meanwhile == ([1], False) and world.log.is_synced
+    assert world.writer.append_here([ready(1)]) and world.log.indexes == [1]
     assert world.log.threads == [threading.current_thread().name]
     assert not world.append(2, alone=False)
     world.wait(Persisted(2))

@@ -127,15 +127,6 @@ def test_a_snapshot_empties_the_log(log: RaftLog) -> None:
     log.close()
 
 
-def test_a_write_is_synced_later_and_an_append_after_it_at_once(log: RaftLog) -> None:
-    log.write(HardState(1, 0, 0), entries(1, 3))
-    assert (held(log), log.synced_part(3)) == (entries(1, 3), 0)
-    log.sync()
-    assert log.synced_part(3) == 3
-    log.append(None, entries(4, 4))
-    assert log._append_connection.pragma("synchronous") == 2  # FULL
-
-
 def test_cut(log: RaftLog) -> None:
     log.append(HardState(2, 0, 600), [*entries(1, 299), *entries(300, 700, term=2)])
     for index, term in ((100, 1), (100, 1), (50, 1), (299, 1), (500, 2)):
