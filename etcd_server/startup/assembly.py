@@ -249,6 +249,11 @@ def look_over(directory: DataDirectory) -> None:
             "the data directory is open to other users",
             extra={"path": str(directory.path), "mode": f"{directory.mode:04o}", "recommended": "0700"},
         )
+    for repair in directory.repairs:
+        log.warning(
+            "corrected the checksums that another SQLite has left",
+            extra={"path": repair.path, "pages": repair.pages, "proven": repair.is_proven},
+        )
     directory.check_restore_is_whole()
     directory.check_log_is_there()
     for path in (directory.raft_log_path, directory.state_path):
