@@ -39,7 +39,7 @@ _READ, _ONLY_GRPC = "/v3/kv/range", "/v3/kv/rangestream"
 class Protocols:
     """A transport. Raises ValueError for files of TLS that cannot be used.
 
-    options: those of `connection.grpc.Options`. keep: connections of plain JSON stay open.
+    options: those of `grpc.connection.Options`. keep: connections of plain JSON stay open.
     """
 
     has_pages = True
@@ -140,8 +140,8 @@ class Protocols:
 
     @cached_property
     def _grpc(self) -> GrpcTransport:
-        from etcd_client.connection.grpc import Options
         from etcd_ctl.grpc.calls import GrpcTransport
+        from etcd_ctl.grpc.connection import Options
 
         self._used.append(transport := GrpcTransport(self._tls, self._context, Options(*self._options)))
         return transport

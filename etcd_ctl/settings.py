@@ -94,7 +94,7 @@ class Settings:
 
     @property
     def grpc_options(self) -> tuple[float, float, int, int]:
-        """Those of `connection.grpc.Options`, which most commands do not import."""
+        """Those of `grpc.connection.Options`, which most commands do not import."""
         return (
             self.keepalive_time_s,
             self.keepalive_timeout_s,

@@ -152,7 +152,7 @@ def _written(
     settings: Settings, client: Client, prefix: str, value_bytes: int, plan: Perf | Scale, seconds: int = 0
 ) -> Measured:
     """Write at the plan's rate for `seconds`, or its number of keys as fast as possible."""
-    from etcd_client.connection.grpc import Options  # the help of the program imports this module
+    from etcd_ctl.grpc.connection import Options  # the help of the program imports this module
     from etcd_ctl.grpc.load import Load
 
     bar = Progress(seconds or plan[0])

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from etcd_client.admin.gateway import methods
 from etcd_ctl.formats import Response, Unsupported
-from etcd_ctl.grpc.messages import encoded
+from etcd_ctl.grpc.messages import response_bytes
 
 
 def text(response: Response, hexadecimal: bool) -> bytes:
     """The message. Raises Unsupported for lists of endpoints, which are no message."""
     if "rows" in response.message:
         raise Unsupported
-    return encoded(methods()[response.method].response, response.message)
+    return response_bytes(response.method, response.message)

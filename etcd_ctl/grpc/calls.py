@@ -13,16 +13,7 @@ from contextlib import suppress
 from functools import partial
 from urllib.parse import urlsplit
 
-from etcd_client.admin.gateway import decode, methods
-from etcd_client.connection.grpc import (
-    INVALID_ARGUMENT,
-    PREFIX,
-    Connection,
-    Options,
-    Status,
-    framed,
-    request_headers,
-)
+from etcd_client.admin.gateway import methods
 from etcd_client.connection.tls import LiveContext, Tls
 from etcd_client.connection.transport import (
     Answer,
@@ -33,19 +24,14 @@ from etcd_client.connection.transport import (
     Response,
 )
 from etcd_client.types import Json
-from etcd_ctl.grpc.messages import document, encoded, parts
-from etcd_ctl.grpc.pipeline import Pipeline
+from etcd_common.grpc import Status
+from etcd_ctl.grpc.connection import INVALID_ARGUMENT, Connection, Options, within_limit
+from etcd_ctl.grpc.messages import document, path_of, request_bytes
 
 _NAMES = {method.path: name for name, method in methods().items()}
 _METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader"}
 _ALL_WATCHES = "-1"
 """The ID in the answer to a request for progress."""
-
-
-def path_of(name: str) -> str:
-    """gRPC's path of a method. The gateway's path begins with the service."""
-    service = methods()[name].path.split("/")[2]
-    return f"/etcdserverpb.{'KV' if service == 'kv' else service.title()}/{name}"
 
 
 class GrpcTransport:
@@ -57,7 +43,6 @@ class GrpcTransport:
         self._options = options
         self._lock = threading.Lock()
         self._idle: dict[str, list[Connection]] = defaultdict(list)
-        self._pipelines: dict[str, list[Pipeline]] = defaultdict(list)
         self._without_grpc: set[str] = set()
         self._watches: set[_Stream] = set()
         self._closed = False
@@ -66,17 +51,15 @@ class GrpcTransport:
         """Raises OtherProtocol, too."""
         path = urlsplit(request.url).path
         name, endpoint = _NAMES[path], request.url.removesuffix(path)
-        kind = methods()[name].request
         try:
-            content = framed(encoded(kind, decode(kind, json.loads(request.body))), self._options)
+            content = within_limit(request_bytes(name, json.loads(request.body)), self._options)
         except ValueError as error:
             return _refusal(Status(INVALID_ARGUMENT, str(error)))
         except Status as status:
             return _refusal(status)
         connection = self._connection(endpoint, request.connect_timeout_s)
         try:
-            metadata = [(_METADATA[header], value) for header, value in request.headers.items()]
-            connection.begin(path_of(name), metadata, content, is_last=name != "Watch")
+            connection.begin(path_of(name), _metadata(request), content, is_last=name != "Watch")
             if request.body_timeout_s is not None:
                 return self._stream(connection, name, request.read_timeout_s, request.body_timeout_s)
             answer = _whole(connection, name, request.read_timeout_s)
@@ -92,40 +75,27 @@ class GrpcTransport:
         """The same request with each of these bodies, on one connection; see `Session.try_all`."""
         path = urlsplit(request.url).path
         name, endpoint = _NAMES[path], request.url.removesuffix(path)
-        kind, contents = methods()[name].request, []
+        if endpoint in self._without_grpc:
+            return []
+        contents = []
         with suppress(Status):  # One is too large: those before it are sent.
             for body in bodies:
-                contents.append(framed(encoded(kind, decode(kind, body)), self._options))
-        pipeline = self._pipeline(endpoint, request.connect_timeout_s)
-        if pipeline is None:
-            return []
-        metadata = [(_METADATA[header], value) for header, value in request.headers.items()]
-        headers = request_headers(endpoint, path_of(name), metadata)
+                contents.append(within_limit(request_bytes(name, body), self._options))
         try:
-            answers = pipeline.call_all(headers, contents, gap_s, request.read_timeout_s)
-        except BaseException:
-            pipeline.close()
-            raise
-        with self._lock:
-            if pipeline.is_usable and not self._closed:
-                self._pipelines[endpoint].append(pipeline)
-            else:
-                pipeline.close()
-        return [None if answer is None else _parsed_or_none(name, answer) for answer in answers]
-
-    def _pipeline(self, endpoint: str, timeout_s: float) -> Pipeline | None:
-        with self._lock:
-            if self._pipelines[endpoint]:
-                return self._pipelines[endpoint].pop()
-        if endpoint in self._without_grpc:
-            return None
-        context = self._context.current() if endpoint.startswith("https:") else None
-        try:
-            return Pipeline(endpoint, self._tls, context, timeout_s)
+            connection = self._connection(endpoint, request.connect_timeout_s)
         except ConnectFailed as error:
             if isinstance(error, OtherProtocol):
                 self._without_grpc.add(endpoint)
-            return None
+            return []
+        try:
+            answers = connection.call_all(
+                path_of(name), _metadata(request), contents, gap_s, request.read_timeout_s
+            )
+        except BaseException:
+            connection.close()
+            raise
+        self._give_back(endpoint, connection)
+        return [None if answer is None else _parsed_or_none(name, answer) for answer in answers]
 
     def request_progress(self, tell: Callable[[Json], None]) -> int:
         """Ask the server of each open watch for its revision; returns how many were asked.
@@ -141,10 +111,8 @@ class GrpcTransport:
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            idle: list[Connection | Pipeline] = [each for found in self._idle.values() for each in found]
-            idle += [each for found in self._pipelines.values() for each in found]
+            idle = [each for found in self._idle.values() for each in found]
             self._idle.clear()
-            self._pipelines.clear()
         for connection in idle:
             connection.close()
 
@@ -181,6 +149,10 @@ class GrpcTransport:
         connection.close()
 
 
+def _metadata(request: Request) -> list[tuple[str, str]]:
+    return [(_METADATA[header], value.strip()) for header, value in request.headers.items()]
+
+
 def _whole(connection: Connection, name: str, timeout_s: float) -> Response:
     """The answer of a call that ends by itself. Raises as `Connection.receive`."""
     messages = list(iter(partial(connection.receive, timeout_s), None))
@@ -192,11 +164,7 @@ def _whole(connection: Connection, name: str, timeout_s: float) -> Response:
 
 def _parsed(name: str, message: bytes) -> Json:
     try:
-        if name == "RangeStream":
-            message = b"".join(
-                part for number, part in parts(message) if number == 1 and isinstance(part, bytes)
-            )
-        return document(methods()[name].response, message)
+        return document(name, message)
     except ValueError as error:
         raise ConnectionLost(f"the answer is no message of etcd: {error}") from error
 
@@ -237,8 +205,7 @@ class _Stream:
 
     def request_progress(self, tell: Callable[[Json], None]) -> None:
         self._tell = tell
-        request = encoded("WatchRequest", decode("WatchRequest", {"progress_request": {}}))
-        self._connection.send(PREFIX.pack(0, len(request)) + request)
+        self._connection.send(request_bytes("Watch", {"progress_request": {}}))
 
     def header(self, name: str) -> str:
         return ""

@@ -19,26 +19,16 @@ from typing import NamedTuple
 
 import hpack
 
-from etcd_client.admin.gateway import decode
 from etcd_client.client import Client
 from etcd_client.connection.auth import TOKEN_TEXTS
-from etcd_client.connection.grpc import (
-    WOULD_BLOCK,
-    Options,
-    Status,
-    connect,
-    end_of,
-    framed,
-    reason_of,
-    request_headers,
-)
 from etcd_client.connection.runtime import finish
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import ConnectFailed, ConnectionLost
 from etcd_client.errors import InvalidArgument, Unreachable
 from etcd_client.ops import put_body
-from etcd_ctl.grpc.calls import path_of
-from etcd_ctl.grpc.messages import encoded
+from etcd_common.grpc import Status, end_of, framed, request_headers
+from etcd_ctl.grpc.connection import WOULD_BLOCK, Options, connect, error_of, reason_of, within_limit
+from etcd_ctl.grpc.messages import path_of, request_bytes
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _HEAD = struct.Struct(">IBI")
@@ -163,7 +153,7 @@ class Calls:
         if not self._block_ends_call:
             return None
         failure = end_of(dict(headers))
-        return "" if failure is None else str(failure) or "error without a message"
+        return "" if failure is None else str(error_of(failure)) or "error without a message"
 
 
 class Load:
@@ -179,11 +169,11 @@ class Load:
         self._tls = tls
         self._most = most
         key = os.fsencode(prefix) + b"0" * _KEY_BYTES
-        message = encoded("PutRequest", decode("PutRequest", put_body(key, bytes(value_bytes))))
+        message = request_bytes("Put", put_body(key, bytes(value_bytes)))
         if len(message) > _FRAME_BYTES // 2:
             raise InvalidArgument("the prefix is too long: expected less than 6,000 bytes")
         try:
-            self._request = framed(message, options)
+            self._request = framed(within_limit(message, options))
         except Status as status:
             raise InvalidArgument(status.text) from None
         self._random_at = self._request.rindex(key) + len(key) - _KEY_BYTES

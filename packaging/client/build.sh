@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 
-tar -c --exclude __pycache__ --exclude etcd_client/connection/grpc.py etcd_client etcd_common | tar -x -C "$source"
+tar -c --exclude __pycache__ etcd_client etcd_common | tar -x -C "$source"
 cp LICENSE docs/recipes.md packaging/client/pyproject.toml "$source"
 sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml >"$source/VERSION"
 "${PYTHON:-.venv/bin/python}" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \

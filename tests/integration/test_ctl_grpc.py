@@ -17,9 +17,9 @@ import grpc as grpcio
 import pytest
 
 from etcd_client import Client
-from etcd_client.connection import grpc
 from etcd_client.connection.tls import Tls
 from etcd_ctl.cluster import check
+from etcd_ctl.grpc import connection as grpc
 from etcd_ctl.grpc.load import Load
 from etcd_ctl.settings import Settings
 from tests.ctl import Done, run_ctl

@@ -17,7 +17,7 @@ from etcd_client.admin.users import Users
 from etcd_client.copies.replay import Replay, changes_between, position
 from etcd_client.copies.takeover import Takeover
 from etcd_client.errors import Corrupt, InputError, Unavailable
-from etcd_ctl.grpc.pipeline import Pipeline
+from etcd_ctl.grpc.connection import Connection
 from tests.ctl import Done, run_ctl
 from tests.etcd_programs import newest_utility
 from tests.integration.test_restore_etcd import flags_of, run
@@ -237,14 +237,14 @@ def test_revisions_are_sent_together_and_lost_answers_do_no_harm(
 ) -> None:
     for number in range(300):
         pair.old.put(f"k{number % 7}", str(number)) if number % 3 else pair.old.delete(f"k{(number + 2) % 7}")
-    call_all, sizes = Pipeline.call_all, []
+    call_all, sizes = Connection.call_all, []
 
     def lose_some(*arguments: Any) -> list[bytes | None]:
         answers = call_all(*arguments)
         sizes.append(len(answers))
         return answers if len(sizes) % 2 else [*answers[:3], *[None] * (len(answers) - 3)]
 
-    monkeypatch.setattr(Pipeline, "call_all", lose_some)
+    monkeypatch.setattr(Connection, "call_all", lose_some)
     done = pair.move()
     assert done.returncode == 0, done.stderr
     assert 2 <= len(sizes) <= 40 and "process" not in done.stdout

@@ -1,4 +1,4 @@
-"""The messages and frames that etcd-pyctl writes and reads by hand, against protoc's classes, and damaged."""
+"""etcd-pyctl's messages against the library's table of them, the frames of its loads, and both damaged."""
 
 from __future__ import annotations
 
@@ -15,9 +15,8 @@ from h2.connection import H2Connection
 
 from etcd_client.admin.gateway import decode, methods
 from etcd_client.connection.transport import ConnectionLost
-from etcd_ctl.grpc.calls import path_of
 from etcd_ctl.grpc.load import Calls
-from etcd_ctl.grpc.messages import document, encoded
+from etcd_ctl.grpc.messages import document, path_of, request_bytes, response_bytes
 from etcd_server.api.proto import rpc_pb2
 
 RPCS = {
@@ -66,11 +65,18 @@ def test_the_table_has_the_messages_of_the_server(name: str) -> None:
     answer = rpc_pb2.RangeResponse.DESCRIPTOR if name == "RangeStream" else rpc.output_type
     for _ in range(10):
         request, response = filled(rpc.input_type, draw), filled(answer, draw)
-        content = encoded(method.request, decode(method.request, as_json(request)))
-        assert type(request).FromString(content) == request
-        found = document(method.response, response.SerializeToString())
-        assert decode(method.response, found) == decode(method.response, as_json(response))
-        assert json_format.ParseDict(found, type(response)()) == response
+        assert type(request)(**present(decode(method.request, as_json(request)))) == request
+        assert type(request).FromString(request_bytes(name, as_json(request))) == request
+        sent = rpc_pb2.RangeStreamResponse(range_response=response) if name == "RangeStream" else response
+        found = decode(method.response, document(name, sent.SerializeToString()))
+        assert response_bytes(name, found) == response.SerializeToString()
+
+
+def present(value: Any) -> Any:
+    """Without the zeros that `decode` adds, of which a oneof can hold only one."""
+    if isinstance(value, dict):
+        return {name: present(each) for name, each in value.items() if each or each == {}}
+    return [present(each) for each in value] if isinstance(value, list) else value
 
 
 def damaged(content: bytes, draw: random.Random) -> bytes:
@@ -87,7 +93,7 @@ def test_a_damaged_message_is_refused_or_read() -> None:
     refused = 0
     for _ in range(2000):
         try:
-            found = document("WatchResponse", damaged(content, draw))
+            found = document("Watch", damaged(content, draw))
         except ValueError:
             refused += 1
         else:
@@ -100,8 +106,8 @@ def test_a_message_that_is_nested_without_end() -> None:
     for _ in range(200):
         inner = inner.responses.add().response_txn
         inner.succeeded = True
-    with pytest.raises(ValueError, match="nested too deeply"):
-        document("TxnResponse", response.SerializeToString())
+    with pytest.raises(ValueError, match="TxnResponse"):
+        document("Txn", response.SerializeToString())
 
 
 def two_puts() -> Calls:
