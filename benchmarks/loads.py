@@ -23,6 +23,7 @@ from benchmarks.servers import MIB, BenchError, Server
 Measured = Server | Trio
 
 LOADGEN = Path(__file__).parent / "loadgen"
+LOADGEN_PROGRAM = LOADGEN.parents[1] / "build/crates/release/etcd-loadgen"
 VALUE_BYTES = 256
 UNIMPLEMENTED = "code 12:"
 """The error of a call that a server does not have."""
@@ -53,7 +54,7 @@ class Sample:
 
 def command_of(server: Measured, workload: str, options: Mapping[str, object]) -> list[str]:
     """The command line of the load generator."""
-    command = [str(LOADGEN / "target/release/etcd-loadgen"), workload, "--address", server.address]
+    command = [str(LOADGEN_PROGRAM), workload, "--address", server.address]
     if isinstance(server, Server):
         if server.certificates is not None:
             command += ["--ca", str(server.certificates.authority)]

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Builds the console into the server's package, from the versions of package-lock.json. A second run does nothing.
+# The exit status is 3 if there is no Node.js that is new enough.
 set -eu
 cd "$(dirname "$0")"
 static=../etcd_server/transport/http/console/static
@@ -13,11 +14,11 @@ if [ -e "$built" ] && [ -e "$static/index.html.gz" ]; then exit 0; fi
 if ! command -v npm >/dev/null ||
     ! node -e 'const [a, b] = process.versions.node.split("."); process.exit(a * 100 + +b < 2019 ? 1 : 0)'; then
     echo "console: expected Node.js 20.19 or newer, with npm" >&2
-    exit 1
+    exit 3
 fi
 echo "console: building" >&2
-[ -e "$installed" ] || npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+[ -e "$installed" ] || npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null || exit 1
 rm -f node_modules/.built-*
 touch "$installed"
-npm run --silent build -- --logLevel warn
+npm run --silent build -- --logLevel warn || exit 1
 touch "$built"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import sys
 
-VERSION = "0.1.0"
-"""Of etcd-py."""
+VERSION = "0.2.0"
+"""Of etcd-py, and stated only here. In a wheel or a package it ends with the time of the commit, as in
+1.2.3.post20270131120000; see scripts/version.py."""
 
 ETCD_VERSION = "3.6.0"
 """The release of etcd whose API is served: what /version, Status and `--version` answer to etcd's clients,

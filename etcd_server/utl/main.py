@@ -20,6 +20,7 @@ from etcd_server.utl.options import check_bump, common_options, make_member, mem
 from etcd_server.utl.output import Figure, Unsupported, write
 from etcd_server.utl.root_password import reset_root_password
 from etcd_server.utl.sql import sql
+from etcd_server.version import VERSION
 
 PROGRAM, LINK = "etcd-pyutl", "etcdutl"
 """The program, and the name of the link by which scripts for etcdutl call it."""
@@ -31,6 +32,7 @@ FAILED, FEATURE, ARGUMENTS, INTERRUPTED = 1, 4, 128, 130
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@click.version_option(VERSION, prog_name=PROGRAM)
 @common_options
 def commands() -> None:
     """Check and restore snapshots, query data, and take over those of an etcd, without a running server.
@@ -212,8 +214,6 @@ def completion(shell: str) -> None:
 @common_options
 def version() -> None:
     """Print the version of etcdutl whose commands this program has, and its own."""
-    from etcd_server.version import VERSION
-
     click.echo(f"etcdutl version: {ETCDUTL_VERSION}")
     click.echo(f"API version: {ETCDUTL_VERSION.rpartition('.')[0]}")
     click.echo(f"{PROGRAM} version: {VERSION}")

@@ -8,7 +8,7 @@ trap 'rm -rf "$source"' EXIT
 
 tar -c --exclude __pycache__ etcd_client etcd_common | tar -x -C "$source"
 cp LICENSE docs/recipes.md packaging/client/pyproject.toml "$source"
-sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml >"$source/VERSION"
-"${PYTHON:-.venv/bin/python}" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
+"${PYTHON:=.venv/bin/python}" scripts/version.py pip >"$source/VERSION"
+"$PYTHON" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
     --wheel-dir "$output" "$source"
 ls "$output"/etcd_py_client-*.whl

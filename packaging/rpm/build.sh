@@ -3,7 +3,7 @@
 #   OUTPUT      the folder for the build, build/rpm
 #   REPOSITORY  the folder of the repository, OUTPUT/repository
 #   SOURCE      the source tree, this one
-#   RELEASE     the release of the packages, 1
+#   RELEASE     the release of the packages; the time of the commit, see scripts/version.py
 #   BASEURL     the URL in the .repo file, file://REPOSITORY
 #   SIGN_AS     a secret key of the user's GnuPG; by default a new key, which is only suitable for tests
 # The first step uses the network to collect wheels with known hashes; the second one, rpmbuild, packs them.
@@ -11,7 +11,6 @@ set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 SOURCE=${SOURCE:-$(cd "$here/../.." && pwd)}
 OUTPUT=${OUTPUT:-$SOURCE/build/rpm}
-RELEASE=${RELEASE:-1}
 repository=${REPOSITORY:-$OUTPUT/repository}
 BASEURL=${BASEURL:-file://$repository}
 PYTHONS="3.11 3.12 3.13 3.14"
@@ -65,6 +64,8 @@ get_wheels() {
     printf '%s\n' "$wanted" >"$OUTPUT/vendored/.made-from"
 }
 
+version_as() { "$tools/bin/python" "$SOURCE/scripts/version.py" "$1"; }
+
 # The files of the working tree; without git, those of the unpacked source.
 copy_source() {
     rm -rf "$OUTPUT/source"
@@ -76,6 +77,7 @@ copy_source() {
         (cd "$SOURCE" && tar --exclude=./build --exclude=./.venv --exclude='./*/target' --exclude=node_modules -cf - .) |
             tar -C "$OUTPUT/source" -xf -
     fi
+    version_as time >"$OUTPUT/source/packaging/commit-time"
 }
 
 # The project's own wheel. Its Rust libraries are linked by zig against the symbols of an old glibc.
@@ -93,7 +95,10 @@ build_wheel() {
 }
 
 build_packages() {
-    version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$OUTPUT/source/pyproject.toml" | head -n 1)
+    version=$(version_as version)
+    RELEASE=${RELEASE:-$(version_as release)}
+    time=$(version_as time)
+    day=$(date -u -d "@${time:-$(date +%s)}" '+%a %b %d %Y')
     top=$OUTPUT/top
     rm -rf "$top"
     mkdir -p "$top/SOURCES" "$top/wheels"
@@ -107,7 +112,8 @@ build_packages() {
     rm -rf "$top/site" "$top/lists"
     say "building packages $version-$RELEASE"
     rpmbuild -bb --nodeps --quiet --define "_topdir $top" --define "ver $version" --define "rel $RELEASE" \
-        --define "pythons $PYTHONS" --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" \
+        --define "pythons $PYTHONS" --define "day $day" \
+        --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" \
         --define "_binary_payload w12.zstdio" "$here/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 ||
         { tail -n 40 "$OUTPUT/rpmbuild.log" >&2; exit 1; }
     grep '^check_glibc' "$OUTPUT/rpmbuild.log" >&2 || true

@@ -1,5 +1,6 @@
 # Arranges what build.sh has brought together: wheels with known hashes, and the project's own with its Rust module.
-# rpmbuild needs no network, and no macro that only one distribution has. build.sh defines `ver`, `rel` and `pythons`.
+# rpmbuild needs no network, and no macro that only one distribution has.
+# build.sh defines `ver`, `rel`, `day` and `pythons`.
 %global private /usr/lib/etcd-py
 %global site %{private}/site-packages
 %global agent_site /usr/lib/etcd-py-agent/site-packages
@@ -322,9 +323,5 @@ fi
 %{_datadir}/ansible/roles/etcd_py
 
 %changelog
-* Wed Dec 23 2026 etcd-py <packages@etcd-py.invalid> - 0.1.0-1
-- Package etcd-py-etcdctl with links named etcdctl and etcdutl
-- The server may write backups below /var/backups
-
-* Mon Nov 23 2026 etcd-py <packages@etcd-py.invalid> - 0.1.0-1
-- First packages
+* %{day} etcd-py <packages@etcd-py.invalid> - %{ver}-%{rel}
+- See CHANGELOG.md

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from scripts.version import forms
 from tests.markdown import ROOT, blocks, read
 from tests.servers import start_server
 
@@ -51,7 +52,7 @@ def link(packages: Iterable[Distribution], folder: Path) -> None:
 
 def test_the_wheel_runs_the_documented_examples(tmp_path: Path) -> None:
     wheel = run(ROOT / "packaging/client/build.sh", tmp_path, PYTHON=sys.executable).strip()
-    version = tomllib.loads(read("pyproject.toml"))["project"]["version"]
+    version = forms(ROOT)["pip"]
     assert Path(wheel).name == f"etcd_py_client-{version}-py3-none-any.whl"
     venv.create(tmp_path / "venv", symlinks=True)
     python = tmp_path / "venv/bin/python"

@@ -1,7 +1,7 @@
 """Three members are upgraded one after the other while a client writes; then one is downgraded.
 
 The tests depend on each other and run in the order of this file. The newer packages are built from the same
-source, with a changed version, and a changed comment in the configuration file.
+source, as a later commit of the same version, with a changed comment in the configuration file.
 """
 
 from __future__ import annotations
@@ -9,20 +9,21 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from scripts.version import STAMP, forms
 from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
 
 ROOT = Path(__file__).resolve().parents[3]
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-OLDER = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-NEWER = f"{OLDER}.1"
+OLDER = forms(ROOT)["pip"]
+LATER_S, NEWER = 4102444800, f"{forms(ROOT)['version']}.post21000101000000"
+"""The time of a later commit, and its version."""
 PAUSE_S = 4.0
 """The longest that a client may wait for one write, elections included."""
 
@@ -60,18 +61,10 @@ def newer(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
         if (ROOT / name).is_file():
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, source / name)
-    edits = {
-        "pyproject.toml": (f'version = "{OLDER}"', f'version = "{NEWER}"'),
-        "etcd_server/version.py": (f'\nVERSION = "{OLDER}"', f'\nVERSION = "{NEWER}"'),
-        "etcd_server/config/flags.py": (
-            "Name of this member, for people",
-            "Name of this member, as people say",
-        ),
-    }
-    for name, (before, after) in edits.items():
-        text = (source / name).read_text()
-        assert before in text, f"{name}: {before}"
-        (source / name).write_text(text.replace(before, after))
+    (source / STAMP).write_text(f"{LATER_S}\n")
+    flags, said = source / "etcd_server/config/flags.py", "Name of this member, for people"
+    assert said in flags.read_text()
+    flags.write_text(flags.read_text().replace(said, "Name of this member, as people say"))
     environment = {"SOURCE": source, "OUTPUT": repository.parent, "REPOSITORY": folder / "repository"}
     done = subprocess.run(
         ["env", *(f"{name}={value}" for name, value in environment.items()), ROOT / "packaging/rpm/build.sh"],

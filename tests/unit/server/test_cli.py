@@ -47,10 +47,6 @@ def test_version_starts_with_the_line_that_scripts_parse(capsys: pytest.CaptureF
     assert ETCD_VERSION.startswith("3.6.")
 
 
-def test_the_version_is_that_of_the_package() -> None:
-    assert f'\nversion = "{VERSION}"\n' in (ROOT / "pyproject.toml").read_text()
-
-
 def test_help_explains_every_flag(capsys: pytest.CaptureFixture[str]) -> None:
     for argument in ("--help", "-h", "-help"):
         assert cli.main([argument]) == 0
