@@ -15,6 +15,7 @@ LOCKS = (
     "requirements",
     "build-requirements",
     "cross-requirements",
+    "node-requirements",
     "test-requirements",
     "encryption-requirements",
 )
@@ -58,6 +59,6 @@ def test_a_package_has_one_pinned_version() -> None:
 
 
 def test_the_demo_installs_only_what_it_uses() -> None:
-    table = re.findall(r"^(?:needs=')?(\S+) \S+ \S+ ([a-z,*]+)'?$", read("scripts/setup.sh"), re.MULTILINE)
+    table = re.findall(r"^(?:needs=')?(\S+) \S+ \S+ ([a-z,*-]+)'?$", read("scripts/setup.sh"), re.MULTILINE)
     assert len(table) > 15
     assert {tool for tool, purposes in table if {"demo", "*"} & set(purposes.split(","))} == {"cc", "nginx"}
