@@ -7,6 +7,7 @@ for a key only if the resource allows it (docs/adr/0015-extra-lines.md). Pure.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -49,7 +50,7 @@ class Extra:
 
     def __init__(self, view: View, plugin: str, levels: Sequence[str]) -> None:
         settings = view.resource.settings(plugin) or {}
-        self._lines = list(setting(levels)(settings.get("extra", {})).items())
+        given = list(setting(levels)(settings.get("extra", {})).items())
         reader = Reader(view)
         allowed = settings.get("extra_from_keys") is True
         if allowed and not view.resource.covers(TOP):
@@ -62,13 +63,20 @@ class Extra:
             place = key.removeprefix(TOP) or "/"
             try:
                 _check_place(place, levels)
-                self._lines.append((place, _lines(view.getv(key))))
+                given.append((place, _lines(view.getv(key))))
             except ValueError as error:
                 reader.fail(key, str(error))
+        self._by_pattern: dict[str, list[tuple[int, Lines]]] = {}
+        for position, (pattern, lines) in enumerate(given):
+            self._by_pattern.setdefault(pattern, []).append((position, lines))
 
     def at(self, place: str) -> Lines:
         """The lines for one block: those of the settings in their order, then those of keys."""
-        return tuple(line for pattern, lines in self._lines if _matches(place, pattern) for line in lines)
+        # There may be lines for each of many blocks, so the few patterns that match the place are looked up.
+        choices = ({name, name and "*"} for name in place.split("/"))
+        patterns = map("/".join, itertools.product(*choices))
+        found = sorted(each for pattern in patterns for each in self._by_pattern.get(pattern, ()))
+        return tuple(line for _, lines in found for line in lines)
 
 
 def _matches(place: str, pattern: str) -> bool:

@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any
 
 from etcd_agent import RenderError, Resource, Table, View, tables, warn
@@ -102,12 +100,7 @@ class Instances(Reader):
             yield from self.registered(key)
 
     def _below(self, top: str) -> list[str]:
-        keys = self._sorted_keys
-        return keys[bisect_left(keys, f"{top}/") : bisect_left(keys, f"{top}0")]  # "0" follows "/"
-
-    @cached_property
-    def _sorted_keys(self) -> list[str]:
-        return sorted(self._view.keys())
+        return self._view.keys(f"{top}/")
 
     def is_registration(self, key: str) -> bool:
         return "Addr" in self.fields(key, "address")

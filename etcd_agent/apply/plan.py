@@ -7,7 +7,6 @@ lists are ever removed.
 
 from __future__ import annotations
 
-import difflib
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -17,6 +16,7 @@ from etcd_agent.errors import GuardError
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
 from etcd_agent.store.history import replaced
+from etcd_common.textfiles.differences import unified_diff
 
 NEW_FILE_MODE = 0o644
 SENSITIVE_FILE_MODE = 0o600
@@ -293,7 +293,7 @@ def diff(plan: Plan) -> str:
             action.dest if action.before else "/dev/null",
             action.dest if action.after else "/dev/null",
         )
-        for line in difflib.unified_diff(before, after, *names):
+        for line in unified_diff(before, after, *names):
             parts.append(line if line.endswith("\n") else line + "\n\\ No newline at end of file\n")
     return "".join(parts)
 

@@ -38,6 +38,7 @@ _SCHEME = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 _BASE64 = re.compile(r"[A-Za-z0-9+/_-]{8,}={0,2}")
 _VALUE = re.compile(r"[:=]\s*(\S+)")
 _SEPARATOR = re.compile(r"[@&;,'\"]")
+_START, _END = re.compile(r"(?<!\w)"), re.compile(r"(?!\w)")
 _COMMON = frozenset(("true", "false", "null", "none", "yes", "off"))
 _here = threading.local()
 Result = TypeVar("Result", bound=AgentError | PassOutcome)
@@ -60,25 +61,23 @@ class Secrets:
         for at in range(len(text) - _PIECE + 1):
             if text[at : at + _PIECE] in pieces:
                 hidden[at : at + _PIECE] = [True] * _PIECE
-        for word in words:
-            for start, end in _places(word, text):
-                hidden[start:end] = [True] * len(word)
+        for start, end in words.places(text):
+            hidden[start:end] = [True] * (end - start)
         if not any(hidden):
             return text
-        for name in self._public:
-            for start, end in _places(name, text):
-                # A public name inside a longer secret stays masked.
-                if not any(hidden[max(0, start - 1) : start] + hidden[end : end + 1]):
-                    hidden[start:end] = [False] * len(name)
+        for start, end in self._public.places(text):
+            # A public name inside a longer secret stays masked.
+            if not any(hidden[max(0, start - 1) : start] + hidden[end : end + 1]):
+                hidden[start:end] = [False] * (end - start)
         runs = itertools.groupby(zip(hidden, text, strict=True), key=lambda pair: pair[0])
         return "".join(MASK if is_hidden else "".join(each for _, each in run) for is_hidden, run in runs)
 
     @cached_property
-    def _public(self) -> list[str]:
-        return [name for name in self._names() if len(name) >= _SHORTEST]
+    def _public(self) -> _Words:
+        return _Words(name for name in self._names() if len(name) >= _SHORTEST)
 
     @cached_property
-    def _index(self) -> tuple[set[str], set[str]]:
+    def _index(self) -> tuple[set[str], _Words]:
         """The index of all parts: pieces of ``_PIECE`` characters, and shorter parts as a whole."""
         pieces: set[str] = set()
         words: set[str] = set()
@@ -92,14 +91,25 @@ class Secrets:
                     pieces.update(form[at : at + _PIECE] for at in (*range(0, last, step), last))
                 elif len(form) >= _SHORTEST and form.lower() not in _COMMON:
                     words.add(form)
-        return pieces, words
+        return pieces, _Words(words)
 
 
-def _places(wanted: str, text: str) -> list[tuple[int, int]]:
-    """The positions of ``wanted`` in ``text``, except inside a word."""
-    if wanted not in text:
-        return []
-    return [found.span() for found in re.finditer(rf"(?<!\w){re.escape(wanted)}(?!\w)", text)]
+class _Words:
+    """Texts to search for. The cost of a search does not grow with their number."""
+
+    def __init__(self, words: Iterable[str]) -> None:
+        self._words = set(words)
+        self._lengths: dict[str, set[int]] = {}
+        for word in self._words:
+            self._lengths.setdefault(word[:_SHORTEST], set()).add(len(word))
+
+    def places(self, text: str) -> Iterator[tuple[int, int]]:
+        """Their positions in ``text``, except inside a word."""
+        for start in (found.start() for found in _START.finditer(text)):
+            for length in sorted(self._lengths.get(text[start : start + _SHORTEST], ()), reverse=True):
+                end = start + length
+                if end <= len(text) and _END.match(text, end) and text[start:end] in self._words:
+                    yield start, end
 
 
 def _parts(text: str, depth: int = 4) -> Iterator[str]:

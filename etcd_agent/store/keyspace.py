@@ -18,7 +18,7 @@ from typing import NamedTuple
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
-from etcd_agent.store.patterns import path_match
+from etcd_agent.store.key_index import KeyIndex
 
 
 def key_text(key: bytes) -> str:
@@ -139,6 +139,7 @@ class View:
         self._resource = resource
         self._snapshot = snapshot
         self._error_on_missing_key = error_on_missing_key
+        self._directories: dict[str, list[str]] = {}
 
     @property
     def resource(self) -> Resource:
@@ -175,9 +176,17 @@ class View:
                     found[name] = entry
         return {key: found[key] for key in sorted(found)}
 
-    def keys(self) -> list[str]:
-        """All keys, sorted."""
-        return list(self._entries)
+    @cached_property
+    def _index(self) -> KeyIndex:
+        return KeyIndex(self._entries)
+
+    def keys(self, start: str = "") -> list[str]:
+        """All keys, or those that begin with ``start``, sorted."""
+        return self._index.starting(start) if start else list(self._entries)
+
+    def matching(self, pattern: str) -> Sequence[str]:
+        """The keys that match a pattern of ``gets``, sorted. It may reach beyond the watched keys."""
+        return self._index.matching(pattern)
 
     def holds(self, text: str) -> bool:
         """Whether any value contains ``text``."""
@@ -219,11 +228,7 @@ class View:
         ``*`` and ``?`` stop at a slash, as in confd. Empty is no error.
         """
         self._watched_pattern(pattern)
-        return [
-            Pair(key, self._text(key, entry))
-            for key, entry in self._entries.items()
-            if path_match(key, pattern)
-        ]
+        return [Pair(key, self._text(key, self._entries[key])) for key in self.matching(pattern)]
 
     def getvs(self, pattern: str) -> list[str]:
         """The values whose keys match, sorted, as in confd."""
@@ -237,11 +242,17 @@ class View:
             names.add(posixpath.basename(top))
         return sorted(names)
 
+    def refuse_unwatched(self, directory: str) -> None:
+        """Raises RenderError if ``ls`` would."""
+        self._watched_above(directory)
+
     def lsdir(self, key: str) -> list[str]:
         """The names directly below ``key`` that have keys below themselves, sorted."""
         top = self._watched_above(key)
-        head = top.rstrip("/")
-        return sorted(name for name in self._children.get(top, ()) if f"{head}/{name}" in self._children)
+        if top not in self._directories:  # a loop may ask again, and few of many names may be directories
+            head, names = top.rstrip("/"), self._children.get(top, ())
+            self._directories[top] = sorted(name for name in names if f"{head}/{name}" in self._children)
+        return list(self._directories[top])
 
     @cached_property
     def _children(self) -> dict[str, set[str]]:

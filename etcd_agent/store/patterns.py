@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import lru_cache
+from itertools import islice
 
 from etcd_agent.errors import RenderError
 
@@ -17,15 +19,39 @@ def path_match(key: str, pattern: str) -> bool:
 
     Raises RenderError for a malformed pattern.
     """
-    return _compiled(pattern).match(key) is not None
+    return matcher(pattern)(key)
+
+
+def matcher(pattern: str) -> Callable[[str], bool]:
+    """``path_match`` for one pattern."""
+    head = literals(pattern)[0]
+    # Patterns in a loop usually differ only before the first wildcard, and compiling is slow.
+    rest = _compiled("".join(term[0] for term in islice(_TERM.finditer(pattern), len(head), None)))
+    return lambda key: key.startswith(head) and rest.match(key, len(head)) is not None
+
+
+def literals(pattern: str) -> list[str]:
+    """The texts before, between and after the wildcards. Raises RenderError for a malformed pattern."""
+    texts = [""]
+    for term in _TERM.finditer(pattern):
+        if term[0] in ("[", "\\"):
+            raise RenderError(f"the pattern {pattern!r} is malformed at character {term.start() + 1}")
+        if term[0] in ("*", "?") or term[2]:
+            texts.append("")
+        else:
+            texts[-1] += term[0][-1]
+    return texts
+
+
+def escaped(text: str) -> str:
+    """The pattern that matches only ``text``."""
+    return re.sub(r"[*?[\\]", r"\\\g<0>", text)
 
 
 @lru_cache(maxsize=1024)
 def _compiled(pattern: str) -> re.Pattern[str]:
     chunks = [""]  # what stands between the stars
     for term in _TERM.finditer(pattern):
-        if term[0] in ("[", "\\"):
-            raise RenderError(f"the pattern {pattern!r} is malformed at character {term.start() + 1}")
         if term[0] == "*":
             chunks.append("")
         elif term[2]:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import View
+from etcd_agent.store.patterns import escaped
 from etcd_agent.templates.go_toml import to_toml
 from etcd_agent.templates.structures import from_json
 
@@ -83,11 +84,15 @@ class Scratch:
         return [value for _, value in sorted(self._values.get(name, {}).items())]
 
 
-def _tree(view: View, directory: str) -> list[Leaf]:
+def _leaves(view: View, directory: str, *, is_deep: bool) -> list[Leaf]:
     top = f"/{directory.strip('/')}".rstrip("/") + "/"
-    view.ls(top)  # refuses a directory that is not watched
-    below = [key for key in view.keys() if key.startswith(top) and not key.endswith("/")]  # noqa: SIM118
-    return [Leaf(key[1:], key[len(top) :], view.getv(key)) for key in below]
+    view.refuse_unwatched(top)
+    keys = view.keys(top) if is_deep else view.matching(f"{escaped(top)}*")
+    return [Leaf(key[1:], key[len(top) :], view.getv(key)) for key in keys if not key.endswith("/")]
+
+
+def _tree(view: View, directory: str) -> list[Leaf]:
+    return _leaves(view, directory, is_deep=True)
 
 
 def _instances(view: View, query: str) -> list[Instance]:
@@ -168,7 +173,7 @@ def _go_yaml() -> ModuleType:
 
 
 READERS: Mapping[str, Callable[..., Any]] = {
-    "children": lambda view, directory: [leaf for leaf in _tree(view, directory) if "/" not in leaf.Key],
+    "children": lambda view, directory: _leaves(view, directory, is_deep=False),
     "service": _instances,
     "services": _services,
     "tree": _tree,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import os
 import tempfile
 from pathlib import Path
@@ -13,6 +12,7 @@ from etcd_client import compare, ops
 from etcd_client.types import KeyValue
 from etcd_common.display.streams import echo
 from etcd_common.textfiles import MARK
+from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.settings import Settings, with_settings
@@ -66,9 +66,7 @@ def edit(settings: Settings, *, key: str, begun: Path | None) -> None:
             else:
                 path.unlink(missing_ok=True)
             raise
-    for line in difflib.unified_diff(
-        old.splitlines(), now.splitlines(), "when you began", "now", lineterm=""
-    ):
+    for line in unified_diff(old.splitlines(), now.splitlines(), "when you began", "now", lineterm=""):
         echo(line, err=True)
     text = f"{key} has changed meanwhile, nothing was written; your text is in {path}"
     raise Failure(f"{text}: `etcd-pyctl edit {key} --file {path}` continues with it")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import TextIO
@@ -14,6 +13,7 @@ from etcd_client.types import Event, EventKind, KeyValue, RangeResult, WatchBatc
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
+from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.watch import message_of
@@ -117,7 +117,7 @@ def differences(old: RangeResult, new: RangeResult, first: int, second: int) -> 
                 f"{printable(key)} (revision {revision})" if kv else "/dev/null"
                 for kv, revision in zip(pair, (first, second), strict=True)
             ]
-            yield from difflib.unified_diff(_lines(pair[0]), _lines(pair[1]), names[0], names[1], lineterm="")
+            yield from unified_diff(_lines(pair[0]), _lines(pair[1]), names[0], names[1], lineterm="")
 
 
 def _value(kv: KeyValue | None) -> bytes | None:
