@@ -1,0 +1,159 @@
+"""What each release has stored opens whole with today's programs. `write.py` adds a release."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import apsw
+import pytest
+
+from etcd_server.storage import raftlog
+from etcd_server.storage.checks.verify import verify
+from etcd_server.storage.directory.datadir import FORMAT
+from etcd_server.storage.extensions.checksums import PLAIN_VFS
+from etcd_server.storage.schema import STATE_SCHEMA_VERSION
+from tests import markdown
+from tests.live import ROOT, LiveServer
+from tests.stored import content
+from tests.stored.agent import Agent
+from tests.stored.content import Api
+from tests.stored.packing import FIXTURES, unpack
+
+PROGRAMS = Path(sys.executable).parent
+ENCRYPTION = ROOT / ".venv" / "encryption"
+NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.iterdir())
+BETWEEN = [name for name in NAMES if name.startswith("state-")]
+RELEASES = [name for name in NAMES if name not in BETWEEN]
+WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
+ENDS = ("stopped", "killed")
+
+
+def files_of(folder: Path) -> dict[str, bytes]:
+    """SQLite's readers build the index of a journal anew."""
+    return {path.name: path.read_bytes() for path in folder.iterdir() if not path.name.endswith("-shm")}
+
+
+def look_into(data_dir: Path) -> None:
+    """As the sqlite3 shell without -readonly, which cannot read encrypted files."""
+    for name in ("raft.db", "state.db"):
+        with (
+            closing(apsw.Connection(str(data_dir / name), vfs=PLAIN_VFS)) as shell,
+            suppress(apsw.NotADBError),
+        ):
+            shell.pragma("user_version")
+
+
+def assert_opens_whole(server: LiveServer, expected: Any, part: str) -> None:
+    with server:
+        assert content.read(server.url, expected["features"]) == expected[part]
+        put(server, expected, b"new")
+    assert (server.data_dir / "format").read_text() == FORMAT
+
+
+def put(server: LiveServer, expected: Any, value: bytes) -> None:
+    api = Api(server.url)
+    if "users" in expected["features"]:
+        api.log_in("root")
+    api.call("kv/put", key=b"/upgraded", value=value)
+
+
+def utility(*arguments: str | Path) -> None:
+    done = subprocess.run(
+        [PROGRAMS / "etcd-pyutl", *arguments], capture_output=True, text=True, timeout=120, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "end"), [*((name, end) for name in RELEASES for end in ENDS), *((n, "stopped") for n in BETWEEN)]
+)
+def test_a_data_directory(tmp_path: Path, name: str, end: str) -> None:
+    expected, data_dir = unpack(name, tmp_path), tmp_path / "plain" / end
+    assert content.encoded(b"/last") in [each["key"] for each in expected["plain"]["keys by revision"][-1]]
+    before = files_of(data_dir)
+    assert verify(data_dir).is_sound
+    assert files_of(data_dir) == before, "a reader does not migrate"
+    assert_opens_whole(LiveServer(tmp_path, data_dir=data_dir), expected, "plain")
+    assert verify(data_dir).is_sound
+
+
+@pytest.mark.parametrize("name", RELEASES)
+def test_a_data_directory_that_a_plain_sqlite_has_opened(tmp_path: Path, name: str) -> None:
+    expected, data_dir = unpack(name, tmp_path), tmp_path / "plain/killed"
+    look_into(data_dir)
+    server = LiveServer(tmp_path, data_dir=data_dir)
+    assert_opens_whole(server, expected, "plain")
+    has_checksums = name in WITH_ALL_FEATURES
+    assert server.warnings.count("corrected the checksums that another SQLite has left") == 2 * has_checksums
+    assert verify(data_dir).is_sound
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("name", WITH_ALL_FEATURES)
+def test_an_encrypted_data_directory(tmp_path: Path, name: str, end: str) -> None:
+    if not (ENCRYPTION / "apsw").exists():
+        pytest.skip(f"{ENCRYPTION}: missing; scripts/setup.sh test installs it")
+    expected, data_dir = unpack(name, tmp_path), tmp_path / "encrypted" / end
+    if end == "killed":
+        look_into(data_dir)
+    flags, environment = ["--data-key-file", str(tmp_path / "data.key")], {"PYTHONPATH": str(ENCRYPTION)}
+    server = LiveServer(tmp_path, data_dir=data_dir, flags=flags, environment=environment)
+    assert_opens_whole(server, expected, "encrypted")
+
+
+@pytest.mark.parametrize("name", WITH_ALL_FEATURES)
+def test_an_archive_is_verified_continued_and_restored(tmp_path: Path, name: str) -> None:
+    expected, archive = unpack(name, tmp_path), tmp_path / "archive"
+    before = files_of(archive)
+    utility("backup", "verify", archive)
+    assert files_of(archive) == before
+    flags = ["--archive-dir", str(archive)]
+    with LiveServer(tmp_path, data_dir=tmp_path / "plain/stopped", flags=flags) as server:
+        put(server, expected, b"continued")
+        latest = content.read(server.url, expected["features"])
+    utility("backup", "verify", archive)
+    assert [path.name for path in archive.glob("base-*")] == [n for n in before if n.startswith("base-")]
+    restored = LiveServer(tmp_path)
+    member = ["--name", "m1", "--initial-cluster", f"m1={restored.peer_url}", "--data-dir", restored.data_dir]
+    utility("backup", "restore", archive, "--initial-advertise-peer-urls", restored.peer_url, *member)
+    with restored:
+        found = content.read(restored.url, expected["features"])
+    assert found | {"cluster": None} == latest | {"cluster": None}
+    assert found["keys by revision"][:-1] == expected["plain"]["keys by revision"]
+
+
+def with_the_fields_of(recorded: Any, found: Any) -> Any:
+    """`found` without the fields that later versions have added."""
+    if isinstance(recorded, dict) and isinstance(found, dict):
+        return {name: with_the_fields_of(recorded[name], found[name]) for name in recorded if name in found}
+    if isinstance(recorded, list) and isinstance(found, list) and len(recorded) == len(found):
+        return list(map(with_the_fields_of, recorded, found))
+    return found
+
+
+@pytest.mark.parametrize("name", RELEASES)
+def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["agent"]
+    with LiveServer(tmp_path, name="fleet") as server:
+        agent = Agent(PROGRAMS, tmp_path / "agent", server.url)
+        assert with_the_fields_of(expected, agent.views()) == expected
+        reloads = (agent.folder / "reloads").read_text()
+        agent.run("once", "steady")
+        assert (agent.folder / "reloads").read_text() == reloads, "an upgrade reloads no service"
+        agent.run("rollback", "app", "--to", "2")
+    assert (agent.folder / "app.conf").read_text() == "one\n"
+    assert (agent.folder / "app.conf").stat().st_mode & 0o777 == 0o640
+    assert (agent.folder / "reloads").read_text() == f"{reloads}app\n"
+    assert not list(agent.folder.rglob("*.damaged"))
+
+
+def test_the_manual_has_the_formats_of_this_version() -> None:
+    rows = markdown.rows(markdown.section(markdown.read("docs/upgrading.md"), "Formats"))
+    latest = {row[0].strip("`"): row[-1] for row in rows}
+    assert [latest["data directory"]] == re.findall(r"\d+", FORMAT)
+    assert [latest["raft.db"], latest["state.db"]] == [str(raftlog.SCHEMA_VERSION), str(STATE_SCHEMA_VERSION)]

@@ -1,0 +1,169 @@
+"""Writes the fixture of a release with that release's programs: `python -m tests.stored.write BIN NAME`.
+
+BIN is the folder `.venv/bin` of its checkout. Encrypted data need `scripts/setup.sh test` there.
+What the release itself reads from the data afterwards is recorded as the expected content.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any
+
+from tests.live import wait_until
+from tests.servers import Server
+from tests.stored import content
+from tests.stored.agent import Agent
+from tests.stored.content import PASSWORDS, Api, encoded
+from tests.stored.packing import EXPECTED, pack
+
+CENTURY_S = 100 * 365 * 86400
+LEASE = 0x1234
+
+
+def write_keys(api: Api) -> None:
+    for number in range(4):
+        api.call("kv/put", key=b"/app/a", value=b"%d" % number)
+    api.call("kv/put", key=b"/app/deleted", value=b"before")
+    api.call("kv/compaction", revision=4, physical=True)
+    api.call("kv/put", key=b"\x00\xff", value=bytes(range(256)))
+    api.call("kv/put", key="/größe".encode(), value=b"")
+    api.call("kv/put", key=b"/long", value=b"several pages " * 700)
+    api.call("kv/deleterange", key=b"/app/deleted")
+    puts = [{"request_put": {"key": encoded(key), "value": encoded(b"txn")}} for key in (b"/app/a", b"/b")]
+    api.call("kv/txn", success=puts)
+    for lease in (LEASE, LEASE + 1, LEASE + 2):
+        api.call("lease/grant", ID=lease, TTL=CENTURY_S + lease)
+    api.call("kv/put", key=b"/leased", value=b"stays", lease=LEASE)
+    api.call("kv/put", key=b"/revoked", value=b"goes", lease=LEASE + 1)
+    api.call("lease/revoke", ID=LEASE + 1)
+
+
+def write_users(api: Api) -> None:
+    for name, password in PASSWORDS.items():
+        api.call("auth/role/add", name=name)
+        api.call("auth/user/add", name=name, password=password)
+        api.call("auth/user/grant", user=name, role=name)
+    api.call("auth/user/add", name="certified", options={"no_password": True})
+    permission = {"permType": "READ", "key": encoded(b"/app/"), "range_end": encoded(b"/app0")}
+    api.call("auth/role/grant", name="reader", perm=permission)
+    api.call("auth/enable")
+    api.log_in("root")
+
+
+def write_v2(api: Api) -> None:
+    for path, value in (("dir/a", "1"), ("dir/a", "größe"), ("dir/gone", "2"), ("_hidden", "3")):
+        api.v2("PUT", f"keys/{path}", data={"value": value})
+    api.v2("DELETE", "keys/dir/gone")
+    api.v2("PUT", "keys/expiring", data={"dir": "true", "ttl": CENTURY_S})
+    api.v2("POST", "keys/queue", data={"value": "first"})
+    api.v2("PUT", "auth/roles/reader", json={"role": "reader", "permissions": {"kv": {"read": ["/dir/*"]}}})
+    for name, password in PASSWORDS.items():
+        api.v2("PUT", f"auth/users/{name}", json={"user": name, "password": password, "roles": [name]})
+    api.v2("PUT", "auth/enable")
+
+
+def kill_and_stop(server: Server, api: Api, folder: Path, features: Collection[str]) -> dict[str, Any]:
+    """Leave the running member's directory as `killed` and `stopped` in `folder`; returns their content."""
+    api.call("kv/put", key=b"/last", value=folder.name.encode())
+    server.kill()
+    shutil.copytree(server.data_dir, folder / "killed")
+    with server:
+        found = content.read(server.url, features)
+    server.data_dir.rename(folder / "stopped")
+    return found
+
+
+def write_plain(programs: Path, folder: Path, features: Collection[str]) -> dict[str, Any]:
+    server = Server([str(programs / "etcd-py")], folder)
+    if "users" in features:
+        server.add_flags("--bcrypt-cost", "4")
+    if "archive" in features:
+        (folder / "archive").mkdir()
+        server.add_flags("--archive-dir", str(folder / "archive"))
+    with server:
+        api = Api(server.url)
+        if "archive" in features:
+            wait_until(lambda: list(folder.glob("archive/base-*.db")), "a base copy")
+        write_keys(api)
+        if "v2" in features:
+            write_v2(api)
+        if "users" in features:
+            write_users(api)
+        return kill_and_stop(server, api, folder / "plain", features)
+
+
+def write_encrypted(programs: Path, folder: Path, features: Collection[str]) -> dict[str, Any]:
+    key, environment = folder / "data.key", {"PYTHONPATH": str(programs.parent / "encryption")}
+    key.touch(0o600)
+    key.write_text("0123456789abcdef" * 4)
+    server = Server([str(programs / "etcd-py")], folder, flags=["--data-key-file", str(key)])
+    server.add_environment(environment)
+    shutil.copytree(folder / "plain/stopped", server.data_dir)
+    rekey = [programs / "etcd-py", "rekey", server.data_dir, "--new-data-key-file", key]
+    subprocess.run(rekey, env=environment, check=True, timeout=120)
+    with server:
+        api = Api(server.url)
+        api.log_in("root")
+        return kill_and_stop(server, api, folder / "encrypted", features)
+
+
+def write_agent(programs: Path, folder: Path) -> dict[str, Any]:
+    """Three generations of `app`, then a value that is rolled back and halts the group, then a kill."""
+    with Server([str(programs / "etcd-py")], folder, name="fleet") as server:
+        api, agent = Api(server.url), Agent(programs, folder / "agent", server.url)
+        agent.add_resources()
+        api.call("kv/put", key=b"/steady/value", value=b"same")
+        for value in (b"one", b"two", b"three"):
+            api.call("kv/put", key=b"/app/value", value=value)
+            agent.run("once")
+        api.call("kv/put", key=b"/app/value", value=b"bad")
+
+        def keys() -> dict[bytes, dict[str, str]]:
+            found = api.call("kv/range", key=b"\0", range_end=b"\0")["kvs"]
+            return {content.decoded(each["key"]): each for each in found}
+
+        def is_settled() -> bool:
+            values = {key: content.decoded(each["value"]) for key, each in keys().items()}
+            return (
+                {b"/_agents/rollout/web/halt", b"/services/web/web-1"} <= values.keys()
+                and b"ROLLED_BACK" in values.get(b"/_agents/status/web-1/app", b"")
+                and b"APPLIED" in values.get(b"/_agents/status/web-1/steady", b"")
+                and b"/_agents/rollout/web/slot/0" not in values
+            )
+
+        with subprocess.Popen([*agent.command, "run"], env=agent.environment) as process:
+            try:
+                wait_until(is_settled, "the reports of the rollback")
+            finally:
+                process.kill()
+        # The agent's leases would expire during a test.
+        api.call("lease/grant", ID=LEASE, TTL=CENTURY_S)
+        for each in keys().values():
+            if "lease" in each:
+                api.call("kv/put", key=each["key"], value=each["value"], lease=LEASE)
+        return agent.views()
+
+
+def main(programs: Path, name: str) -> None:
+    # The first release has none of them, and no etcd-pyutl.
+    features = ["users", "v2", "archive", "encryption"] if (programs / "etcd-pyutl").exists() else []
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        expected = {"features": features, "plain": write_plain(programs, folder, features)}
+        if "encryption" in features:
+            expected["encrypted"] = write_encrypted(programs, folder, features)
+        expected["agent"] = write_agent(programs, folder)
+        (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
+        print(pack(folder, name))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit("usage: python -m tests.stored.write BIN NAME")
+    main(Path(sys.argv[1]).absolute(), sys.argv[2])
