@@ -1,15 +1,13 @@
 """Renders the templates of this folder with confd and consul-template themselves.
 
-`python -m tests.convert.originals` records their output in the JSON files here. confd is built from its Go
-module into build/, once. consul-template is too large for that: it is used only if it is in PATH.
+`python -m tests.convert.originals` records their output in the JSON files here, if the programs are in PATH.
+The random templates need a confd that was built with Go 1.23 or newer.
 """
 
 from __future__ import annotations
 
 import base64
-import hashlib
 import json
-import os
 import shutil
 import subprocess
 import tempfile
@@ -21,18 +19,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
-from tests.markdown import ROOT
+from tests.convert.generator import Generator
 
 HERE = Path(__file__).parent
-CONFD_MODULE = "github.com/kelseyhightower/confd@v0.16.0"
-CONFD_SUM = "h1:cZTibejsLOJ+FsyXQNmwbnq+arQJooKh1NH/+VqN40o="
-# Where the files of confd_build/ go in confd's source.
-_PLACES = {
-    "go.mod": "go.mod",
-    "go.sum": "go.sum",
-    "backends.go": "backends/client.go",
-    "secconf.go": "crypt/encoding/secconf/secconf.go",
-}
+RANDOM_TEMPLATES = 150
 
 
 class Unavailable(Exception):
@@ -49,49 +39,12 @@ def cases(program: str) -> Cases:
     return Cases(**tomllib.loads((HERE / f"{program}.toml").read_text()))
 
 
-def recorded(program: str) -> dict[str, str]:
-    return json.loads((HERE / f"{program}.json").read_text())
+def random_cases() -> Cases:
+    return Cases({}, {}, {str(seed): Generator(seed).template() for seed in range(RANDOM_TEMPLATES)})
 
 
-def _go(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOWORK": "off"}
-    command = ["go", *arguments]
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
-
-
-def confd_program() -> Path:
-    """Raises Unavailable without Go 1.23 or newer, or without its modules."""
-    parts = {place: (HERE / "confd_build" / name).read_bytes() for name, place in _PLACES.items()}
-    program = ROOT / "build" / f"confd-{hashlib.sha256(b''.join(parts.values())).hexdigest()[:12]}"
-    if program.exists():
-        return program
-    if shutil.which("go") is None:
-        raise Unavailable("Go is not installed")
-    program.parent.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=program.parent) as temporary:
-        module = json.loads(_go(Path(temporary), "mod", "download", "-json", CONFD_MODULE).stdout or "{}")
-        if "Dir" not in module:
-            raise Unavailable(f"confd cannot be downloaded: {module.get('Error')}")
-        assert module["Sum"] == CONFD_SUM
-        source = Path(temporary)
-        files = {
-            str(path.relative_to(module["Dir"])): path.read_bytes()
-            for path in Path(module["Dir"]).rglob("*.go")
-        }
-        for name, content in (
-            files | parts | {"crypt/go.mod": b"module github.com/xordataexchange/crypt\n"}
-        ).items():
-            (source / name).parent.mkdir(parents=True, exist_ok=True)
-            (source / name).write_bytes(content)
-        if (listed := _go(source, "list", "-deps", ".")).returncode:
-            raise Unavailable(f"confd's libraries cannot be had: {listed.stderr}")
-        # Without optimisation the first build takes much less time.
-        built = _go(
-            source, "build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-o", "confd"
-        )
-        assert built.returncode == 0, built.stderr
-        (source / "confd").replace(program)
-    return program
+def recorded(name: str) -> dict[str, str]:
+    return json.loads((HERE / f"{name}.json").read_text())
 
 
 def write_confd(folder: Path, templates: Mapping[str, str]) -> None:
@@ -116,15 +69,24 @@ def write_consul_template(folder: Path, templates: Mapping[str, str]) -> None:
         (folder / "config" / f"{name}.hcl").write_text(block)
 
 
+def _installed(program: str) -> str:
+    path = shutil.which(program)
+    if path is None:
+        raise Unavailable(f"{program} is not in PATH")
+    return path
+
+
 def _outputs(folder: Path, command: list[str], environment: Mapping[str, str]) -> dict[str, str]:
+    """A program that was built with an older Go refuses some templates, and renders the others."""
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300, check=False)
-    assert done.returncode == 0, done.stderr + done.stdout
-    return {path.name: path.read_bytes().decode() for path in sorted((folder / "out").iterdir())}
+    outputs = {path.name: path.read_bytes().decode() for path in sorted((folder / "out").iterdir())}
+    assert outputs, done.stderr + done.stdout
+    return outputs
 
 
 def by_confd(folder: Path, given: Cases) -> dict[str, str]:
     """The output of each template. Raises Unavailable."""
-    command = [str(confd_program()), "-onetime", "-log-level=error", f"-confdir={folder}"]
+    command = [_installed("confd"), "-onetime", "-log-level=error", f"-confdir={folder}"]
     write_confd(folder, given.templates)
     (folder / "keys.yaml").write_text(json.dumps(given.keys, ensure_ascii=False))
     command += ["-backend=file", f"-file={folder}/keys.yaml", f"-config-file={folder}/none"]
@@ -159,9 +121,7 @@ def _consul_answer(keys: Mapping[str, str], url: str) -> Any:
 
 def by_consul_template(folder: Path, given: Cases) -> dict[str, str]:
     """The output of each template. Raises Unavailable."""
-    program = shutil.which("consul-template")
-    if program is None:
-        raise Unavailable("consul-template is not installed")
+    program = _installed("consul-template")
 
     class Consul(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -189,20 +149,24 @@ def by_consul_template(folder: Path, given: Cases) -> dict[str, str]:
             server.shutdown()
 
 
-RENDERERS = {"confd": by_confd, "consul-template": by_consul_template}
+PROGRAMS = ("confd", "consul-template")
+RECORDS = {
+    "confd": lambda folder: by_confd(folder, cases("confd")),
+    "confd-random": lambda folder: by_confd(folder, random_cases()),
+    "consul-template": lambda folder: by_consul_template(folder, cases("consul-template")),
+}
+"""The name of each JSON file, and what renders its content."""
 
 
 def main() -> None:
-    for program, render in RENDERERS.items():
+    for name, render in RECORDS.items():
         with tempfile.TemporaryDirectory() as folder:
             try:
-                outputs = render(Path(folder), cases(program))
+                outputs = render(Path(folder))
             except Unavailable as error:
-                print(f"{program}.json is unchanged: {error}")
+                print(f"{name}.json is unchanged: {error}")
             else:
-                (HERE / f"{program}.json").write_text(
-                    json.dumps(outputs, indent=1, ensure_ascii=False) + "\n"
-                )
+                (HERE / f"{name}.json").write_text(json.dumps(outputs, indent=1, ensure_ascii=False) + "\n")
 
 
 if __name__ == "__main__":
