@@ -74,6 +74,12 @@ def programs(name: str) -> dict[str, str]:
     return {version: path for version, path in found.items() if version in ("3.4", "3.5")}
 
 
+def etcdctl37() -> str | None:
+    """The program in ETCDCTL37, or that of the folder in ETCD_PROGRAMS."""
+    found = (str(each.folder / "etcdctl") for each in releases() if each.version.startswith("3.7."))
+    return os.environ.get("ETCDCTL37") or next(found, None)
+
+
 def newest_utility() -> Programs | None:
     """The newest release with etcdutl, or None."""
     return next((each for each in reversed(releases()) if each.restorer == "etcdutl"), None)
