@@ -64,3 +64,9 @@ def blocks(text: str) -> list[Block]:
 
 def links(text: str) -> list[str]:
     return re.findall(r"\]\(([^)\s]+)\)", _FENCE.sub("", text))
+
+
+def anchors(text: str) -> set[str]:
+    """The names by which links reach the headings."""
+    headings = re.findall(r"^#+ (.*)", _FENCE.sub("", text), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}

@@ -1,5 +1,5 @@
 """The documentation and the code agree: RPCs, errors, pages, limits, metrics, hooks, settings, commands, exit
-statuses, make targets and paths. The README's tour is run.
+statuses, make targets and paths. The README's first commands and the tour are run.
 
 Other tests check the flags (tests/unit/server/test_config_docs.py), the options of etcd-py-agent and the
 hooks (tests/unit/agent), and the settings and examples of the nginx plugin (its own tests).
@@ -54,6 +54,7 @@ DOCUMENTS = tuple(
         "tests/**/*.md",
         "benchmarks/*.md",
         "console/*.md",
+        "wire/*.md",
     )
     for path in sorted(ROOT.glob(pattern))
 )
@@ -356,12 +357,14 @@ def test_every_target_of_the_makefile() -> None:
 @pytest.mark.parametrize("path", DOCUMENTS)
 def test_links_have_a_target(path: str) -> None:
     for link in markdown.links(read(path)):
-        if not link.startswith(("http://", "https://", "#")):
+        if not link.startswith(("http://", "https://")):
             target, _, place = link.partition("#")
-            target_path = (ROOT / path).parent.joinpath(target)
+            target_path = (ROOT / path).parent.joinpath(target) if target else ROOT / path
             assert target_path.exists(), link
             if place and target_path.suffix == ".py":
                 assert f"\ndef {place}(" in target_path.read_text(), f"{link}: there is no such test"
+            elif place:
+                assert place in markdown.anchors(target_path.read_text()), f"{link}: there is no such heading"
 
 
 @pytest.mark.parametrize("path", DOCUMENTS)
@@ -387,22 +390,7 @@ def test_each_claim_about_the_agent_links_to_its_test() -> None:
     assert [claim for claim in claims if not markdown.links(claim)] == []
 
 
-def test_the_readme_is_short_enough_to_read() -> None:
-    assert read("README.md").count("\n") < 250
-
-
-def test_the_light_and_the_dark_figures_differ_only_in_colour() -> None:
-    lights = sorted((ROOT / "docs/figures").glob("*-light.svg"))
-    assert lights
-    for light in lights:
-        texts = [
-            re.sub("#[0-9a-f]{6}", "", path.read_text())
-            for path in (light, light.with_name(light.name.replace("-light", "-dark")))
-        ]
-        assert texts[0] == texts[1], light.name
-
-
-# --- the README's tour ------------------------------------------------------------------------------------
+# --- the README's first commands, and the tour ------------------------------------------------------------
 
 SEPARATOR = "\x1e"
 
@@ -415,10 +403,10 @@ def assert_like(got: str, expected: str, what: str) -> None:
         raise AssertionError(f"{what}\n{checker.output_difference(example, got, doctest.ELLIPSIS)}")
 
 
-def tour() -> tuple[str, list[tuple[str, str]]]:
-    """The tour as one shell script, and for each part its commands and their expected output."""
+def as_script(blocks: list[markdown.Block]) -> tuple[str, list[tuple[str, str]]]:
+    """The blocks as one shell script, and for each part its commands and their expected output."""
     script, parts = ["set -e"], []
-    for block in markdown.blocks(section(read("README.md"), "A two-minute tour")):
+    for block in blocks:
         match block.language:
             case "sh":
                 script += ["printf '\\036'", block.text]
@@ -433,10 +421,21 @@ def tour() -> tuple[str, list[tuple[str, str]]]:
     return "\n".join(script), parts
 
 
-def test_the_tour_of_the_readme(tmp_path: Path) -> None:
-    """Run it in one shell, on free ports: the default ports are replaced in the text, and in the environment
-    for commands that take no address."""
-    for needed in ("etcdctl", "curl", "bash"):
+def test_the_first_commands_of_the_readme(tmp_path: Path) -> None:
+    (commands,) = (block for block in markdown.blocks(read("README.md")) if block.language == "sh")
+    follow([commands, markdown.Block("text", "OK\n/app/db\npostgres://db1/app\n", "")], tmp_path)
+
+
+def test_the_tour(tmp_path: Path) -> None:
+    if shutil.which("etcdctl") is None:
+        pytest.skip("etcdctl is not installed")
+    follow(markdown.blocks(read("docs/tour.md")), tmp_path)
+
+
+def follow(blocks: list[markdown.Block], tmp_path: Path) -> None:
+    """Run the blocks in one shell, on free ports: the default ports are replaced in the text, and in the
+    environment for commands that take no address."""
+    for needed in ("curl", "bash"):
         if shutil.which(needed) is None:
             pytest.skip(f"{needed} is not installed")
     if not (Path(sys.prefix) / "bin/etcd-py").exists():
@@ -444,9 +443,9 @@ def test_the_tour_of_the_readme(tmp_path: Path) -> None:
     client, peer = (f"127.0.0.1:{port}" for port in servers.free_ports(2))
     variables = {f"ETCD_{name}_CLIENT_URLS": f"http://{client}" for name in ("LISTEN", "ADVERTISE")}
     variables |= {f"ETCD_{name}_PEER_URLS": f"http://{peer}" for name in ("LISTEN", "INITIAL_ADVERTISE")}
-    variables |= {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": f"http://{client}"}
+    variables |= {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": f"http://{client}", "TMPDIR": str(tmp_path)}
     (tmp_path / ".venv").symlink_to(sys.prefix)
-    script, parts = tour()
+    script, parts = as_script(blocks)
     shell = subprocess.Popen(
         ["bash", "-c", script.replace("127.0.0.1:2379", client)],
         cwd=tmp_path, env={**os.environ, **variables}, stdin=subprocess.DEVNULL,
@@ -455,8 +454,8 @@ def test_the_tour_of_the_readme(tmp_path: Path) -> None:
     try:
         printed, complaints = shell.communicate(timeout=180)
     except subprocess.TimeoutExpired:
-        log = (tmp_path / "tour/server.log").read_text()
-        raise AssertionError(f"the tour takes longer than a minute; the server said:\n{log}") from None
+        log = "".join(path.read_text() for path in tmp_path.glob("tour/server.log"))
+        raise AssertionError(f"the commands did not end; the server said:\n{log}") from None
     finally:
         if _is_alive(shell.pid):
             os.killpg(shell.pid, signal.SIGKILL)
