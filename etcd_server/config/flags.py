@@ -506,7 +506,8 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _text(
             "feature-gates",
             "",
-            "Features of etcd to switch, as name=true pairs separated by commas; these have no effect here.",
+            "Features of etcd, as name=true pairs separated by commas; only InitialCorruptCheck and "
+            "CompactHashCheck have an effect here.",
             IGNORED,
         ),
         _switch(

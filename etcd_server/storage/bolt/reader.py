@@ -3,7 +3,7 @@
 Every number from the file is checked before it is used: sizes and positions against the page, page IDs
 against the file. A page is used at most once, so that a damaged tree cannot lead to an endless loop. Damage
 raises DamagedFile when the page with it is read. The file has no checksums of pages; a snapshot has one of
-the whole file at its end (`trailer.py`).
+the whole file at its end (`interchange/status.py`).
 """
 
 from __future__ import annotations

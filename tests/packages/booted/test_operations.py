@@ -29,7 +29,10 @@ PAGES = (
     "backups",
     "moving",
 )
+UPGRADING = "Upgrading a cluster"
+"""The rest of its page needs an earlier release."""
 DOCUMENT = "\n".join(markdown.read(f"docs/{page}.md") for page in PAGES)
+DOCUMENT += f"\n# {UPGRADING}\n" + markdown.section(markdown.read("docs/upgrading.md"), UPGRADING)
 ran: set[str] = set()
 SECURED = ("Certificates", "A cluster with TLS and users")
 """Sections whose commands run in `test_secured.py`."""
@@ -104,7 +107,7 @@ def test_ports(packaged: Computer) -> None:
 
 
 def test_upgrading(packaged: Computer) -> None:
-    assert "is healthy" in follow(packaged, "Upgrading")[-1]
+    assert "is healthy" in follow(packaged, UPGRADING)[-1]
 
 
 def test_sqlite(packaged: Computer) -> None:
