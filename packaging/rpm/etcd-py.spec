@@ -221,7 +221,7 @@ fi
 
 %files -f lists/files-server
 %license LICENSE
-%doc README.md docs
+%doc README.md CHANGELOG.md SECURITY.md docs
 %{_bindir}/etcd-py
 %{_bindir}/etcd-pyctl
 %{_bindir}/etcd-pyutl
@@ -287,7 +287,7 @@ fi
 %files agent -f lists/files-agent
 %license LICENSE
 # All guides, because those of the agent link to the others.
-%doc README.md docs generated/plugins
+%doc README.md CHANGELOG.md SECURITY.md docs generated/plugins
 %{_datadir}/etcd-py-agent
 %{_bindir}/etcd-py-agent
 %{_unitdir}/etcd-py-agent.service
