@@ -2,7 +2,9 @@
 # Builds the console into the server's package, from the versions of package-lock.json. A second run does nothing.
 # The exit status is 3 if there is no Node.js that is new enough.
 set -eu
-cd "$(dirname "$0")"
+cd "$(dirname "$0")/.."
+. scripts/toolchains.sh
+cd console
 static=../etcd_server/transport/http/console/static
 
 # The name of a file that marks this content of these files as built.
@@ -11,8 +13,7 @@ mark() { printf '.built-%s' "$(find "$@" -type f -print0 | sort -z | xargs -0 sh
 installed=node_modules/$(mark package-lock.json)
 built=node_modules/$(mark package-lock.json vite.config.ts index.html src)
 if [ -e "$built" ] && [ -e "$static/index.html.gz" ]; then exit 0; fi
-if ! command -v npm >/dev/null ||
-    ! node -e 'const [a, b] = process.versions.node.split("."); process.exit(a * 100 + +b < 2019 ? 1 : 0)'; then
+if ! has_node; then
     echo "console: expected Node.js 20.19 or newer, with npm" >&2
     exit 3
 fi

@@ -1,14 +1,13 @@
 #!/bin/sh
-# Style, lints and tests of the Rust crates. They need nothing that `setup.sh` builds.
+# Style, lints and tests of the Rust crates. They reuse the dependencies that scripts/build_crates.sh has built.
 set -eu
 cd "$(dirname "$0")/.."
-command -v cargo >/dev/null 2>&1 || PATH="$HOME/.cargo/bin:$PATH"
-# The crates share what they build: the library for TLS alone takes a minute.
-export CARGO_TARGET_DIR="$PWD/build/crates"
-# Debug information takes time to write and to link, and a failed test names its line without it.
-export CARGO_PROFILE_DEV_DEBUG=false
-for crate in wire rows benchmarks/loadgen; do
-    cargo fmt --manifest-path "$crate/Cargo.toml" --check
-    cargo clippy --quiet --manifest-path "$crate/Cargo.toml" --all-targets -- -D warnings
-    cargo test --quiet --manifest-path "$crate/Cargo.toml"
-done
+. scripts/toolchains.sh
+# `cargo clippy` would go through all dependencies once more, so clippy is the compiler of the crates themselves.
+export RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/clippy.sh"
+for crate in wire rows benchmarks/loadgen; do (
+    cd "$crate"
+    cargo fmt --check
+    cargo build --quiet --locked --all-targets
+    cargo test --quiet --locked
+) done

@@ -157,7 +157,7 @@ def convert(package: Path, folder: Path) -> None:
             if text:
                 (root / "DEBIAN" / member).write_text(text)
                 (root / "DEBIAN" / member).chmod(0o755 if member in scripts else 0o644)
-        build = ["dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", str(root), str(folder)]
+        build = ["dpkg-deb", "--root-owner-group", "-Zzstd", "-z6", "--build", str(root), str(folder)]
         subprocess.run(build, check=True, stdout=subprocess.DEVNULL)
 
 

@@ -78,11 +78,15 @@ copy_source() {
             tar -C "$OUTPUT/source" -xf -
     fi
     version_as time >"$OUTPUT/source/packaging/commit-time"
+    # console/build.sh tells by hashes whether these were built from the copy's source, and then does nothing.
+    for built in console/node_modules etcd_server/transport/http/console/static; do
+        [ ! -d "$here/../../$built" ] || cp -a -T "$here/../../$built" "$OUTPUT/source/$built"
+    done
 }
 
 # The project's own wheel. Its Rust libraries are linked by zig against the symbols of an old glibc.
 build_wheel() {
-    say "building etcd-py's wheel for glibc $GLIBC"
+    say "building etcd-py's wheel for glibc $GLIBC (some minutes the first time)"
     printf '#!/bin/sh\nexec %s/bin/cargo-zigbuild zig cc -- -target %s-linux-gnu.%s "$@"\n' \
         "$tools" "$machine" "$GLIBC" >"$OUTPUT/linker"
     chmod 755 "$OUTPUT/linker"
@@ -103,27 +107,25 @@ build_packages() {
     rm -rf "$top"
     mkdir -p "$top/SOURCES" "$top/wheels"
     (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude='./*/target' --exclude=node_modules \
-        --transform "s,^\.,etcd-py-$version," -czf "$top/SOURCES/etcd-py-$version.tar.gz" .)
+        --transform "s,^\.,etcd-py-$version," -I 'gzip -1' -cf "$top/SOURCES/etcd-py-$version.tar.gz" .)
     cp "$OUTPUT"/vendored/*.whl "$OUTPUT"/own/*.whl "$top/wheels"
     tar -C "$top" -cf "$top/SOURCES/wheels.tar" wheels
     # rpmbuild needs the files that the preamble includes before it unpacks the source.
-    "$tools/bin/python" "$here/layout.py" "$top/site" "$top/lists" "$top/wheels"
-    for package in libs server agent; do cp "$top/lists/bundled-$package" "$top/SOURCES/bundled-$package.inc"; done
-    rm -rf "$top/site" "$top/lists"
+    "$tools/bin/python" "$here/layout.py" --bundled "$top/SOURCES" "$top/wheels"
     say "building packages $version-$RELEASE"
     rpmbuild -bb --nodeps --quiet --define "_topdir $top" --define "ver $version" --define "rel $RELEASE" \
         --define "pythons $PYTHONS" --define "day $day" \
         --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" \
-        --define "_binary_payload w12.zstdio" "$here/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 ||
+        --define "_binary_payload w6.zstdio" "$here/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 ||
         { tail -n 40 "$OUTPUT/rpmbuild.log" >&2; exit 1; }
     grep '^check_glibc' "$OUTPUT/rpmbuild.log" >&2 || true
 }
 
-# The repository, signed for dnf and yum.
+# The repository, signed for dnf and yum; and the wheel, for pip.
 make_repository() {
     mkdir -p "$repository"
-    rm -f "$repository"/*.rpm
-    mv "$top"/RPMS/*.rpm "$repository"
+    rm -f "$repository"/*.rpm "$repository"/*.whl
+    mv "$top"/RPMS/*.rpm "$OUTPUT"/own/*.whl "$repository"
     if [ -z "${SIGN_AS:-}" ]; then
         SIGN_AS=tests@etcd-py.invalid
         GNUPGHOME=$OUTPUT/test-key
@@ -147,9 +149,11 @@ require rpmsign rpm rpm-sign
 require createrepo_c createrepo-c createrepo_c
 require gpg gnupg gnupg2
 require objdump binutils binutils
-command -v cargo >/dev/null 2>&1 || PATH=$HOME/.cargo/bin:$PATH
-require cargo cargo cargo
-require npm npm npm
+cd "$here/../.." && . scripts/toolchains.sh && cd "$OLDPWD"
+if ! has_rust || ! has_node; then
+    say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh packages"
+    exit 1
+fi
 export LC_ALL=C.UTF-8
 mkdir -p "$OUTPUT"
 make_tools

@@ -3,7 +3,9 @@
 Unpacks all wheels of WHEELS into SITE. Wheels of one version for several Pythons share their files: their
 extension modules have names that include the Python version, and all other files must be equal. Compiles the
 modules for each PYTHON, and writes the input of the spec to LISTS: files-libs, files-server and files-agent
-for its %files, and bundled-libs and so on, with a Provides for each bundled package.
+for its %files.
+
+`layout.py --bundled FOLDER WHEELS` writes bundled-libs.inc and so on: a Provides for each bundled package.
 """
 
 from __future__ import annotations
@@ -99,27 +101,31 @@ def lists(site: Path, owners: dict[str, str]) -> dict[str, list[str]]:
     return {package: sorted(lines) for package, lines in found.items()}
 
 
+def write_bundled(to: Path, wheels: Path) -> None:
+    found = {distribution(wheel) for wheel in wheels.glob("*.whl")}
+    for package in ("libs", "server", "agent"):
+        provides = [
+            f"Provides: bundled(python3dist({name})) = {version}\n"
+            for name, version in sorted(found)
+            if name != "etcd-py" and PACKAGE_OF.get(name, "libs") == package
+        ]
+        (to / f"bundled-{package}.inc").write_text("".join(provides))
+
+
 def main() -> None:
+    if sys.argv[1] == "--bundled":
+        write_bundled(*map(Path, sys.argv[2:]))
+        return
     site, to, wheels = (Path(each) for each in sys.argv[1:4])
     shutil.rmtree(site, ignore_errors=True)
     to.mkdir(parents=True, exist_ok=True)
     owners: dict[str, str] = {}
-    found = sorted(wheels.glob("*.whl"))
-    for wheel in found:
+    for wheel in sorted(wheels.glob("*.whl")):
         unpack(wheel, site, owners)
     for python in sys.argv[4:]:
         compile_for(python, site)
     for package, lines in lists(site, owners).items():
         (to / f"files-{package}").write_text("\n".join(lines) + "\n")
-    for package in ("libs", "server", "agent"):
-        bundled = {
-            each for each in map(distribution, found)
-            if each[0] != "etcd-py" and PACKAGE_OF.get(each[0], "libs") == package
-        }  # fmt: skip
-        provides = [
-            f"Provides: bundled(python3dist({name})) = {version}" for name, version in sorted(bundled)
-        ]
-        (to / f"bundled-{package}").write_text("\n".join(provides) + "\n")
 
 
 if __name__ == "__main__":

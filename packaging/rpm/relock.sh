@@ -29,6 +29,7 @@ linux='--python-platform x86_64-manylinux_2_28'
 {
     pin requirements.txt ../../pyproject.toml $linux
     pin build-requirements.txt build-requirements.in $linux
+    pin node-requirements.txt node-requirements.in $linux
     pin cross-requirements.txt cross-requirements.in $linux $(beside build-requirements.txt)
     pin encryption-requirements.txt ../../pyproject.toml $linux --extra encryption $(beside requirements.txt)
     pin test-requirements.txt ../../pyproject.toml $linux --extra dev --extra aio $(beside requirements.txt build-requirements.txt)

@@ -14,7 +14,7 @@ network=iproute2,nftables,netbase,iputils-ping,curl,firewalld
 packages=python3,rpm,dnf,nginx-light,etcd-client,sqlite3
 fleet=openssh-server,ansible-core,python3-apt,prometheus
 mmdebstrap --quiet --variant=apt --include="$boot,$network,$packages,$fleet" \
-    --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+    --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --customize-hook='chroot "$1" systemctl mask getty.target console-getty.service systemd-logind.service \
         systemd-networkd.service systemd-resolved.service systemd-timesyncd.service apt-daily.timer \
         apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer fstrim.timer >/dev/null 2>&1' \
