@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 
 def show_answer(
-    settings: Settings, method: str, request: Mapping[str, Any] | None = None, **facts: Any
+    settings: Settings, method: str, request: Mapping[str, Any] | None = None, **given: Any
 ) -> None:
-    """Send a request and print the response. facts: what the output has besides the response."""
+    """Send a request and print the response. given: what the output has besides the response."""
     with settings.client() as client, waiting("waiting for the server"):
         found = call(client, method, request)
-    show(settings, method, found, **facts)
+    show(settings, method, found, **given)
 
 
 def write_json(document: Any) -> None:

@@ -6,7 +6,6 @@ Names, defaults and meaning are etcdctl's (etcdctl/ctlv3/ctl.go).
 from __future__ import annotations
 
 import functools
-import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
@@ -17,6 +16,7 @@ import click
 from etcd_client.client import Client
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
+from etcd_common import durations
 from etcd_ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
 from etcd_ctl.formats import FORMATS
 from etcd_ctl.protocols import Protocols
@@ -179,17 +179,14 @@ class Duration(click.ParamType[float]):
     """A time in seconds: 5, 0.5, or with units as Go writes them: 5s, 500ms, 1m30s."""
 
     name = "DURATION"
-    _units = {"": 1.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-    _part = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(h|ms|m|s|us|µs|ns|)")
+    _syntax = durations.Syntax("h|ms|m|s|us|µs|ns|")
 
     def __init__(self, *, can_be_zero: bool = False) -> None:
         self._can_be_zero = can_be_zero
 
     def convert(self, value: object, param: click.Parameter | None, context: click.Context | None) -> float:
-        text = str(value)
-        parts = self._part.findall(text)
-        seconds = sum(float(number) * self._units[unit] for number, unit in parts)
-        if "".join(number + unit for number, unit in parts) != text or not (seconds or self._can_be_zero):
+        seconds = self._syntax.seconds(str(value) or "0")
+        if seconds is None or not (seconds or self._can_be_zero):
             self.fail(f"{value!r}: expected a time such as 5s, 500ms or 1m30s", param, context)
         return seconds
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import urlsplit
 
 from etcd_agent.errors import ConfigError
-from etcd_common import textfiles
+from etcd_common import durations, textfiles
 from etcd_common.textfiles import toml_text
 
 logger = logging.getLogger(__name__)
@@ -31,9 +31,11 @@ _HEADER = re.compile(r"^\s*(\[\[?)\s*([^\[\]]+?)\s*\]\]?\s*(?:#.*)?$")
 _KEY = re.compile(r"""^\s*((?:[A-Za-z0-9_-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[A-Za-z0-9_-]+|"[^"]*"))*)\s*=""")
 _SIZE = re.compile(r"([1-9][0-9]{0,5})(MiB|GiB)")
 _SIZE_UNITS = {"MiB": 2**20, "GiB": 2**30}
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|us|s|m|h|d)")
-_UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-DURATION = [{"type": "string", "pattern": f"^({_DURATION.pattern})+$"}, {"type": "integer", "minimum": 0}]
+_DURATION = durations.Syntax("ms|us|s|m|h|d", number=r"\d+(?:\.\d+)?")
+DURATION = [
+    {"type": "string", "pattern": f"^({_DURATION.part.pattern})+$"},
+    {"type": "integer", "minimum": 0},
+]
 """The two forms of a duration, as JSON Schemas."""
 _STRING = {"type": "string"}
 
@@ -340,10 +342,8 @@ def duration(value: Any) -> float:
     """Seconds of ``"10s"``, ``"1m30s"``, ``"250ms"``, or a bare integer (seconds)."""
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= 10**9:
         return float(value)
-    if isinstance(value, str):
-        parts = _DURATION.findall(value)
-        if parts and "".join(number + unit for number, unit in parts) == value:
-            return float(sum(float(number) * _UNITS[unit] for number, unit in parts))
+    if isinstance(value, str) and (seconds := _DURATION.seconds(value)) is not None:
+        return seconds
     raise ValueError(f'expected a duration such as "10s", "1m30s" or "250ms", not {describe(value)}')
 
 

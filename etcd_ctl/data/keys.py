@@ -21,9 +21,9 @@ from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.formats import as_text, show, write
-from etcd_ctl.moments import AT, chosen
 from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
+from etcd_ctl.times import AT, chosen
 
 SORT_TARGETS = {"CREATE": "CREATE", "KEY": "KEY", "MODIFY": "MOD", "VALUE": "VALUE", "VERSION": "VERSION"}
 _WARNING_S = 2.0

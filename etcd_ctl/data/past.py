@@ -18,10 +18,10 @@ from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.watch import message_of
 from etcd_ctl.formats import show, write
-from etcd_ctl.moments import Moment, revision_of
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
+from etcd_ctl.times import PastTime, revision_of
 
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
@@ -81,7 +81,7 @@ def lines_of(events: tuple[Event, ...]) -> Iterator[str]:
 @click.option(
     "--rev", "revisions", type=int, multiple=True, help="Once or twice: from, and to (default: now)."
 )
-@click.option("--at", "moments", type=Moment(), multiple=True, help="As --rev, with a time: 10m-ago.")
+@click.option("--at", "moments", type=PastTime(), multiple=True, help="As --rev, with a time: 10m-ago.")
 @with_settings
 def diff(
     settings: Settings, *, prefix: str, revisions: tuple[int, ...], moments: tuple[datetime, ...]

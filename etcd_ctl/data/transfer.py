@@ -21,8 +21,8 @@ from etcd_ctl.completion import complete_key
 from etcd_ctl.data.changes import Change, make, plan, stored
 from etcd_ctl.data.files import PARSERS, WRITERS
 from etcd_ctl.formats import write
-from etcd_ctl.moments import AT, chosen
 from etcd_ctl.settings import Settings, with_settings
+from etcd_ctl.times import AT, chosen
 
 _COLOURS = {"+": "green", "~": "yellow", "-": "red"}
 

@@ -13,8 +13,8 @@ from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_ctl.completion import complete_key
-from etcd_ctl.moments import AT, chosen
 from etcd_ctl.settings import Settings, with_settings
+from etcd_ctl.times import AT, chosen
 
 Folder: TypeAlias = "dict[str, Folder]"
 """What is below a name. A key is an empty folder; a name can be a key and a folder, "a" and "a/"."""

@@ -43,20 +43,20 @@ class Response:
     """A response to show.
 
     method: the name in `gateway.methods()`, or of a list of endpoints: "Health", "Statuses", "Hashes".
-    message: the response; for a list of endpoints `{"rows": [...]}`. facts: what the command line said, such
+    message: the response; for a list of endpoints `{"rows": [...]}`. given: what the command line said, such
     as the name of the user that was added, for formats that repeat it.
     """
 
     method: str
     message: Message
-    facts: dict[str, Any] = field(default_factory=dict)
+    given: dict[str, Any] = field(default_factory=dict)
 
 
-def show(form: Form, method: str, message: Message, **facts: Any) -> None:
+def show(form: Form, method: str, message: Message, **given: Any) -> None:
     """Print a response in this form. Raises Unsupported."""
     module = import_module(f"{__name__}.{form.write_out}")
     try:
-        found: str | bytes = module.text(Response(method, message, facts), form.hexadecimal)
+        found: str | bytes = module.text(Response(method, message, given), form.hexadecimal)
     except Unsupported:
         raise Unsupported(form.write_out) from None
     # The bytes of protobuf have no lines.

@@ -23,7 +23,7 @@ def text(response: Response, hexadecimal: bool) -> str:
     """One line. `hexadecimal`: the IDs in the responses about members, as text."""
     form = _FORMS.get(response.method)
     if form is not None:
-        document = form(response.message, response.facts)
+        document = form(response.message, response.given)
     elif "rows" in response.message:
         document = response.message["rows"]
     else:
@@ -81,7 +81,7 @@ def _with_hexadecimal_ids(document: dict[str, Any]) -> dict[str, Any]:
     return document | {"members": document.get("members", [])}
 
 
-def _watch(message: Message, facts: dict[str, Any]) -> dict[str, Any]:
+def _watch(message: Message, given: dict[str, Any]) -> dict[str, Any]:
     return {
         "Header": _header(message),
         "Events": [plain("Event", each) for each in message["events"]] or None,
@@ -92,7 +92,7 @@ def _watch(message: Message, facts: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _time_to_live(message: Message, facts: dict[str, Any]) -> dict[str, Any]:
+def _time_to_live(message: Message, given: dict[str, Any]) -> dict[str, Any]:
     times = {"id": message["ID"], "ttl": message["TTL"], "granted-ttl": message["grantedTTL"]}
     keys = [b64encode(key).decode() for key in message["keys"]] or None
     return _header(message) | times | {"keys": keys}
@@ -100,25 +100,25 @@ def _time_to_live(message: Message, facts: dict[str, Any]) -> dict[str, Any]:
 
 _FORMS: dict[str, Callable[[Message, dict[str, Any]], Any]] = {
     "Watch": _watch,
-    "LeaseGrant": lambda message, facts: (
+    "LeaseGrant": lambda message, given: (
         _header(message) | {"ID": message["ID"], "TTL": message["TTL"], "Error": message["error"]}
     ),
-    "LeaseKeepAlive": lambda message, facts: _header(message) | {"ID": message["ID"], "TTL": message["TTL"]},
+    "LeaseKeepAlive": lambda message, given: _header(message) | {"ID": message["ID"], "TTL": message["TTL"]},
     "LeaseTimeToLive": _time_to_live,
-    "LeaseLeases": lambda message, facts: (
+    "LeaseLeases": lambda message, given: (
         _header(message) | {"leases": [{"id": each["ID"]} for each in message["leases"]]}
     ),
-    "Health": lambda message, facts: [
+    "Health": lambda message, given: [
         {name: value for name, value in each.items() if name != "error" or value} for each in message["rows"]
     ],
-    "Statuses": lambda message, facts: (
+    "Statuses": lambda message, given: (
         [
             {"Endpoint": endpoint, "Status": plain("StatusResponse", status)}
             for endpoint, status in message["rows"]
         ]
         or None
     ),
-    "Hashes": lambda message, facts: (
+    "Hashes": lambda message, given: (
         [
             {"Endpoint": endpoint, "HashKV": plain("HashKVResponse", found)}
             for endpoint, found in message["rows"]

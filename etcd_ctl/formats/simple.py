@@ -20,99 +20,99 @@ def text(response: Response, hexadecimal: bool) -> str:
     if found is None:
         raise Unsupported
     if response.method in _WITH_KEYS:
-        lines: Lines = _WITH_KEYS[response.method](response.message, hexadecimal, response.facts)
+        lines: Lines = _WITH_KEYS[response.method](response.message, hexadecimal, response.given)
     else:
-        lines = found(response.message, response.facts)
+        lines = found(response.message, response.given)
     return text_of(lines)
 
 
-def key_value(kv: Message, hexadecimal: bool, facts: dict[str, Any]) -> Lines:
+def key_value(kv: Message, hexadecimal: bool, given: dict[str, Any]) -> Lines:
     """The lines of one key."""
-    parts = [kv["value"]] if facts.get("value_only") else [kv["key"], kv["value"]]
+    parts = [kv["value"]] if given.get("value_only") else [kv["key"], kv["value"]]
     return ["".join(f"\\x{byte:02x}" for byte in part) if hexadecimal else as_text(part) for part in parts]
 
 
-def _get(message: Message, hexadecimal: bool, facts: dict[str, Any]) -> Iterator[str]:
-    if facts.get("count_only"):
+def _get(message: Message, hexadecimal: bool, given: dict[str, Any]) -> Iterator[str]:
+    if given.get("count_only"):
         yield str(message["count"])
     for kv in message["kvs"]:
-        if facts.get("keys_only"):
+        if given.get("keys_only"):
             yield next(iter(key_value(kv, hexadecimal, {})))
             # etcdctl prints the empty value, and scripts expect its line.
             yield ""
         else:
-            yield from key_value(kv, hexadecimal, facts)
+            yield from key_value(kv, hexadecimal, given)
 
 
-def _put(message: Message, hexadecimal: bool, facts: dict[str, Any]) -> Iterator[str]:
+def _put(message: Message, hexadecimal: bool, given: dict[str, Any]) -> Iterator[str]:
     yield "OK"
     if message["prev_kv"] is not None:
-        yield from key_value(message["prev_kv"], hexadecimal, facts)
+        yield from key_value(message["prev_kv"], hexadecimal, given)
 
 
-def _delete(message: Message, hexadecimal: bool, facts: dict[str, Any]) -> Iterator[str]:
+def _delete(message: Message, hexadecimal: bool, given: dict[str, Any]) -> Iterator[str]:
     yield str(message["deleted"])
     for kv in message["prev_kvs"]:
-        yield from key_value(kv, hexadecimal, facts)
+        yield from key_value(kv, hexadecimal, given)
 
 
-def _txn(message: Message, hexadecimal: bool, facts: dict[str, Any]) -> Iterator[str]:
+def _txn(message: Message, hexadecimal: bool, given: dict[str, Any]) -> Iterator[str]:
     yield "SUCCESS" if message["succeeded"] else "FAILURE"
     forms = {"response_range": _get, "response_put": _put, "response_delete_range": _delete}
     for response in message["responses"]:
         yield ""
         for name, part in response.items():
             if part is not None:
-                yield from forms.get(name, _txn)(part, hexadecimal, facts)
+                yield from forms.get(name, _txn)(part, hexadecimal, given)
 
 
-def _watch(message: Message, hexadecimal: bool, facts: dict[str, Any]) -> Iterator[str]:
+def _watch(message: Message, hexadecimal: bool, given: dict[str, Any]) -> Iterator[str]:
     for event in message["events"]:
         yield event["type"]
         if event["prev_kv"] is not None:
-            yield from key_value(event["prev_kv"], hexadecimal, facts)
-        yield from key_value(event["kv"], hexadecimal, facts)
+            yield from key_value(event["prev_kv"], hexadecimal, given)
+        yield from key_value(event["kv"], hexadecimal, given)
 
 
-def _time_to_live(message: Message, facts: dict[str, Any]) -> Lines:
+def _time_to_live(message: Message, given: dict[str, Any]) -> Lines:
     lease, granted, remaining = f"lease {message['ID']:016x}", message["grantedTTL"], message["TTL"]
     if granted == 0 and remaining == -1:
         return [f"{lease} already expired"]
-    keys = f", attached keys([{' '.join(map(as_text, message['keys']))}])" if facts.get("keys") else ""
+    keys = f", attached keys([{' '.join(map(as_text, message['keys']))}])" if given.get("keys") else ""
     return [f"{lease} granted with TTL({granted}s), remaining({remaining}s){keys}"]
 
 
-def _leases(message: Message, facts: dict[str, Any]) -> Lines:
+def _leases(message: Message, given: dict[str, Any]) -> Lines:
     leases = message["leases"]
     return [f"found {len(leases)} leases", *(f"{each['ID']:016x}" for each in leases)]
 
 
 def _member(words: str) -> Callable[[Message, dict[str, Any]], Lines]:
-    return lambda message, facts: [
-        f"Member {facts['member_id']:16x} {words} cluster {message['header']['cluster_id']:16x}"
+    return lambda message, given: [
+        f"Member {given['member_id']:16x} {words} cluster {message['header']['cluster_id']:16x}"
     ]
 
 
-def _member_add(message: Message, facts: dict[str, Any]) -> Iterator[str]:
+def _member_add(message: Message, given: dict[str, Any]) -> Iterator[str]:
     member = message["member"]
     learner = " as learner" if member["isLearner"] else ""
     yield f"Member {member['ID']:16x} added{learner} to cluster {message['header']['cluster_id']:16x}"
     names = [
-        f"{facts['name'] if each['ID'] == member['ID'] else each['name']}={url}"
+        f"{given['name'] if each['ID'] == member['ID'] else each['name']}={url}"
         for each in message["members"]
         for url in each["peerURLs"]
     ]
     yield ""
-    yield f'ETCD_NAME="{facts["name"]}"'
+    yield f'ETCD_NAME="{given["name"]}"'
     yield f'ETCD_INITIAL_CLUSTER="{",".join(names)}"'
-    yield f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{facts["peer_urls"]}"'
+    yield f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{given["peer_urls"]}"'
     yield 'ETCD_INITIAL_CLUSTER_STATE="existing"'
 
 
 def _rows(method: str) -> Callable[[Message, dict[str, Any]], Lines]:
     """The rows of the table, separated by commas."""
 
-    def lines(message: Message, facts: dict[str, Any]) -> Lines:
+    def lines(message: Message, given: dict[str, Any]) -> Lines:
         from etcd_ctl.formats.table import rows_of
 
         return [", ".join(row) for row in rows_of(method, message)]
@@ -120,16 +120,16 @@ def _rows(method: str) -> Callable[[Message, dict[str, Any]], Lines]:
     return lines
 
 
-def _health(message: Message, facts: dict[str, Any]) -> Lines:
+def _health(message: Message, given: dict[str, Any]) -> Lines:
     """The healthy endpoints; the command writes the others to standard error, as etcdctl does."""
     words = "is healthy: successfully committed proposal: took ="
     return [f"{each['endpoint']} {words} {each['took']}" for each in message["rows"] if not each["error"]]
 
 
-def _role(message: Message, facts: dict[str, Any]) -> Iterator[str]:
-    yield f"Role {facts['role']}"
+def _role(message: Message, given: dict[str, Any]) -> Iterator[str]:
+    yield f"Role {given['role']}"
     permissions = message["perm"]
-    if facts["role"] == "root" and not permissions:
+    if given["role"] == "root" and not permissions:
         permissions = [{"permType": "READWRITE", "key": b"", "range_end": _OPEN_END}]
     for title, verb in (("KV Read:", "READ"), ("KV Write:", "WRITE")):
         yield title
@@ -144,8 +144,8 @@ def _span(permission: Message) -> str:
     return f"{span} (prefix {as_text(key)})" if key and prefix_range_end(key) == end else span
 
 
-def _revoked(message: Message, facts: dict[str, Any]) -> Lines:
-    key, end, role = as_text(facts["key"]), facts["range_end"], facts["role"]
+def _revoked(message: Message, given: dict[str, Any]) -> Lines:
+    key, end, role = as_text(given["key"]), given["range_end"], given["role"]
     span = f"key {key}"
     if end:
         span = f"range [{key}, {'<open ended>' if end == _OPEN_END else as_text(end) + ')'}"
@@ -153,8 +153,8 @@ def _revoked(message: Message, facts: dict[str, Any]) -> Lines:
 
 
 def _said(template: str) -> Callable[[Message, dict[str, Any]], Lines]:
-    """One line, with the facts and the fields of the response in its places."""
-    return lambda message, facts: [template.format(**{**message, **facts})]
+    """One line, with the given and the fields of the response in its places."""
+    return lambda message, given: [template.format(**{**message, **given})]
 
 
 _WITH_KEYS = {"Range": _get, "Put": _put, "DeleteRange": _delete, "Txn": _txn, "Watch": _watch}
@@ -165,7 +165,7 @@ _LINES: dict[str, Callable[..., Lines]] = {
     "LeaseKeepAlive": _said("lease {ID:016x} keepalived with TTL({TTL})"),
     "LeaseTimeToLive": _time_to_live,
     "LeaseLeases": _leases,
-    "Alarm": lambda message, facts: [
+    "Alarm": lambda message, given: [
         f"memberID:{each['memberID']} alarm:{each['alarm']}" for each in message["alarms"]
     ],
     "MemberAdd": _member_add,
@@ -180,23 +180,23 @@ _LINES: dict[str, Callable[..., Lines]] = {
     "Downgrade": _said("Downgrade {action} success, cluster version {version}"),
     "AuthEnable": _said("Authentication Enabled"),
     "AuthDisable": _said("Authentication Disabled"),
-    "AuthStatus": lambda message, facts: [
+    "AuthStatus": lambda message, given: [
         f"Authentication Status: {str(message['enabled']).lower()}",
         f"AuthRevision: {message['authRevision']}",
     ],
     "UserAdd": _said("User {user} created"),
-    "UserGet": lambda message, facts: [
-        " ".join(("User:", facts["user"])),
+    "UserGet": lambda message, given: [
+        " ".join(("User:", given["user"])),
         " ".join(("Roles:", *message["roles"])),
     ],
-    "UserList": lambda message, facts: message["users"],
+    "UserList": lambda message, given: message["users"],
     "UserDelete": _said("User {user} deleted"),
     "UserChangePassword": _said("Password updated"),
     "UserGrantRole": _said("Role {role} is granted to user {user}"),
     "UserRevokeRole": _said("Role {role} is revoked from user {user}"),
     "RoleAdd": _said("Role {role} created"),
     "RoleGet": _role,
-    "RoleList": lambda message, facts: message["roles"],
+    "RoleList": lambda message, given: message["roles"],
     "RoleDelete": _said("Role {role} deleted"),
     "RoleGrantPermission": _said("Role {role} updated"),
     "RoleRevokePermission": _revoked,

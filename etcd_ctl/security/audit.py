@@ -11,8 +11,8 @@ import click
 
 from etcd_common.display.streams import echo
 from etcd_ctl.formats import write
-from etcd_ctl.moments import Moment
 from etcd_ctl.output import write_table
+from etcd_ctl.times import PastTime
 
 Author = tuple[datetime, str]
 """When a revision was made, and the user, or the name in the certificate."""
@@ -24,7 +24,7 @@ TITLES = ("TIME", "USER", "ADDRESS", "REQUEST", "SUBJECT", "REVISION", "ERROR")
 @click.argument("file", type=click.File(encoding="utf-8", errors="replace"))
 @click.option("--key", "prefix", metavar="PREFIX", help="Requests that concern keys with this prefix.")
 @click.option("--user", metavar="NAME", help="Requests of this user, or with this name in the certificate.")
-@click.option("--since", type=Moment(), help='Only from "2026-12-22 10:00" on, or for "30m".')
+@click.option("--since", type=PastTime(), help='Only from "2026-12-22 10:00" on, or for "30m".')
 @click.option("--errors", is_flag=True, help="Only requests that were refused or failed.")
 @click.option(
     "-w", "--write-out", type=click.Choice(["table", "json"]), default="table", show_default=True,

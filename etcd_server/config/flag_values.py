@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
+from etcd_common import durations
 from etcd_server.api.urls import checked as checked_url
 from etcd_server.config.flags import Flag, Kind
 
@@ -17,8 +18,7 @@ Value = str | bool | int | float | tuple[str, ...]
 
 _TRUE = frozenset({"1", "t", "T", "true", "TRUE", "True"})
 _FALSE = frozenset({"0", "f", "F", "false", "FALSE", "False"})
-_UNIT_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_DURATION_PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
+_DURATION = durations.Syntax("ns|us|µs|μs|ms|s|m|h")
 _ADDRESS = re.compile(r"([^][:/]+|\[[^][/]+\]):\d+")
 _LARGEST = 2**63 - 1
 
@@ -68,11 +68,10 @@ def duration_s(text: str) -> float:
     digits = text[1:] if text[:1] in ("-", "+") else text
     if digits == "0":
         return 0.0
-    parts = list(_DURATION_PART.finditer(digits))
-    if not digits or "".join(part.group() for part in parts) != digits:
+    seconds = _DURATION.seconds(digits)
+    if seconds is None:
         raise ValueError('expected a duration such as "100ms", "5s" or "1h30m"')
-    seconds = round(sum(float(part[1]) * _UNIT_S[part[2]] for part in parts), 9)
-    return -seconds if text[0] == "-" else seconds
+    return round(-seconds if text[0] == "-" else seconds, 9)
 
 
 def strings(text: str) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
+from etcd_common import durations
 from etcd_server.config.log_rotation import LogRotation
 from etcd_server.config.settings import ConfigError
 from etcd_server.runtime.log_rotation import RotatedFile
@@ -83,10 +84,7 @@ def configure(level: str, form: str, outputs: Sequence[str], rotation: LogRotati
 
 def duration(seconds: float) -> str:
     """A duration as Go writes it, with three decimals at most: "1.5s", "104.2ms", "50µs"."""
-    for unit, size_s in (("s", 1.0), ("ms", 1e-3)):
-        if seconds >= size_s:
-            return f"{round(seconds / size_s, 3):g}{unit}" if seconds < 1e5 else f"{seconds:.0f}s"
-    return f"{seconds * 1e6:.0f}µs" if seconds else "0s"
+    return durations.duration(round(seconds, 3 if seconds >= 1 else 6))
 
 
 def to_standard_error(outputs: Sequence[str]) -> bool:

@@ -39,7 +39,7 @@ def imported(code: str) -> set[str]:
     [
         ("import etcd_client", 65),
         (f"from etcd_ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
-        ("from etcd_agent.cli.main import main", 305),
+        ("from etcd_agent.cli.main import main", 308),
         ("import etcd_agent.cli.main, etcd_agent.daemon.agent", 330),
     ],
 )

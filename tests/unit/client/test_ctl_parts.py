@@ -29,9 +29,9 @@ from etcd_ctl.data.files import parse_env, parse_json, parse_yaml
 from etcd_ctl.data.transfer import read
 from etcd_ctl.data.txn import comparison, operation, words_of
 from etcd_ctl.formats.go import quoted, unquoted
-from etcd_ctl.moments import parse_moment
 from etcd_ctl.security.audit import authors_of
 from etcd_ctl.settings import Duration
+from etcd_ctl.times import parse_time
 
 
 @pytest.mark.parametrize(
@@ -88,10 +88,10 @@ def test_moments() -> None:
         ("2026-12-22T09:00:00Z", "2026-12-22T09:00:00+00:00"),
         ("2026-12-22T09:00:00+02:00", "2026-12-22T09:00:00+02:00"),
     ):
-        assert parse_moment(text, now).isoformat() == expected
+        assert parse_time(text, now).isoformat() == expected
     for text in ("", "10", "ago", "10x-ago", "-ago", "1m-ago-ago"):
         with pytest.raises(ValueError):
-            parse_moment(text, now)
+            parse_time(text, now)
 
 
 def test_times() -> None:

@@ -94,7 +94,14 @@ def test_every_kind_of_command_has_a_name(measured: Measurements) -> None:
 
 @pytest.mark.parametrize(
     ("seconds", "text"),
-    [(0, "0s"), (0.00005, "50µs"), (0.1042, "104.2ms"), (1.5, "1.5s"), (100, "100s"), (123456, "123456s")],
+    [
+        (0, "0s"),
+        (0.00005, "50µs"),
+        (0.1042, "104.2ms"),
+        (1.5, "1.5s"),
+        (100, "1m40s"),
+        (3600.25, "1h0m0.25s"),
+    ],
 )
 def test_durations_are_written_as_by_go(seconds: float, text: str) -> None:
     assert duration(seconds) == text

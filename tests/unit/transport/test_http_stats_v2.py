@@ -2,20 +2,10 @@
 
 import json
 
-import pytest
-
 from etcd_server.raft.state import Role
-from etcd_server.transport.http.v2.stats import Own, go_duration, of_leader, of_member
+from etcd_server.transport.http.v2.stats import Own, of_leader, of_member
 from etcd_server.transport.peer.links import Exchanged
 from etcd_server.transport.peer.traffic import Latency, Traffic
-
-
-@pytest.mark.parametrize(
-    ("seconds", "text"),
-    [(0.0, "0s"), (1.5, "1.5s"), (60, "1m0s"), (3600.25, "1h0m0.25s")],
-)
-def test_durations(seconds: float, text: str) -> None:
-    assert go_duration(seconds) == text
 
 
 def test_rates_of_a_follower() -> None:

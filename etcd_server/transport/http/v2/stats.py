@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from etcd_common.durations import duration
 from etcd_server.machine.v2.events import SECOND_NS, timestamp
 from etcd_server.raft.state import Role
 from etcd_server.transport.answers import JSON, HttpAnswer
@@ -51,14 +52,6 @@ class Own:
     unix_s: float
 
 
-def go_duration(seconds: float) -> str:
-    """As Go writes a duration: "1h2m3.5s"."""
-    minutes, rest_s = divmod(max(0.0, seconds), 60)
-    hours, minutes = divmod(int(minutes), 60)
-    text = f"{rest_s:.9f}".rstrip("0").rstrip(".") + "s"
-    return (f"{hours}h" if hours else "") + (f"{minutes}m" if hours or minutes else "") + text
-
-
 def of_member(own: Own, received: Traffic, sent: Traffic) -> HttpAnswer:
     """The page /v2/stats/self."""
 
@@ -73,7 +66,7 @@ def of_member(own: Own, received: Traffic, sent: Traffic) -> HttpAnswer:
         "startTime": moment(own.started_s),
         "leaderInfo": {
             "leader": f"{own.leader_id:x}" if own.leader_id else "",
-            "uptime": go_duration(own.now_s - since_s),
+            "uptime": duration(max(0.0, own.now_s - since_s)),
             "startTime": moment(since_s),
         },
     }

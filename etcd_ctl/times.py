@@ -2,33 +2,29 @@
 
 from __future__ import annotations
 
-import re
 from datetime import datetime, timedelta
 
 import click
 
 from etcd_client.client import Client
 from etcd_client.errors import NotFound, Unsupported
+from etcd_common import durations
 from etcd_ctl.commandline import ARGUMENTS, Failure
 
-_AGE = re.compile(r"((?:[0-9]+[smhd])+)(?:-ago)?")
-_PART = re.compile(r"([0-9]+)([smhd])")
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
+_AGE = durations.Syntax("s|m|h|d", number="[0-9]+")
 
 
-def parse_moment(text: str, now: datetime) -> datetime:
+def parse_time(text: str, now: datetime) -> datetime:
     """A time such as "2026-12-22 10:00" (in the zone of `now` unless it names one), or an age such as "90m"
     or "1h30m-ago". Raises ValueError, OverflowError."""
-    age = _AGE.fullmatch(text)
-    if age is not None:
-        return now - sum(
-            (timedelta(**{_UNITS[unit]: int(number)}) for number, unit in _PART.findall(age[1])), timedelta()
-        )
+    age_s = _AGE.seconds(text.removesuffix("-ago"))
+    if age_s is not None:
+        return now - timedelta(seconds=age_s)
     moment = datetime.fromisoformat(text)
     return moment if moment.tzinfo is not None else moment.replace(tzinfo=now.tzinfo)
 
 
-class Moment(click.ParamType[datetime]):
+class PastTime(click.ParamType[datetime]):
     """A time in the past."""
 
     name = "TIME"
@@ -40,7 +36,7 @@ class Moment(click.ParamType[datetime]):
             return value
         now = datetime.now().astimezone()
         try:
-            moment = parse_moment(str(value), now)
+            moment = parse_time(str(value), now)
         except (ValueError, OverflowError):
             self.fail(f"{value!r}: expected 10m-ago, or a time such as 2026-12-22T10:00:00Z", param, context)
         if moment > now:
@@ -48,7 +44,7 @@ class Moment(click.ParamType[datetime]):
         return moment
 
 
-AT = click.option("--at", "moment", type=Moment(), help="As it was then: 10m-ago, 2026-12-22T10:00:00Z.")
+AT = click.option("--at", "moment", type=PastTime(), help="As it was then: 10m-ago, 2026-12-22T10:00:00Z.")
 
 
 def revision_of(client: Client, moment: datetime) -> int:
