@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Generic, TypeVar
 
-from etcd_agent import Applied, Problem, Resource, Staged, StagedFile, Table, commands, tables
+from etcd_agent import (
+    Applied,
+    Problem,
+    Resource,
+    Staged,
+    StagedFile,
+    Table,
+    attached,
+    commands,
+    hookimpl,
+    tables,
+)
 
 from . import extra_lines, units
 
@@ -23,6 +34,45 @@ class Settings:
     unit: str
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
+
+
+S = TypeVar("S", bound=Settings)
+
+
+@dataclass(frozen=True, slots=True)
+class Service(Generic[S]):
+    """The hooks that differ between these plugins only in data. A plugin assigns them to its own names.
+
+    ``read`` takes the settings from the plugin's table. ``functions`` gives those of the templates, by name;
+    ``NAME_extra`` for the places ``levels`` is added.
+    """
+
+    name: str
+    levels: Sequence[str]
+    read: Callable[[Table], S]
+    functions: Callable[[S], Mapping[str, Callable[..., Any]]]
+
+    def settings_of(self, resource: Resource) -> S | None:
+        """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
+        table = attached(resource, self.name)
+        if table is None:
+            return None
+        settings = self.read(table)
+        table.finish()
+        return settings
+
+    @hookimpl
+    def agent_check_settings(self, resource: Resource) -> None:
+        self.settings_of(resource)
+
+    @hookimpl
+    def agent_register_functions(
+        self, register: Callable[[str, Callable[..., Any]], None], resource: Resource
+    ) -> None:
+        if settings := self.settings_of(resource):
+            for name, function in self.functions(settings).items():
+                register(name, function)
+            register(f"{self.name}_extra", lambda view: extra_lines.Extra(view, self.name, self.levels).at)
 
 
 def take(table: Table, program: str, unit: str | None, levels: Sequence[str]) -> dict[str, Any]:

@@ -30,7 +30,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines, registered
+from .. import certificates, extra_lines, registered, web_service
 from ..versions import Program
 from . import check, control, fields, model, names, runtime
 
@@ -40,24 +40,14 @@ _ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class Settings(web_service.Settings):
     """``[plugins.haproxy]``: the program, its files and its sockets."""
 
-    binary: str
     conf: tuple[str, ...]
     socket: str
     master_socket: str
-    pid: str
-    sockets: str
-    server_sockets: str
-    services: str
-    certificates: str
     maps: str
-    extra: Mapping[str, extra_lines.Lines]
-    extra_from_keys: bool
-    check: bool
     runtime: bool
-    require_running: bool
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -66,23 +56,14 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     conf: tuple[str, ...] = table.take("conf", _paths, ("/etc/haproxy/haproxy.cfg",))
-    socket: str | None = table.take("socket", tables.optional(tables.absolute_path), None)
+    socket: str | None = table.take("socket", web_service.OPTIONAL_PATH, None)
     settings = Settings(
-        binary=table.take("binary", tables.absolute_path, fields.BINARY),
+        **web_service.take(table, resource, fields.BINARY, "/run/haproxy.pid", fields.LEVELS),
         conf=conf,
         socket=check.stats_socket(conf) if socket is None else socket,
-        master_socket=table.take("master_socket", tables.optional(tables.absolute_path), ""),
-        pid=table.take("pid", tables.absolute_path, "/run/haproxy.pid"),
-        sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
-        server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
-        services=registered.setting(table, resource),
-        certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
-        maps=table.take("maps", tables.optional(tables.absolute_path), ""),
-        extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),
-        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
-        check=table.take("check", tables.boolean, True),
+        master_socket=table.take("master_socket", web_service.OPTIONAL_PATH, ""),
+        maps=table.take("maps", web_service.OPTIONAL_PATH, ""),
         runtime=table.take("runtime", tables.boolean, True),
-        require_running=table.take("require_running", tables.boolean, False),
     )
     table.finish()
     return settings
@@ -95,6 +76,7 @@ def _paths(value: Any) -> tuple[str, ...]:
     return tuple(tables.absolute_path(path) for path in paths)
 
 
+agent_adapt = web_service.resolving_names(NAME, names.adapt)
 agent_register_templates = templates_beside(
     __file__,
     NAME,
@@ -121,16 +103,6 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
-def agent_adapt(
-    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
-) -> Adapted | None:
-    """Keep a host name that does not resolve from stopping the other servers."""
-    if resource.settings(NAME) is None:
-        return None
-    return names.adapt(files, previous, resource.check.timeout_s)
-
-
-@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     """``haproxy -c`` over all its files, with the staged files instead of those that they replace."""
     settings = settings_of(resource)
@@ -153,7 +125,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         return Problem(f"haproxy's files cannot be prepared for haproxy -c: {error}")
     if result.ok:
         return None
-    reason = _complaint(result, command, resource.check.timeout_s)
+    reason = web_service.complaint(_ALERT, result, command, resource.check.timeout_s)
     for real, path in {**files, **check.data_files(staged)}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
@@ -211,14 +183,6 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         if reason := _differs(settings, want):
             return Problem(reason, settings.socket)
     return None
-
-
-def _complaint(result: commands.Result, command: tuple[str, ...], timeout_s: float) -> str:
-    """HAProxy's own reason, which it prints before its summary."""
-    for line in result.output.splitlines():
-        if match := _ALERT.search(line):
-            return match.group(1).strip()
-    return result.reason(command, timeout_s)
 
 
 def _marked(applied: Applied) -> list[runtime.Wanted]:

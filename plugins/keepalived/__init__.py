@@ -10,16 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import (
-    Applied,
-    Problem,
-    Resource,
-    Staged,
-    attached,
-    hookimpl,
-    syntax,
-    templates_beside,
-)
+from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, templates_beside
 
 from .. import extra_lines, service, units
 from . import model
@@ -40,17 +31,11 @@ class Settings(service.Settings):
     scripts: Mapping[str, extra_lines.Lines]
 
 
-def settings_of(resource: Resource) -> Settings | None:
-    """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
-    table = attached(resource, NAME)
-    if table is None:
-        return None
-    settings = Settings(
+def _settings(table: Table) -> Settings:
+    return Settings(
         **service.take(table, "/usr/sbin/keepalived", "keepalived.service", _LEVELS),
         scripts=table.take("scripts", _scripts, {}),
     )
-    table.finish()
-    return settings
 
 
 def _scripts(value: Any) -> dict[str, extra_lines.Lines]:
@@ -61,24 +46,20 @@ def _scripts(value: Any) -> dict[str, extra_lines.Lines]:
     return scripts
 
 
+_SERVICE = service.Service(
+    NAME,
+    _LEVELS,
+    _settings,
+    lambda settings: {"keepalived": lambda view, host_id: model.build(view, host_id, settings.scripts)},
+)
+agent_check_settings = _SERVICE.agent_check_settings
+agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"keepalived.conf.j2": SYNTAX})
 
 
 @hookimpl
-def agent_check_settings(resource: Resource) -> None:
-    settings_of(resource)
-
-
-@hookimpl
-def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
-    if settings := settings_of(resource):
-        register("keepalived", lambda view, host_id: model.build(view, host_id, settings.scripts))
-        register("keepalived_extra", lambda view: extra_lines.Extra(view, NAME, _LEVELS).at)
-
-
-@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    if settings := settings_of(resource):
+    if settings := _SERVICE.settings_of(resource):
         for file in service.files_of(resource, staged, f"{NAME}:keepalived.conf.j2"):
             # It prints nothing about a good file.
             command = (settings.program, "--config-test", "--use-file", file.path)
@@ -90,4 +71,4 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """A reload keeps the state of each instance, so no address moves unless the new file requires it."""
-    return service.reload(settings_of(resource), resource, applied, units.RELOAD)
+    return service.reload(_SERVICE.settings_of(resource), resource, applied, units.RELOAD)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Problem, Resource, Staged, attached, hookimpl, syntax, tables, templates_beside
+from etcd_agent import Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
 from .. import extra_lines, service
 from . import model
@@ -32,38 +32,28 @@ class Settings(service.Settings):
     scripts: Mapping[str, extra_lines.Lines]
 
 
-def settings_of(resource: Resource) -> Settings | None:
-    """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
-    table = attached(resource, NAME)
-    if table is None:
-        return None
-    settings = Settings(
+def _settings(table: Table) -> Settings:
+    return Settings(
         **service.take(table, "/usr/sbin/logrotate", None, _LEVELS),
         folder=table.take("folder", tables.absolute_path, "/var/log"),
         scripts=table.take("scripts", extra_lines.named, {}),
     )
-    table.finish()
-    return settings
 
 
+_SERVICE = service.Service(
+    NAME,
+    _LEVELS,
+    _settings,
+    lambda settings: {"logrotate_logs": lambda view: model.logs(view, settings.folder, settings.scripts)},
+)
+agent_check_settings = _SERVICE.agent_check_settings
+agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"logrotate.conf.j2": SYNTAX})
 
 
 @hookimpl
-def agent_check_settings(resource: Resource) -> None:
-    settings_of(resource)
-
-
-@hookimpl
-def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
-    if settings := settings_of(resource):
-        register("logrotate_logs", lambda view: model.logs(view, settings.folder, settings.scripts))
-        register("logrotate_extra", lambda view: extra_lines.Extra(view, NAME, _LEVELS).at)
-
-
-@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    settings = settings_of(resource)
+    settings = _SERVICE.settings_of(resource)
     paths = [file.path for file in service.files_of(resource, staged, f"{NAME}:logrotate.conf.j2")]
     if settings is None or not paths:
         return None

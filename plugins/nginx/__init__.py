@@ -32,7 +32,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines, key_reader, registered
+from .. import certificates, extra_lines, key_reader, registered, web_service
 from . import fields, model, names, process, stream, tree
 
 AGENT_API = ">=1,<2"
@@ -42,24 +42,14 @@ MARKER_PATH = "/etcd-py-agent/marker"
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class Settings(web_service.Settings):
     """``[plugins.nginx]``: the program and its files. ``marker`` "" serves and checks no marker."""
 
-    binary: str
     conf: str
     prefix: str
-    pid: str
     marker: str
-    sockets: str
-    server_sockets: str
-    services: str
-    certificates: str
     caches: str
     logs: str
-    extra: Mapping[str, extra_lines.Lines]
-    extra_from_keys: bool
-    check: bool
-    require_running: bool
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -68,21 +58,12 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     settings = Settings(
-        binary=table.take("binary", tables.absolute_path, fields.BINARY),
+        **web_service.take(table, resource, fields.BINARY, "/run/nginx.pid", fields.LEVELS),
         conf=table.take("conf", tables.absolute_path, "/etc/nginx/nginx.conf"),
-        prefix=table.take("prefix", tables.optional(tables.absolute_path), ""),
-        pid=table.take("pid", tables.absolute_path, "/run/nginx.pid"),
+        prefix=table.take("prefix", web_service.OPTIONAL_PATH, ""),
         marker=table.take("marker", tables.optional(_marker_address), ""),
-        sockets=table.take("sockets", tables.optional(tables.absolute_path), ""),
-        server_sockets=table.take("server_sockets", tables.optional(tables.absolute_path), ""),
-        services=registered.setting(table, resource),
-        certificates=table.take("certificates", tables.optional(tables.absolute_path), ""),
-        caches=table.take("caches", tables.optional(tables.absolute_path), ""),
-        logs=table.take("logs", tables.optional(tables.absolute_path), ""),
-        extra=table.take("extra", extra_lines.setting(fields.LEVELS), {}),
-        extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
-        check=table.take("check", tables.boolean, True),
-        require_running=table.take("require_running", tables.boolean, False),
+        caches=table.take("caches", web_service.OPTIONAL_PATH, ""),
+        logs=table.take("logs", web_service.OPTIONAL_PATH, ""),
     )
     table.finish()
     return settings
@@ -95,6 +76,7 @@ def _marker_address(value: Any) -> str:
     return address
 
 
+agent_adapt = web_service.resolving_names(NAME, names.adapt)
 agent_register_templates = templates_beside(
     __file__,
     NAME,
@@ -117,16 +99,6 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
-def agent_adapt(
-    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
-) -> Adapted | None:
-    """Keep a host name that does not resolve from stopping the other servers."""
-    if resource.settings(NAME) is None:
-        return None
-    return names.adapt(files, previous, resource.check.timeout_s)
-
-
-@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     """``nginx -t`` on a copy of the whole configuration that includes the staged files."""
     settings = settings_of(resource)
@@ -142,7 +114,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
             result = commands.run(command, timeout_s=resource.check.timeout_s)
             if result.ok:
                 return None
-            reason = _complaint(result, command, resource.check.timeout_s)
+            reason = web_service.complaint(_REASON, result, command, resource.check.timeout_s)
             return Problem(f"nginx -t: {copy.translate(reason)}")
     except CheckError as error:
         return Problem(str(error))
@@ -164,7 +136,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     command = _command(settings, settings.conf, "-q", "-s", "reload")
     result = commands.run(command, timeout_s=timeout_s)
     if not result.ok:
-        raise ReloadError(f"nginx -s reload: {_complaint(result, command, timeout_s)}")
+        raise ReloadError(f"nginx -s reload: {web_service.complaint(_REASON, result, command, timeout_s)}")
     if not process.await_new_workers(settings.pid, before, timeout_s):
         raise ReloadError(
             f"nginx was told to reload, but after {timeout_s:g} s its old workers still serve; see its log"
@@ -197,14 +169,6 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
 def _command(settings: Settings, conf: str, *options: str) -> tuple[str, ...]:
     prefix = ("-p", settings.prefix) if settings.prefix else ()
     return (settings.binary, *prefix, "-c", conf, *options)
-
-
-def _complaint(result: commands.Result, command: tuple[str, ...], timeout_s: float) -> str:
-    """nginx's own reason, which it prints before its summary."""
-    for line in result.output.splitlines():
-        if match := _REASON.search(line):
-            return match.group(1).strip()
-    return result.reason(command, timeout_s)
 
 
 def _expected_marker(applied: Applied) -> str | None:

@@ -12,17 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from etcd_agent import (
-    Applied,
-    Problem,
-    Resource,
-    Staged,
-    attached,
-    hookimpl,
-    syntax,
-    tables,
-    templates_beside,
-)
+from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
 from .. import extra_lines, service, units
 from . import model
@@ -49,38 +39,25 @@ class Settings(service.Settings):
     folder: str
 
 
-def settings_of(resource: Resource) -> Settings | None:
-    """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
-    table = attached(resource, NAME)
-    if table is None:
-        return None
-    settings = Settings(
+def _settings(table: Table) -> Settings:
+    return Settings(
         **service.take(table, "/usr/sbin/rsyslogd", "rsyslog.service", _LEVELS),
         folder=table.take("folder", tables.absolute_path, "/var/log"),
     )
-    table.finish()
-    return settings
 
 
+_SERVICE = service.Service(
+    NAME, _LEVELS, _settings, lambda settings: {"rsyslog": lambda view: model.build(view, settings.folder)}
+)
+agent_check_settings = _SERVICE.agent_check_settings
+agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": SYNTAX})
-
-
-@hookimpl
-def agent_check_settings(resource: Resource) -> None:
-    settings_of(resource)
-
-
-@hookimpl
-def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
-    if settings := settings_of(resource):
-        register("rsyslog", lambda view: model.build(view, settings.folder))
-        register("rsyslog_extra", lambda view: extra_lines.Extra(view, NAME, _LEVELS).at)
 
 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     """The files are included by a minimal main file, because rsyslogd needs a work folder and an action."""
-    settings = settings_of(resource)
+    settings = _SERVICE.settings_of(resource)
     files = service.files_of(resource, staged, f"{NAME}:rsyslog.conf.j2")
     if settings is None or not files:
         return None
@@ -94,4 +71,4 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """rsyslogd reads its configuration only at its start; SIGHUP only reopens the log files."""
-    return service.reload(settings_of(resource), resource, applied, units.RESTART)
+    return service.reload(_SERVICE.settings_of(resource), resource, applied, units.RESTART)

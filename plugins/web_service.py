@@ -1,0 +1,73 @@
+"""The settings and hooks that the plugins for nginx and HAProxy share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from etcd_agent import Adapted, Resource, Table, commands, hookimpl, tables
+
+from . import extra_lines, registered
+
+OPTIONAL_PATH = tables.optional(tables.absolute_path)
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The program, its file with the process ID, and the folders in which keys can name files."""
+
+    binary: str
+    pid: str
+    sockets: str
+    server_sockets: str
+    services: str
+    certificates: str
+    extra: Mapping[str, extra_lines.Lines]
+    extra_from_keys: bool
+    check: bool
+    require_running: bool
+
+
+def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequence[str]) -> dict[str, Any]:
+    """The fields of ``Settings``, with these defaults and places for extra lines. Raises ConfigError."""
+    no_lines: dict[str, extra_lines.Lines] = {}
+    return {
+        "binary": table.take("binary", tables.absolute_path, binary),
+        "pid": table.take("pid", tables.absolute_path, pid),
+        "sockets": table.take("sockets", OPTIONAL_PATH, ""),
+        "server_sockets": table.take("server_sockets", OPTIONAL_PATH, ""),
+        "services": registered.setting(table, resource),
+        "certificates": table.take("certificates", OPTIONAL_PATH, ""),
+        "extra": table.take("extra", extra_lines.setting(levels), no_lines),
+        "extra_from_keys": table.take("extra_from_keys", tables.boolean, False),
+        "check": table.take("check", tables.boolean, True),
+        "require_running": table.take("require_running", tables.boolean, False),
+    }
+
+
+def resolving_names(
+    plugin: str, adapt: Callable[[Mapping[str, bytes], Mapping[str, bytes], float], Adapted]
+) -> Callable[..., Adapted | None]:
+    """The hook ``agent_adapt``: a host name that does not resolve must not stop the other servers."""
+
+    @hookimpl
+    def agent_adapt(
+        resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    ) -> Adapted | None:
+        if resource.settings(plugin) is None:
+            return None
+        return adapt(files, previous, resource.check.timeout_s)
+
+    return agent_adapt
+
+
+def complaint(
+    reason: re.Pattern[str], result: commands.Result, command: tuple[str, ...], timeout_s: float
+) -> str:
+    """The program's own reason, which it prints before its summary: the first group of ``reason``."""
+    for line in result.output.splitlines():
+        if match := reason.search(line):
+            return match.group(1).strip()
+    return result.reason(command, timeout_s)
