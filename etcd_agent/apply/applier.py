@@ -49,7 +49,7 @@ from etcd_agent.model.results import (
     Snapshot,
 )
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, minimal_ranges
-from etcd_agent.store import schema
+from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import in_subtree
 
 logger = logging.getLogger(__name__)
@@ -70,7 +70,8 @@ class ResourceApplier:
         audit: Audit | None = None,
         limits: RenderLimits | None = None,
     ) -> None:
-        """Raises ConfigError for a resource whose plugin settings are refused.
+        """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
+        could have refused a change.
 
         With ``limits``, values are checked and templates rendered in separate processes.
         """
@@ -96,6 +97,7 @@ class ResourceApplier:
         )
         for resource in config.resources:
             plugins.check_settings(resource)
+        plugins.require_vetoes()
         self._isolated = (
             None if limits is None else Isolated(partial(_render, self._renderer, plugins), limits)
         )
@@ -111,8 +113,13 @@ class ResourceApplier:
         self._renderer.check(resource)
 
     def mistakes(self, resource: Resource) -> list[str]:
-        """Errors in the resource's templates that do not depend on the keys, one line for each."""
-        return self._renderer.mistakes(resource, self._plugins.functions(resource))
+        """Errors in the resource's templates that do not depend on the keys, one line for each.
+
+        Raises ConfigError if a plugin that has checks breaks meanwhile.
+        """
+        functions = self._plugins.functions(resource)
+        self._plugins.require_vetoes()
+        return self._renderer.mistakes(resource, functions)
 
     def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
         """The files rendered from the keys. Raises SchemaError or RenderError, one line."""
@@ -140,8 +147,11 @@ class ResourceApplier:
             files, adapted = self._plugins.adapt(resource, files, disk)
             rendered = (each for file in files for each in file.warnings)
             warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
-        safety = self._config.safety
-        if snapshot.cluster_id == self._accepted.get(resource.name):
+        safety, backend, known = self._config.safety, self._config.backend, manifest.current
+        accepted = self._accepted.get(resource.name)
+        if (accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)) or (
+            apis.may_change_api(backend, snapshot, known.cluster_id, known.keys)
+        ):
             safety = replace(safety, accept_cluster=True)
         plan = make_plan(
             resource,
@@ -154,7 +164,7 @@ class ResourceApplier:
             force=force,
             leased=self._executor.leased(resource),
         )
-        return replace(plan, warnings=warnings)
+        return replace(plan, warnings=(*apis.warnings(backend, snapshot), *plan.warnings, *warnings))
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""

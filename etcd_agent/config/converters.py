@@ -5,6 +5,7 @@ Each returns the value as the settings hold it, or raises ValueError with "expec
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import stat
@@ -14,6 +15,8 @@ from urllib.parse import urlsplit
 
 from etcd_agent.config import toml_table as tables
 from etcd_client.connection.session import parse_endpoints
+
+logger = logging.getLogger(__name__)
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _DOMAIN = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
@@ -147,13 +150,13 @@ def credential_path(instance: str | None) -> Callable[[Any], str]:
 
 
 def secret_path(instance: str | None) -> Callable[[Any], str]:
-    """As `credential_path`, for files that only their owner can read. systemd protects its credentials."""
+    """As `credential_path`, for files that not all users can read. systemd protects its credentials."""
     directory, to_path = _credentials_directory(instance), credential_path(instance)
 
     @tables.accepts(type="string", description="An absolute path, or ${CREDENTIALS_DIRECTORY}/NAME.")
     def convert(value: Any) -> str:
         path = to_path(value)
-        return path if path.startswith(f"{directory}/") else _only_for_its_owner(path)
+        return path if path.startswith(f"{directory}/") else _private(path)
 
     return convert
 
@@ -168,11 +171,13 @@ def _credentials_directory(instance: str | None) -> str:
     return os.environ.get("CREDENTIALS_DIRECTORY") or f"/run/credentials/{unit}"
 
 
-def _only_for_its_owner(path: str) -> str:
+def _private(path: str) -> str:
     try:
         mode = stat.S_IMODE(os.stat(path).st_mode)
     except OSError:
         return path  # the reason is told by what reads the file
-    if mode & (stat.S_IRWXG | stat.S_IRWXO):
+    if mode & stat.S_IRWXO:
         raise ValueError(f"expected a file with mode 0600, not {mode:04o}: other users can read {path}")
+    if mode & stat.S_IRWXG:
+        logger.warning("%s has mode %04o, so its group has access to the secret; expected 0600", path, mode)
     return path

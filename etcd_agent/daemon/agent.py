@@ -44,7 +44,8 @@ from etcd_agent.model.results import ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.workers import Workers
 from etcd_agent.store.follower import Store
-from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed, WatchGroups
+from etcd_agent.store.sources import Sources
+from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed
 
 if TYPE_CHECKING:
     from etcd_agent.daemon.metrics import Metrics
@@ -115,7 +116,7 @@ class Agent:
             clock=time.time,
             on_status=self._on_status,
         )
-        self._watch_groups = WatchGroups(self._inbox.put)
+        self._watch_groups = Sources(self._inbox.put)
         self._file = StatusFile(config.state_dir)
         self._turned_at = time.monotonic()
         self._endpoints = Endpoints(self)

@@ -24,8 +24,10 @@ from etcd_agent.daemon.scheduler import Pacer
 from etcd_agent.errors import AgentError, GuardError, StoreError
 from etcd_agent.model.results import APPLIED, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Wait
+from etcd_agent.store import apis
 from etcd_agent.store.follower import Store
-from etcd_agent.store.watch_groups import GroupEvent, WatchGroups
+from etcd_agent.store.sources import Sources
+from etcd_agent.store.watch_groups import GroupEvent
 
 logger = logging.getLogger(__name__)
 
@@ -120,7 +122,7 @@ class Supervisor:
         self._config = replace(config, resources=(self._resource,), schema_prefix="")
         self._options = options
         self._inbox: queue.SimpleQueue[GroupEvent | signal.Signals] = queue.SimpleQueue()
-        self._groups = WatchGroups(self._inbox.put)
+        self._groups = Sources(self._inbox.put)
         self._pacer = Pacer(self._resource, config.backend.retry, math.inf, "retry", random.random)
         self._store = Store(config)
         self._child: Child | None = None
@@ -219,12 +221,19 @@ class Supervisor:
     def _variables(self, snapshot: Snapshot) -> dict[bytes, bytes]:
         """Raises GuardError; the guards of ``[safety]`` hold as they do for files."""
         before, safety, options = self._accepted, self._config.safety, self._options
+        backend = self._config.backend
         if before is not None:
-            if snapshot.cluster_id != before.cluster_id and not safety.accept_cluster:
+            is_accepted = safety.accept_cluster or apis.may_change_api(
+                backend, snapshot, before.cluster_id, before.entries
+            )
+            if snapshot.cluster_id != before.cluster_id and not is_accepted:
                 raise GuardError(f"another cluster answers: {snapshot.cluster_id:x}")
             lasting = [key for key, entry in before.entries.items() if not entry.leased]
             if reason := vanished(lasting, snapshot, safety.max_removed_ratio):
                 raise GuardError(reason)
+        for warning in apis.warnings(backend, snapshot):
+            if before is None or warning not in apis.warnings(backend, before):
+                logger.warning("%s", warning)
         prefixes = [self._config.prefix + prefix for prefix in options.prefixes]
         found = variables(snapshot.entries, prefixes, upcase=options.upcase, allowed=options.allowed)
         for key in found.left_out:

@@ -37,6 +37,10 @@ logger = logging.getLogger(__name__)
 SLOW_HOOK_S = 1.0
 LOADED, BLOCKED, BROKEN = "loaded", "blocked", "broken"
 _API = re.compile(r">=(\d+),<(\d+)")
+_VETOES = ("agent_check_settings", "agent_adapt", "agent_validate", "agent_health")
+# A star may import any hook.
+_MAY_VETO = re.compile("|".join((*_VETOES, r"import\s*\*")).encode())
+_OURS = "entry point etcd_agent_plugins."
 _end_process = os._exit
 _here = threading.local()
 
@@ -86,6 +90,19 @@ class PluginSet:
 
     def names(self) -> frozenset[str]:
         return frozenset(record.name for record in self.records if record.state == LOADED)
+
+    def require_vetoes(self) -> None:
+        """ConfigError for a broken plugin that could have refused a change: none may pass without it."""
+        if lost := self._lost_vetoes():
+            raise ConfigError(lost[0])
+
+    def _lost_vetoes(self) -> list[str]:
+        return [
+            f"plugin {record.name} ({record.source}) is broken: {record.reason}; it may have checks, "
+            "so nothing is applied: repair it, or name it in plugins.disable"
+            for record in self.records
+            if record.state == BROKEN and _may_veto(record)
+        ]
 
     def implementing(self, hook: str) -> list[tuple[str, str, int]]:
         """The plugins with this hook: name, source and, for a file, its modification time in nanoseconds."""
@@ -140,8 +157,8 @@ class PluginSet:
                 self._mark_broken(record, error)
 
     def veto(self, hook: str, **arguments: Any) -> list[Problem]:
-        """Veto: every plugin is called; an exception counts as a refusal."""
-        found: list[Problem] = []
+        """Veto: every plugin is called; an exception counts as a refusal, and so does a broken plugin."""
+        found = list(map(Problem, self._lost_vetoes())) if hook == "agent_validate" else []
         for record, call in self._each(hook, arguments):
             try:
                 answers = self._timed(record, hook, call)
@@ -279,6 +296,21 @@ def _exit(status: int) -> NoReturn:
     if getattr(_here, "process", 0) == os.getpid():
         raise SystemExit(status)
     _end_process(status)
+
+
+def _may_veto(record: PluginRecord) -> bool:
+    """By its hooks if they are known, else by the text of its file. In doubt it may."""
+    if record.hooks:
+        return any(hook in _VETOES for hook in record.hooks)
+    if record.source.startswith(_OURS):
+        return False  # it acts only on resources that attach it, and those are refused at the start
+    if not os.path.isfile(record.source):
+        return True
+    try:
+        with open(record.source, "rb") as file:
+            return _MAY_VETO.search(file.read().replace(b"\0", b"")) is not None  # also in UTF-16
+    except OSError:
+        return True
 
 
 def _entry_points() -> list[importlib.metadata.EntryPoint]:

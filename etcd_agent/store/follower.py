@@ -8,6 +8,7 @@ last keys and the files made from them stay.
 
 from __future__ import annotations
 
+import copy
 import logging
 import random
 import threading
@@ -22,6 +23,7 @@ from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
+from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.keyspace import in_subtree, key_text
 from etcd_agent.store.schema import schemas_of
 from etcd_client import (
@@ -34,6 +36,7 @@ from etcd_client import (
     RangeResult,
     Srv,
     Unauthenticated,
+    Unsupported,
     WatchBatch,
     ops,
 )
@@ -118,10 +121,25 @@ class Store:
             raise ConfigError(f"{config.source}: {error}") from error
         self._credentials = config.credentials
         self._tree: Tree | None = None
+        self._falls_back = backend.type == "etcd"
         if backend.type == "etcd":
             from etcd_agent.store.tree_v2 import Tree
 
             self._tree = Tree(self.client, quorum=not backend.serializable, idle_s=backend.watch_idle_s)
+
+    @property
+    def v2(self) -> Store:
+        """This store with ``backend = "etcd"``, without its v3 keys."""
+        store = copy.copy(self)
+        store._falls_back = False
+        return store
+
+    @property
+    def v3(self) -> Store:
+        """This store without its v2 keys."""
+        store = self.v2
+        store._tree = None
+        return store
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -144,6 +162,8 @@ class Store:
         """
         if not tops:
             return NO_KEYS
+        if self._falls_back:
+            return self._read_either(tops, above)
         if self._tree is not None:
             try:
                 return self._tree.read(tops)
@@ -172,6 +192,24 @@ class Store:
         }
         return Snapshot(cluster_id, results[0].revision, entries)
 
+    def _read_either(self, tops: Sequence[str], above: str | None) -> Snapshot:
+        """The keys of the API that has some, as ``apis`` describes it."""
+        try:
+            of_v2 = self.v2.read(tops)
+        except StoreError as error:
+            if _is_rejection(error) and (of_v3 := self._try_v3(tops, above)) and of_v3.entries:
+                return of_v3
+            raise
+        return of_v2 if of_v2.entries else self._try_v3(tops, above) or of_v2
+
+    def _try_v3(self, tops: Sequence[str], above: str | None) -> Snapshot | None:
+        try:
+            return self.v3.read(tops, above)
+        except StoreError as error:
+            if _is_rejection(error):
+                return None
+            raise
+
     def _error(self, error: Exception, tops: Sequence[str]) -> StoreError:
         user, path = self._credentials.username, self._credentials.password_file
         if isinstance(error, Unauthenticated | NotPermitted) and path and _has_mark(path):
@@ -195,6 +233,11 @@ def _range(above: str, tops: Sequence[str]) -> tuple[str, str]:
     return (start if not above or above in tops else f"{above}/"), end
 
 
+def _is_rejection(error: StoreError) -> bool:
+    """Whether the store works, but does not serve this API, or not to this user."""
+    return isinstance(error.__cause__, Unsupported | PermissionDenied | Unauthenticated)
+
+
 def _store_error(error: Exception, tops: Sequence[str]) -> StoreError:
     """The error in one line. If a permission is missing, it names the keys."""
     if not isinstance(error, PermissionDenied):
@@ -208,7 +251,8 @@ def read_resource(store: Store, schema_prefix: str, resource: Resource) -> Snaps
     snapshot = store.read(resource.ranges)
     if not schema_prefix:
         return snapshot
-    schemas = schemas_of(schema_prefix, store.read([schema_prefix]).entries)
+    source = store.v2 if is_of_v2(snapshot) else store.v3
+    schemas = schemas_of(schema_prefix, source.read([schema_prefix]).entries)
     return Snapshot(snapshot.cluster_id, snapshot.revision, snapshot.entries, schemas)
 
 
@@ -237,7 +281,8 @@ class Follower(threading.Thread):
 
     ``on_list(snapshot)`` is called after each list, ``on_batch(batch)`` for each following batch,
     ``on_trouble()`` when the store becomes unreachable. In this order they give the keys at each revision.
-    ``denied``: the store's user may not read everything below ``above``.
+    ``denied``: the store's user may not read everything below ``above``. ``rejected``: the last attempt
+    failed because the API is not served, or not to this user. ``quiet``: the caller logs the trouble.
     """
 
     def __init__(
@@ -251,6 +296,7 @@ class Follower(threading.Thread):
         on_list: Callable[[Snapshot], None],
         on_batch: Callable[[WatchBatch], None],
         on_trouble: Callable[[], None],
+        quiet: bool = False,
     ) -> None:
         super().__init__(name=f"follow {above or '/'}", daemon=True)
         self.above = above
@@ -267,7 +313,9 @@ class Follower(threading.Thread):
         self._wake = threading.Event()
         self._list_error: StoreError | None = None
         self._lost_at_s: float | None = None
+        self._quiet = quiet
         self.denied = False
+        self.rejected = False
 
     def trouble(self, now_s: float) -> str | None:
         """Why the store is unreachable, or None. A watch that is replaced within a second does not count.
@@ -324,7 +372,7 @@ class Follower(threading.Thread):
             raise
         if self._list_error is not None:
             logger.info("store: answers again at revision %d", snapshot.revision)
-        self._list_error = None
+        self._list_error, self.rejected = None, False
         self._on_list(snapshot)
         if self._watching:
             self._follow(snapshot.revision + 1, replacements)
@@ -360,9 +408,10 @@ class Follower(threading.Thread):
 
     def _fail(self, error: StoreError, failures: int) -> None:
         first = self._list_error is None
-        self._list_error = error
+        was_rejected = self.rejected
+        self._list_error, self.rejected = error, _is_rejection(error)
         # Without permission for the common parent, each subtree gets its own watch: that is no trouble.
-        log = logger.warning if first and not self.denied else logger.debug
+        log = logger.warning if first and not self.denied and not self._quiet else logger.debug
         log("%s; the last files stay (attempt %d)", error, failures)
-        if first:
+        if first or self.rejected != was_rejected:
             self._on_trouble()

@@ -10,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.store.apis import V2_MARK
 from etcd_client import Client, Compacted, EtcdError, Event, EventKind, KeyValue, Unavailable, WatchBatch
 from etcd_client.v2.keys import Event as Change
 from etcd_client.v2.keys import Node
 from etcd_client.v2.watch import WatchV2
 
 _ATTEMPTS = 10
-_TREE_ID = 2 << 64
-"""Added to the cluster's ID, because the index of its v2 keys must not be compared with its revision."""
 
 
 class Tree:
@@ -47,7 +46,7 @@ class Tree:
             tree = self._keys.tree(top, quorum=self._quorum)
             entries.update((node.key, _entry(node)) for node in tree.node.files())
             cluster_id, index = tree.cluster_id, tree.index
-        return Snapshot(cluster_id | _TREE_ID, index, entries)
+        return Snapshot(cluster_id | V2_MARK, index, entries)
 
     def watch(self, above: str, start_index: int) -> Batches:
         """Changes of keys below ``above``, from this index on."""
@@ -70,7 +69,7 @@ class Batches:
 
     def __iter__(self) -> Iterator[WatchBatch]:
         for change in self._watch:
-            yield WatchBatch(change.node.modified_index, tuple(_events(change)), change.cluster_id | _TREE_ID)
+            yield WatchBatch(change.node.modified_index, tuple(_events(change)), change.cluster_id | V2_MARK)
 
 
 def _events(change: Change) -> Iterator[Event]:

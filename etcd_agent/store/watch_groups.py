@@ -7,6 +7,7 @@ JSON Schemas are a group of their own; their revision may be different.
 
 from __future__ import annotations
 
+import enum
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -24,12 +25,21 @@ from etcd_client import WatchBatch
 logger = logging.getLogger(__name__)
 
 
+class Found(enum.Enum):
+    """What the lists have given for a resource. REFUSAL: the API is not served, or not to this user."""
+
+    NOTHING_YET = enum.auto()
+    KEYS = enum.auto()
+    NO_KEYS = enum.auto()
+    REFUSAL = enum.auto()
+
+
 @dataclass(eq=False, slots=True)
 class Group:
     """The subtrees ``tops`` below ``above``: one watch, one mirror.
 
     ``refused`` is why the last list, from the cluster ``offered``, was refused; the batches after such a
-    list are ignored.
+    list are ignored. ``rejected``: as of the follower.
     """
 
     above: str
@@ -41,6 +51,7 @@ class Group:
     refused: str = ""
     offered: int = 0
     accepts_any: bool = False
+    rejected: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +152,7 @@ class WatchGroups:
             group.above,
             minimal_ranges(group.tops),
             watch=config.watch,
+            quiet=config.backend.type == "etcd",
             retry=replace(config.backend.retry, attempts=0),
             on_list=lambda snapshot: self.put(GroupListed(group, snapshot)),
             on_batch=lambda batch: self.put(GroupChanged(group, batch)),
@@ -168,6 +180,7 @@ class WatchGroups:
             case _:
                 if group.follower is not None and group.follower.denied and len(group.tops) > 1:
                     self._split(group)
+                group.rejected = group.follower is not None and group.follower.rejected
                 changed = set(group.tops)
         if not changed:
             return ()
@@ -227,6 +240,14 @@ class WatchGroups:
                 in_subtree(top, prefix) or in_subtree(prefix, top) for top in each.ranges for prefix in moved
             )
         ]
+
+    def found(self, resource: Resource) -> Found:
+        """A resource that follows no keys has all of them."""
+        groups = [self._group_of[top] for top in resource.ranges]
+        if unlisted := [group for group in groups if not group.listed]:
+            return Found.REFUSAL if any(group.rejected for group in unlisted) else Found.NOTHING_YET
+        held = (self._group_of[top].mirror.snapshot([top]).entries for top in resource.ranges)
+        return Found.KEYS if any(held) or not groups else Found.NO_KEYS
 
     def reader(self, resource: Resource, store: Store) -> Callable[[], Snapshot | None]:
         """A function that gives a pass the resource's keys at one revision; None until they have been listed.

@@ -278,18 +278,22 @@ def test_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert found.password_file == f"/run/credentials/{unit}/etcd-password", "outside the service"
 
 
-def test_secrets_that_other_users_can_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Refused in one line; systemd gives its credentials a mode that the service's user needs."""
+def test_secrets_that_other_users_can_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A warning for the group, a refusal for all others; systemd gives its credentials their mode."""
     secret = tmp_path / "password"
     secret.write_text("secret")
-    for mode, is_accepted in ((0o600, True), (0o400, True), (0o640, False), (0o604, False)):
+    for mode, is_accepted in ((0o600, True), (0o400, True), (0o640, True), (0o604, False)):
         secret.chmod(mode)
         for head in (
             f'username = "agent"\npassword_file = "{secret}"\n',
             f'client_cert = "/a.crt"\nclient_key = "{secret}"\n',
         ):
             if is_accepted:
+                caplog.clear()
                 load_config(tmp_path, {}, {}, head)
+                assert (f"{secret} has mode 0640" in caplog.text) == (mode == 0o640)
                 continue
             with pytest.raises(ConfigError) as caught:
                 load_config(tmp_path, {}, {}, head)

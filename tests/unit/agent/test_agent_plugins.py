@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import replace
+from importlib.metadata import EntryPoint
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError, RenderError
 from etcd_agent.hooks.loader import BLOCKED, BROKEN, LOADED, PluginSet
 from etcd_agent.hooks.specs import Adapted, AgentSpecs, hookimpl
 from etcd_agent.model.results import Applied, Event, FileState, Problem, RenderedFile, Snapshot, Staged
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates
-from tests.unit.agent.support import plugin_packages
+from tests.unit.agent.support import configure, plugin_packages
 
 GOOD = """
 from etcd_agent import hookimpl
@@ -71,6 +75,47 @@ def test_a_broken_file_disables_only_itself(tmp_path: Path) -> None:
     assert "it needs hook API >=2,<3, this agent has 1.0" in reasons["g_api"]
     plugins.notify("agent_event", event=EVENT)
     assert [record.calls for record in plugins.records if record.state == LOADED] == [1, 1]
+
+
+VETO = GOOD.replace("agent_event(event)", "agent_validate(resource)")
+
+
+@pytest.mark.parametrize(
+    ("text", "mode", "is_refused"),
+    [
+        ("import nothing_like_that" + VETO, 0o644, True),
+        (VETO + "def (", 0o644, True),
+        (VETO + 'AGENT_API = ">=2,<3"', 0o644, True),
+        (VETO.replace("(resource)", "(nothing)"), 0o644, True),
+        (VETO.replace("validate", "health") + "1 / 0", 0o644, True),
+        (VETO + "@hookimpl\ndef agent_register_templates(): 1 / 0", 0o644, True),
+        (VETO, 0o666, True),
+        ("from nothing_like_that import *", 0o644, True),
+        ("import nothing_like_that" + GOOD, 0o644, False),
+        (GOOD + "@hookimpl\ndef agent_register_templates(): 1 / 0", 0o644, False),
+    ],
+)
+def test_nothing_is_applied_without_a_plugin_that_could_veto(
+    tmp_path: Path, text: str, mode: int, is_refused: bool
+) -> None:
+    config = configure(tmp_path)
+    path = tmp_path / "plugins.d/guard.py"
+    path.parent.mkdir(mode=0o755)
+    path.write_text(text)
+    path.chmod(mode)
+    refusal = pytest.raises(ConfigError, match=r"plugin guard \(.*guard.py\) is broken: .*plugins.disable")
+    with refusal if is_refused else nullcontext():
+        applier_of(config)
+    applier_of(replace(config, plugins=replace(config.plugins, disable=("guard",))))
+
+
+@pytest.mark.parametrize(("module", "is_refused"), [("absent", True), ("etcd_agent_plugins.absent", False)])
+def test_a_package_that_cannot_be_imported_could_veto(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str, is_refused: bool
+) -> None:
+    monkeypatch.setattr("importlib.metadata.entry_points", lambda group: [EntryPoint("x", module, group)])
+    with pytest.raises(ConfigError, match="plugin x ") if is_refused else nullcontext():
+        load(tmp_path).require_vetoes()
 
 
 def test_strict_ends_the_start(tmp_path: Path) -> None:
@@ -204,6 +249,8 @@ def test_agent_register_functions_leaves_out_the_plugin_that_raises(
     plugins, _ = pair
     assert list(plugins.functions(RESOURCE)) == ["answer"]
     assert "raising" not in plugins.names()
+    (refusal,) = plugins.veto("agent_validate", resource=RESOURCE, staged=None, snapshot=None)
+    assert "plugin raising (built-in) is broken" in str(refusal), "no change passes without its checks"
 
 
 def test_agent_check_settings_fails_closed(pair: tuple[PluginSet, Answering]) -> None:
