@@ -7,9 +7,10 @@ from binascii import Error as Base64Error
 from binascii import a2b_base64
 from typing import BinaryIO
 
+from etcd_client.connection.auth import is_about_the_token
 from etcd_client.connection.session import BaseSession, decode, no_answer, result_of_frame
 from etcd_client.connection.transport import TransportError
-from etcd_client.errors import BadAnswer
+from etcd_client.errors import BadAnswer, EtcdError
 from etcd_client.watch import Lines
 
 WAIT_S = 600.0
@@ -21,11 +22,22 @@ async def receive(session: BaseSession, endpoint: str, file: BinaryIO) -> str:
 
     Returns the version of its layout, "" for etcd before 3.6. Raises EtcdError, OSError.
     """
+    token = await session.token_async(endpoint)
+    try:
+        return await _receive(session, endpoint, token, file)
+    except EtcdError as error:
+        # The server checks the token before it sends the first part, so the file is still empty.
+        if not (session.has_user and is_about_the_token(error)):
+            raise
+    return await _receive(session, endpoint, await session.token_async(endpoint, instead_of=token), file)
+
+
+async def _receive(session: BaseSession, endpoint: str, token: str, file: BinaryIO) -> str:
     response = await session.open_stream_async(
         endpoint,
         "/v3/maintenance/snapshot",
         {},
-        token=await session.token_async(endpoint),
+        token=token,
         headers={},
         idle_timeout_s=WAIT_S,
         head_timeout_s=WAIT_S,

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from etcd_client.certificates import CertificateError
+from etcd_common.textfiles import TextError, refuse_wide
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
@@ -45,9 +46,12 @@ def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
 def content_of(path: Path) -> bytes:
     """Raises CertificateError."""
     try:
-        return path.read_bytes()
+        refuse_wide(content := path.read_bytes())
     except OSError as error:
         raise CertificateError(f"{path}: {error.strerror}") from None
+    except TextError as error:
+        raise CertificateError(f"{path}: {error}") from None
+    return content
 
 
 def write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:

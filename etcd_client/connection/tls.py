@@ -17,6 +17,8 @@ import ssl
 import threading
 from dataclasses import dataclass
 
+from etcd_common.textfiles import TextError, refuse_wide
+
 logger = logging.getLogger(__name__)
 
 
@@ -50,6 +52,7 @@ class Tls:
         elif self.ca_file is None:
             context.load_default_certs()
         if self.ca_file is not None:
+            _check_file("CA file", self.ca_file)
             try:
                 context.load_verify_locations(self.ca_file)
             except OSError as error:
@@ -97,13 +100,21 @@ def _versions(files: tuple[str, ...]) -> tuple[object, ...]:
     return tuple(found)
 
 
+def _check_file(what: str, path: str) -> None:
+    """Raises ValueError for the faults that OpenSSL reports without the file or without the cause."""
+    try:
+        with open(path, "rb") as file:
+            if file.seekable():  # a pipe can be read only once
+                refuse_wide(file.read(4))
+    except OSError as error:
+        raise ValueError(_file_problem(what, path, error)) from error
+    except TextError as error:
+        raise ValueError(f"{what} {path}: {error}") from None
+
+
 def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    for what, path in (("certificate", certificate), ("key", key)):
-        try:
-            with open(path, "rb"):
-                continue
-        except OSError as error:
-            raise ValueError(_file_problem(what, path, error)) from error
+    _check_file("certificate", certificate)
+    _check_file("key", key)
     try:
         context.load_cert_chain(certificate, key, password=_no_password)
     except OSError as error:

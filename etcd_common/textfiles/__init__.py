@@ -52,6 +52,11 @@ def read_password(path: str | os.PathLike[str]) -> str:
     return read_text(path).rstrip("\n")
 
 
+def password_of(line: str) -> str:
+    """The password in a line of standard input, which has other bytes as surrogates. Raises TextError."""
+    return text_of(line.encode("utf-8", "surrogateescape")).rstrip("\n")
+
+
 def text_of(content: bytes, *, wide: bool = False) -> str:
     """The text without a byte order mark, and with line feeds as its only line ends. Raises TextError.
 
@@ -69,13 +74,18 @@ def with_line_feeds(text: str) -> str:
 
 def decode(content: bytes) -> str:
     """Each character as it is in the file. Raises TextError, which names the encoding if it is another."""
-    if wide := _wide_encoding(content):
-        raise TextError(f"the file is {wide}, not UTF-8; save it as UTF-8")
+    refuse_wide(content)
     try:
         return content.decode("utf-8")
     except UnicodeDecodeError as error:
         reason = f"not UTF-8 at byte {error.start}: the file seems to be {_likely_encoding(content)}"
         raise TextError(f"{reason}; save it as UTF-8", content.count(b"\n", 0, error.start) + 1) from None
+
+
+def refuse_wide(content: bytes) -> None:
+    """Raises TextError for UTF-16 and UTF-32. For input that may hold any other bytes, such as PEM files."""
+    if wide := _wide_encoding(content):
+        raise TextError(f"the file is {wide}, not UTF-8; save it as UTF-8")
 
 
 def _wide_encoding(content: bytes) -> str | None:

@@ -6,7 +6,7 @@ then checks its size, its number of operations and the permissions, and writes n
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from etcd_client import compare, ops
@@ -67,17 +67,27 @@ def stored(client: Client, keys: Iterable[bytes]) -> dict[bytes, KeyValue]:
     return found
 
 
-def make(client: Client, changes: Sequence[Change]) -> None:
-    """Raises Failure, which says how many changes were made: none, if one of them exceeds a limit."""
+def transactions(
+    client: Client, changes: Sequence[Change], on_denied: Callable[[], object] | None = None
+) -> list[Sequence[Change]]:
+    """The changes in parts that the server accepts. Writes nothing. Raises Failure if one exceeds a limit.
+
+    `on_denied` is called instead for a part that the user may not write; the server has checked its size.
+    """
     checked: list[Sequence[Change]] = []
     start = 0
     for portion in portions([each.operation() for each in changes], _PORTION_KEYS):
-        checked += _accepted(client, changes[start : start + len(portion)])
+        checked += _accepted(client, changes[start : start + len(portion)], on_denied)
         start += len(portion)
     if len(checked) > 1:
         _check_space(client, changes)
+    return checked
+
+
+def make(client: Client, changes: Sequence[Change]) -> None:
+    """Raises Failure, which says how many changes were made: none, if one of them exceeds a limit."""
     made = 0
-    for each in checked:
+    for each in transactions(client, changes):
         so_far = f"{made} of {len(changes)} changes were made"
         try:
             succeeded = _send(client, each)
@@ -99,11 +109,16 @@ def _send(client: Client, changes: Sequence[Change], *, only_check: bool = False
     return client.txn(unchanged, [each.operation() for each in changes]).succeeded
 
 
-def _accepted(client: Client, changes: Sequence[Change]) -> list[Sequence[Change]]:
+def _accepted(
+    client: Client, changes: Sequence[Change], on_denied: Callable[[], object] | None
+) -> list[Sequence[Change]]:
     """The changes in parts that the server accepts. Raises Failure with a key that it refuses even alone."""
     try:
         _send(client, changes, only_check=True)
     except EtcdError as error:
+        if on_denied is not None and isinstance(error, PermissionDenied):
+            on_denied()
+            return [changes]
         if not isinstance(error, InvalidArgument | PermissionDenied) and "larger than max" not in error.text:
             raise Failure(f"{told(error)}; nothing was changed") from error
         if len(changes) == 1:
@@ -112,7 +127,7 @@ def _accepted(client: Client, changes: Sequence[Change]) -> list[Sequence[Change
                 f"{printable(key)} ({size(len(value))}): {told(error)}; nothing was changed"
             ) from error
         middle = len(changes) // 2
-        return [*_accepted(client, changes[:middle]), *_accepted(client, changes[middle:])]
+        return _accepted(client, changes[:middle], on_denied) + _accepted(client, changes[middle:], on_denied)
     return [changes]
 
 

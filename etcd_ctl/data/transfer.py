@@ -18,7 +18,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.changes import Change, make, plan, stored
+from etcd_ctl.data.changes import Change, make, plan, stored, transactions
 from etcd_ctl.data.files import PARSERS, WRITERS
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
@@ -64,7 +64,7 @@ def export(settings: Settings, *, prefix: str, form: str, revision: int, moment:
     help="Whether the keys of the files have --prefix already, where that is not clear.",
 )  # fmt: skip
 @click.option("--prune", is_flag=True, help="Delete the keys below --prefix that are in no file.")
-@click.option("--dry-run", is_flag=True, help="Only show the changes.")
+@click.option("--dry-run", is_flag=True, help="Only show the changes, and check the server's limits.")
 @click.option("--yes", is_flag=True, help="Do not ask before the changes are made.")
 @with_settings
 def apply(
@@ -107,7 +107,9 @@ def apply(
             echo(styled(f"{change.sign} {printable(change.key)}", fg=_COLOURS[change.sign]))
         if not changes:
             echo("the keys are as in the files")
-        if dry_run or not changes:
+            return
+        if dry_run:
+            _check_limits(client, changes)
             return
         if not yes:
             if not sys.stdin.isatty():
@@ -117,6 +119,15 @@ def apply(
         with waiting(f"making {len(changes)} changes"):
             make(client, changes)
     echo(f"{len(changes)} changes made")
+
+
+def _check_limits(client: Client, changes: list[Change]) -> None:
+    """Raises Failure for a change above a limit. Reviewers often may only read, so that is no failure."""
+    denials: list[bool] = []
+    with waiting(f"checking {len(changes)} changes"):
+        transactions(client, changes, lambda: denials.append(True))
+    if denials:
+        echo("Warning: this user may not make all of these changes", err=True)
 
 
 def _files(path: Path) -> list[Path]:
@@ -157,6 +168,8 @@ def _wanted(
         # `export` cuts the prefix from the names of variables, and from no other keys.
         is_relative = kind == "relative" or _form(file) == "env"
         is_whole = not is_relative and (kind == "whole" or _are_whole(client, file, keys, prefix))
+        if kind is None and not is_whole:
+            _warn_of_two_slashes(file, keys, prefix)
         for key, value in keys.items():
             name = key if is_whole else prefix + key
             if not name.startswith(prefix):
@@ -167,6 +180,17 @@ def _wanted(
                 raise InputError(f"{file}: {printable(key)} is in another file, too")
             found[name] = value
     return found
+
+
+def _warn_of_two_slashes(file: Path, keys: Mapping[bytes, bytes], prefix: bytes) -> None:
+    """That happens when an export is applied below another prefix."""
+    key = next((key for key in keys if key.startswith(b"/")), None)
+    if key is not None and prefix.endswith(b"/"):
+        echo(
+            f"Warning: {file}: {printable(key)} becomes {printable(prefix + key)}, with two slashes; "
+            "give --prefix without its last slash, or --keys relative if that is meant",
+            err=True,
+        )
 
 
 def _are_whole(client: Client, file: Path, keys: Mapping[bytes, bytes], prefix: bytes) -> bool:

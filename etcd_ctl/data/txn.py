@@ -10,7 +10,7 @@ from typing import TypeVar
 import click
 
 from etcd_client.types import Json, base64_text
-from etcd_common.textfiles import MARK
+from etcd_common.textfiles import MARK, TextError, refuse_wide
 from etcd_ctl.commandline import INPUT, Failure
 from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request
 from etcd_ctl.formats import write
@@ -73,10 +73,20 @@ def txn(settings: Settings, *, interactive: bool) -> None:
     show_answer(settings, "Txn", request)
 
 
+def input_line() -> str:
+    """The next line of standard input without a byte order mark; "" at its end. Raises Failure for UTF-16."""
+    line = sys.stdin.readline()
+    try:
+        refuse_wide(line.encode("utf-8", "surrogateescape"))
+    except TextError as error:
+        raise Failure(f"standard input: {error.reason}", INPUT) from None
+    return line.lstrip(MARK)
+
+
 def _lines() -> Iterator[str]:
     """The lines up to an empty one. Raises Failure if the input ends before it."""
     while True:
-        line = sys.stdin.readline().lstrip(MARK)
+        line = input_line()
         if not line.endswith("\n"):
             raise Failure("EOF: expected three parts, each ended by an empty line", INPUT)
         if not line.strip():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 import threading
 from typing import Any
 
@@ -163,10 +162,10 @@ def _run(command: tuple[str, ...], revision: int, event: Message) -> None:
 
 def _interactive(client: Client, transport: Protocols, settings: Settings) -> None:
     """Begin a watch for each line, in a thread. Raises Failure when the input ends, as etcdctl does."""
-    from etcd_ctl.data.txn import words_of
+    from etcd_ctl.data.txn import input_line, words_of
 
     watches: list[Watch] = []
-    for line in sys.stdin:
+    while line := input_line():
         name, *arguments = words_of(line) or [""]
         if name == "progress":
             asked = transport.request_progress(lambda found: _show(settings, decode("WatchResponse", found)))

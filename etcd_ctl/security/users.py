@@ -153,9 +153,8 @@ def revoke_role(settings: Settings, *, name: str, role: str) -> None:
 
 def _from_input() -> str:
     """The first line of standard input. Raises Failure if it is empty."""
-    line = sys.stdin.readline()
     try:
-        password = textfiles.text_of(line.encode("utf-8", "surrogateescape")).rstrip("\n")
+        password = textfiles.password_of(sys.stdin.readline())
     except textfiles.TextError as error:
         raise Failure(f"the password on standard input: {error.reason}", ARGUMENTS) from None
     if not password:

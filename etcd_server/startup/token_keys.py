@@ -18,12 +18,23 @@ def signed_tokens(auth_token: str) -> JsonWebTokens | None:
     try:
         private_key, public_key = _read(options.private_key_path), _read(options.public_key_path)
         if not options.sign_method.startswith("HS"):
+            _check_encoding(private_key, options.private_key_path)
+            _check_encoding(public_key, options.public_key_path)
             public_key = _key_of_certificate(public_key, options.public_key_path) or public_key
         return JsonWebTokens(options.sign_method, private_key, public_key, options.ttl_s)
     except OSError as error:
         raise ConfigError(f"--auth-token: {error.filename}: {error.strerror}") from None
     except ValueError as error:
         raise ConfigError(f"--auth-token: {error}") from None
+
+
+def _check_encoding(pem: bytes, path: str) -> None:
+    from etcd_common.textfiles import TextError, refuse_wide  # Needed only with signed tokens.
+
+    try:
+        refuse_wide(pem)
+    except TextError as error:
+        raise ValueError(f"{path}: {error}") from None
 
 
 def _key_of_certificate(content: bytes, path: str) -> bytes | None:

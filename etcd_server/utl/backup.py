@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from etcd_common.display.streams import echo
 from etcd_server.utl.options import member_options, new_member
 
 POLL_S = 0.2
@@ -80,10 +81,10 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
         made = copies[-1]
         if not inspection.is_usable(made):
             raise click.ClickException(f"{made.path}: {made.damage or made.dispute}; nothing was removed")
-        click.echo(f"{made.path}: revision {made.base.revision}, {folder.shown(made.base.time_ms)}")
+        echo(f"{made.path}: revision {made.base.revision}, {folder.shown(made.base.time_ms)}")
         if keep_days is not None:
             removed = inspection.expire(int(time.time() * 1000) - keep_days * DAY_MS)
-            click.echo(f"{len(removed)} old files removed")
+            echo(f"{len(removed)} old files removed")
 
 
 @backup.command(name="list")
@@ -100,7 +101,7 @@ def list_copies(archive: str) -> None:
     survey = Survey(archive)
     for base in (file.base for file in survey.bases):
         size_text = size(os.path.getsize(base.path))
-        click.echo(f"{shown(base.time_ms)}  revision {base.revision}  {size_text}  {base.path}")
+        echo(f"{shown(base.time_ms)}  revision {base.revision}  {size_text}  {base.path}")
     _warn(survey.evident_problems())
 
 
@@ -120,9 +121,7 @@ def verify(archive: str, allow_gaps: bool) -> None:
     with waiting(f"reading {archive}"):
         found = check(archive)
     for each in found.ranges:
-        click.echo(
-            f"complete from {shown(each.begin_ms)} (revision {each.revision}) until {shown(each.end_ms)}"
-        )
+        echo(f"complete from {shown(each.begin_ms)} (revision {each.revision}) until {shown(each.end_ms)}")
     if found.problems or not found.has_latest or (found.losses and not allow_gaps):
         raise click.ClickException("; ".join([*found.problems, *(found.losses or ["no state is lost"])]))
     _warn(found.losses)
@@ -130,7 +129,7 @@ def verify(archive: str, allow_gaps: bool) -> None:
 
 def _warn(texts: Iterable[str]) -> None:
     for text in texts:
-        click.echo(f"Warning: {text}", err=True)
+        echo(f"Warning: {text}", err=True)
 
 
 @backup.command()
@@ -179,7 +178,7 @@ def restore(
         _warn(rebuilt.problems)
         if rebuilt.is_earlier:
             _warn(["this is the latest state within reach; the one that was asked for can be later"])
-        click.echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
+        echo(f"{archive}: revision {rebuilt.revision}, {shown(rebuilt.time_ms)}")
 
 
 @backup.command()

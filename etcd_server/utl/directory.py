@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
+from etcd_common.display.streams import echo
 from etcd_server.utl.options import common_options, key_option, lock_timeout_s
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ def defrag(data_dir: str, data_key_file: str) -> None:
     key = _key_in(data_key_file)
     with waiting("defragmenting"):
         before_bytes, after_bytes = _when_unlocked(lambda: defragment(data_dir, key))
-    click.echo(f"{data_dir}: defragmented from {size(before_bytes)} to {size(after_bytes)}", err=True)
+    echo(f"{data_dir}: defragmented from {size(before_bytes)} to {size(after_bytes)}", err=True)
 
 
 def _target(context: click.Context, parameter: click.Parameter, text: str) -> tuple[int, int]:
@@ -81,9 +82,7 @@ def migrate(data_dir: str, target: tuple[int, int], force: bool, data_key_file: 
         raise click.ClickException(
             f'version "{_shown(target)}.0" is not supported: expected at most {_shown(NEWEST_VERSION)}'
         )
-    click.echo(
-        f"{data_dir}: storage version up-to-date: the files need no change for {_shown(target)}", err=True
-    )
+    echo(f"{data_dir}: storage version up-to-date: the files need no change for {_shown(target)}", err=True)
 
 
 def _shown(version: tuple[int, int]) -> str:

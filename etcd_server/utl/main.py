@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 
 import click
 
+from etcd_common.display.streams import echo, end
 from etcd_server.utl.backup import backup
 from etcd_server.utl.directory import defrag, migrate
 from etcd_server.utl.options import check_bump, common_options, make_member, member_options, output_format
@@ -144,7 +145,7 @@ def restore(file: str, skip_hash_check: bool, initial_memory_map_size: int, **me
         if not has_checksum(file):
             raise click.ClickException("snapshot missing hash but --skip-hash-check=false")
         check_checksum(file)
-    click.echo(make_member(Path(file), None, **member), err=True)  # etcdutl has no standard output here
+    echo(make_member(Path(file), None, **member), err=True)  # etcdutl has no standard output here
 
 
 @commands.command(name="import")
@@ -180,7 +181,7 @@ def take_over(source: str, source_wal_dir: str, **member: Any) -> None:
         # The flag was copied from etcd's command line. The new log cannot be there, so it means the old one.
         source_wal_dir, member["wal_dir"] = member["wal_dir"], ""
         note = "is the log of the etcd, and is only read; start etcd-py without this --wal-dir"
-        click.echo(f"{source_wal_dir} {note}", err=True)
+        echo(f"{source_wal_dir} {note}", err=True)
     if source_wal_dir:
         log_folder = Path(source_wal_dir)
         if not is_log(log_folder):
@@ -192,7 +193,7 @@ def take_over(source: str, source_wal_dir: str, **member: Any) -> None:
             f"{log_folder}: the log of the etcd is not here; if it has --wal-dir, give that as "
             f"--source-wal-dir; if the log is lost, import {path}, which after a crash lacks the last changes"
         )
-    click.echo(make_member(path, log_folder, **member))
+    echo(make_member(path, log_folder, **member))
 
 
 @commands.command()
@@ -246,7 +247,6 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     """The program: every failure is one line on standard error, and an exit status of `commands`' help."""
     text, status = "", 0
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
-    from etcd_common.display.streams import echo, end
 
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_common.completion import register

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from etcd_common.display.streams import echo
 from etcd_server.config.flag_values import duration_s
 from etcd_server.utl.output import FORMATS
 
@@ -154,7 +155,7 @@ def new_member(member: dict[str, Any]) -> Iterator[str]:
             with waiting("writing the data directory"):
                 made = directory.fill_from_work_state(bump_revision)
         undoing.pop_all()
-    click.echo(_described(config, made))
+    echo(_described(config, made))
 
 
 def _described(config: Config, made: Restored) -> str:

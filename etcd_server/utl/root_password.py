@@ -7,6 +7,8 @@ from pathlib import Path
 
 import click
 
+from etcd_common.display.streams import ask_password, echo
+from etcd_common.textfiles import TextError, password_of
 from etcd_server.utl.options import common_options
 
 BCRYPT_COST = 10
@@ -29,14 +31,18 @@ def reset_root_password(data_dir: Path, is_v2: bool) -> None:
     Example:
       etcd-pyutl reset-root-password --data-dir /var/lib/etcd-py
     """
-    from etcd_common.display.streams import ask_password
     from etcd_server.services.access.passwords import MAX_PASSWORD_BYTES, perform
     from etcd_server.services.turn.events import PasswordWork
     from etcd_server.storage.directory import root_password
 
-    password = (ask_password("root") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")).encode()
+    try:
+        password = (
+            ask_password("root") if sys.stdin.isatty() else password_of(sys.stdin.readline())
+        ).encode()
+    except TextError as error:
+        raise click.UsageError(f"the password on standard input: {error.reason}") from None
     if not 0 < len(password) <= MAX_PASSWORD_BYTES:
         raise click.UsageError(f"the password has {len(password)} bytes: expected 1 to {MAX_PASSWORD_BYTES}")
     password_hash = perform(PasswordWork(0, password, "", BCRYPT_COST))
     root_password.write(data_dir, root_password.Reset(is_v2, str(password_hash)))
-    click.echo(f"{data_dir}: start or restart this member; it logs when root has the new password", err=True)
+    echo(f"{data_dir}: start or restart this member; it logs when root has the new password", err=True)

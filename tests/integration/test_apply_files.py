@@ -89,14 +89,31 @@ def test_whether_keys_have_the_prefix(
 def test_a_value_above_the_limit_changes_nothing(store: Store, size_bytes: int) -> None:
     store.holds({b"/z/0": b"old"})
     keys = {f"/z/a{number}": "1" for number in range(120)} | {"/z/b": "x" * size_bytes}
-    done = store.apply(json.dumps(keys), "--prefix", "/z/", "--prune")
-    assert done.returncode == 1 and "/z/b" in done.stderr and "nothing was changed" in done.stderr
+    for options in ([], ["--dry-run"]):
+        done = store.apply(json.dumps(keys), "--prefix", "/z/", "--prune", *options)
+        assert done.returncode == 1 and "/z/b" in done.stderr and "nothing was changed" in done.stderr
     assert store.keys() == {b"/z/0": b"old"}
+
+
+@pytest.mark.parametrize(
+    ("options", "key", "is_doubted"),
+    [
+        ("--prefix /staging/", "/staging//app/db", True),
+        ("--prefix /staging/ --keys relative", "/staging//app/db", False),
+        ("--prefix /staging", "/staging/app/db", False),
+    ],
+)
+def test_two_slashes_in_a_row_get_a_warning(store: Store, options: str, key: str, is_doubted: bool) -> None:
+    store.holds({})
+    done = store.apply('{"/app/db": "1"}', *options.split())
+    assert list(store.keys()) == [key.encode()]
+    assert (f"/app/db becomes {key}, with two slashes" in done.stderr) == bool(done.stderr) == is_doubted
 
 
 def test_transactions_adapt_to_lower_limits(store: Store) -> None:
     store.holds({})
     keys = {f"/z/{number}": "x" * 6000 for number in range(50)}
+    assert store.apply(json.dumps(keys), "--dry-run").returncode == 0 and not store.keys()
     assert store.apply(json.dumps(keys)).stdout.endswith("50 changes made\n")
     assert len(store.keys()) == 50
 
@@ -126,6 +143,11 @@ def test_a_mark_is_no_part_of_a_password(store: Store) -> None:
         keys = {f"/a{number}": "1" for number in range(120)} | {"/b": "1"}
         done = store.apply(json.dumps(keys), "--user", "app:secret")
         assert done.stderr.startswith("Error: /b ") and "permission denied" in done.stderr
+        done = store.apply(json.dumps(keys), "--user", "app:secret", "--dry-run")
+        assert done.returncode == 0 and done.stdout.endswith("+ /b\n")
+        assert done.stderr == "Warning: this user may not make all of these changes\n"
+        done = store.apply(json.dumps({"/b": "1", "/c": "x" * 110_000}), "--user", "app:secret", "--dry-run")
+        assert done.returncode == 1 and done.stderr.startswith("Error: /c ")
     finally:
         assert run_ctl(store.url, "--user", "root:root", "auth", "disable").returncode == 0
     assert store.keys() == {}

@@ -11,6 +11,7 @@ import tty
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -37,11 +38,13 @@ contents = "{{ ls('/app') | length }} {{ getv('/env/A') | replace('\\\\n', ' ') 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
     folder = tmp_path_factory.mktemp("terminal")
-    with LiveServer(folder, flags=("--audit-log", str(folder / "audit"), "--bcrypt-cost", "4")) as started:
+    flags = ("--audit-log", str(folder / "audit"), "--bcrypt-cost", "4")
+    with LiveServer(folder, name=NAME, data_dir=folder / "data", flags=flags) as started:
         report = json.dumps({"state": NAME, "error": NAME, "warnings": [NAME]})
         with Client(started.url) as client:
             for key, value in {KEY: NAME, "/env/A": NAME, f"/reports/{NAME}/{NAME}": report}.items():
                 client.put(key, value)
+            client.put("/rollout/web/halt", json.dumps({"host": NAME, "error": NAME}))
             client.put("/last", "1")
         for words in (
             ["user", "add", NAME, "--no-password"],
@@ -55,7 +58,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
         (folder / "conf.d/a.toml").write_text(RESOURCE % (folder / "out"))
         (folder / "agent.toml").write_text(
             f'nodes = ["{started.url}"]\nstate_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n'
-            '[report]\nprefix = "/reports"\n'
+            '[report]\nprefix = "/reports"\n[rollout]\nprefix = "/rollout"\n'
         )
         query = ["sql", "SELECT key FROM keys", "--data-dir", str(started.data_dir)]
         wait_until(lambda: "/last" in on_terminal(utl, query), "the commit of the state")
@@ -101,6 +104,9 @@ COMMANDS = [
     "ctl history,{key},-w,table",
     "ctl diff,--rev,1,/",
     "ctl {name}",
+    *(f"ctl member,list,-w,{form}" for form in ("simple", "fields", "json", "table")),
+    *(f"ctl watch,{{key}},--rev,1,-w,{form},--,false" for form in ("simple", "fields")),
+    "ctl status",
     *(f"v2 -o,{form},get,{{key}}" for form in ("simple", "extended", "json")),
     "v2 ls,-r",
     "v2 mk,{key},1",
@@ -109,6 +115,7 @@ COMMANDS = [
     "agent render,a",
     "agent plan",
     "agent fleet",
+    "agent rollout,status,web",
     "agent explain,{key}",
     "agent history,a",
 ]
@@ -131,6 +138,19 @@ def test_nothing_reaches_a_terminal_raw(
     shown = on_terminal({"agent": agent, "utl": utl}.get(program, ctl), arguments)
     assert "FORGED" in shown
     assert not RAW.search(OWN_STYLES.sub("", shown)), ascii(shown)
+
+
+def test_paths_in_the_reports_of_utl_are_escaped(server: LiveServer, tmp_path: Path) -> None:
+    saved, data = str(tmp_path / "saved"), str(tmp_path / NAME)
+    assert run_ctl(server.url, "snapshot", "save", saved).returncode == 0
+    for arguments, said in (
+        (["snapshot", "restore", saved, "--data-dir", data], "leases"),
+        (["defrag", "--data-dir", data], "defragmented"),
+        (["backup", "verify", data], "Error"),
+    ):
+        shown = OWN_STYLES.sub("", on_terminal(utl, arguments))
+        assert said in shown and "FORGED" in shown, ascii(shown)
+        assert not RAW.search(re.sub("\r(?!\n)", "", shown)), ascii(shown)  # progress returns to its start
 
 
 def test_a_pipe_gets_the_exact_bytes(server: LiveServer) -> None:

@@ -53,11 +53,16 @@ class TlsUse:
 
     def load(self) -> None:
         """Raises ConfigError, which names the file."""
+        from etcd_common.textfiles import TextError, refuse_wide  # Needed only with TLS.
+
         contents = {}
         for argument, path in self.files.items():
             try:
                 with open(path, "rb") as file:
                     contents[argument] = file.read()
+                refuse_wide(contents[argument])
+            except TextError as error:
+                raise ConfigError(f"{path}: {error}") from None
             except OSError as error:
                 raise ConfigError(f"cannot read {path}: {error.strerror}") from None
         try:

@@ -3,16 +3,30 @@ contain."""
 
 from __future__ import annotations
 
+import hashlib
+import io
+from base64 import b64encode
 from random import Random
 from typing import Any
 
 import pytest
 
-from etcd_client import Client, OutcomeUnknown, Unauthenticated, Unavailable
+from etcd_client import Client, EtcdError, OutcomeUnknown, Unauthenticated, Unavailable
 from etcd_client.connection.auth import AUTHENTICATE, Credentials, Tokens
 from etcd_client.connection.runtime import finish
 from etcd_client.connection.transport import ConnectionLost
-from tests.unit.client.fakes import A, B, FakeTransport, Stream, cancelled, created, ok, put_events, refused
+from tests.unit.client.fakes import (
+    A,
+    B,
+    FakeTransport,
+    Stream,
+    cancelled,
+    created,
+    error_frame,
+    ok,
+    put_events,
+    refused,
+)
 
 EXPIRED = refused(16, "etcdserver: invalid auth token", 401)
 OLD = refused(3, "etcdserver: revision of auth store is old")
@@ -44,6 +58,21 @@ def test_a_write_refused_for_its_token_is_sent_once_more(refusal: Any) -> None:
     transport = FakeTransport(a=[token("t1"), refusal, token("t2"), ok(9)])
     assert client_of(transport).put("k", "1").revision == 9
     assert carried(transport) == ["", "t1", "", "t2"]
+
+
+@pytest.mark.parametrize("in_frame", [False, True])
+@pytest.mark.parametrize("text", ["user name is empty", "invalid auth token"])
+def test_a_snapshot_refused_for_its_token_is_requested_once_more(text: str, in_frame: bool) -> None:
+    parts = [b"data", hashlib.sha256(b"data").digest()]
+    whole = Stream(*({"result": {"blob": b64encode(part).decode()}} for part in parts))
+    refusal = Stream(error_frame(3, f"etcdserver: {text}")) if in_frame else refused(3, f"etcdserver: {text}")
+    off = refused(9, "etcdserver: authentication is not enabled")
+    transport = FakeTransport(a=[off, refusal, token("t1"), whole, refusal, token("t2"), refusal])
+    client, file = client_of(transport), io.BytesIO()
+    client.snapshot(file)
+    assert file.getvalue() == b"".join(parts) and carried(transport) == ["", "", "", "t1"]
+    with pytest.raises(EtcdError, match=text):
+        client.snapshot(file)
 
 
 def test_it_is_not_sent_a_third_time() -> None:

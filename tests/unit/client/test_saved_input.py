@@ -1,0 +1,67 @@
+"""Standard input and PEM files as Windows saves them: with a byte order mark, or in UTF-16."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import bcrypt
+import pytest
+from click.testing import CliRunner
+
+from etcd_client.certificates import CertificateError, pem
+from etcd_client.connection.tls import Tls
+from etcd_server.config.settings import ConfigError
+from etcd_server.runtime.tls.certificates import TlsUse
+from etcd_server.startup.token_keys import signed_tokens
+from etcd_server.storage.directory import root_password
+from etcd_server.utl.root_password import reset_root_password
+from tests.ctl import run_ctl
+
+NO_SERVER = "http://127.0.0.1:1"
+
+
+def test_a_mark_is_no_part_of_the_new_password_of_root(monkeypatch: pytest.MonkeyPatch) -> None:
+    written: list[root_password.Reset] = []
+    monkeypatch.setattr(root_password, "write", lambda _, reset: written.append(reset))
+    CliRunner().invoke(reset_root_password, ["--data-dir", "d"], input="\ufeff密码\r\n".encode())
+    assert bcrypt.checkpw("密码".encode(), written[0].password_hash.encode())
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [("\ufeff\r\n".encode(), "expected 1 to 72"), ("secret\r\n".encode("utf-16"), "UTF-16")],
+)
+def test_an_unusable_password_of_root_is_refused(line: bytes, reason: str, tmp_path: Path) -> None:
+    done = CliRunner().invoke(reset_root_password, ["--data-dir", str(tmp_path)], input=line)
+    assert done.exit_code == 2 and reason in done.stderr
+
+
+@pytest.mark.parametrize(("command", "line"), [("watch -i", "progress\r\n"), ("txn", "\r\nget a\r\n")])
+def test_commands_on_standard_input(command: str, line: str) -> None:
+    plain, marked, wide = (
+        run_ctl(NO_SERVER, *command.split(), stdin=line.encode(codec))
+        for codec in ("utf-8", "utf-8-sig", "utf-16")
+    )
+    assert marked == plain and "EOF" in plain.stderr
+    assert wide.returncode == plain.returncode and "standard input: the file is UTF-16" in wide.stderr
+
+
+@pytest.mark.parametrize("codec", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_pem_in_utf_16_is_named(codec: str, tmp_path: Path) -> None:
+    wide, plain = tmp_path / "wide.pem", tmp_path / "plain.pem"
+    plain.write_text("-----BEGIN CERTIFICATE-----\r\n")
+    wide.write_text(plain.read_text(), codec)
+    for read in (
+        lambda: pem.read_certificates(wide),
+        lambda: pem.read_key(wide),
+        lambda: pem.read_revocation_list(wide),
+        Tls(ca_file=str(wide)).check_files,
+        Tls(cert=(str(wide), str(plain))).check_files,
+        Tls(cert=(str(plain), str(wide))).check_files,
+        TlsUse({"ca": str(wide)}, lambda **_: None).load,
+        lambda: signed_tokens(f"jwt,sign-method=RS256,priv-key={wide}"),
+    ):
+        with pytest.raises(
+            (CertificateError, ConfigError, ValueError), match=r"wide.pem: the file is UTF-16"
+        ):
+            read()
