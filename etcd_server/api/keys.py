@@ -102,17 +102,6 @@ class IntervalSet:
         return larger
 
 
-def _all_keys() -> IntervalSet:
-    keys = IntervalSet()
-    keys.add(Interval(b"", None))
-    return keys
-
-
-NO_KEYS = IntervalSet()
-ALL_KEYS = _all_keys()
-"""Both are shared: do not add to them."""
-
-
 def _reaches(high: bytes | None, key: bytes) -> bool:
     """Whether there is no gap between an interval that ends at `high` and `key`."""
     return high is None or high >= key

@@ -123,7 +123,9 @@ class _Search:
         revisions: list[int] = []
 
         def note(changes: Sequence[Change]) -> None:
-            revisions.extend(number for number, events in changes if any(event[1] == key for event in events))
+            revisions.extend(
+                number for number, events in changes if any(event.key == key for event in events)
+            )
 
         searched: Base | None = None
         for base in self._bases(None, time_ms):

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError, Message
 
 from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
 from etcd_server.interchange import buckets, v2
-from etcd_server.machine.mvcc import serialize, tombstone
+from etcd_server.machine.writer import serialize, tombstone
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bulk import Change, load_keys, new_state
 from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat

@@ -17,30 +17,30 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
 from math import inf
-from operator import attrgetter
+from operator import methodcaller
 from typing import Any, TypeVar
 
 from etcd_server.api import errors
-from etcd_server.api.columns import Puts
 from etcd_server.api.encoding import integer_field
-from etcd_server.api.keys import NO_KEYS
 from etcd_server.api.proto import command_pb2, rpc_pb2, v2_pb2
-from etcd_server.machine import plain_txns, range_stream, reading, txn
+from etcd_server.machine import range_stream, reading, txn
 from etcd_server.machine.alarms import Alarms
 from etcd_server.machine.auth.permissions import requirement_of
 from etcd_server.machine.auth.store import AuthStore
-from etcd_server.machine.changes import Change, HistoryRow
+from etcd_server.machine.changes import Change, Event
 from etcd_server.machine.compaction import Compaction
 from etcd_server.machine.hashing import KeySpaceHash, facts_hash
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
-from etcd_server.machine.mvcc import Operations, Outcome, Store
+from etcd_server.machine.mvcc import Outcome, Store
 from etcd_server.machine.observer import Observer
 from etcd_server.machine.range_stream import Part, Rest
 from etcd_server.machine.reading import LongOutcome, LongRead
 from etcd_server.machine.v2.store import V2Store
+from etcd_server.machine.writer import Operations
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError, StateRolledBack
 from etcd_server.storage.tables.auth import AuthTables
@@ -59,7 +59,8 @@ range of a committed revision, which they can answer without a commit."""
 VALUES_BYTES = 8 * 1024 * 1024
 """The limit for reads of single keys in a turn: a client can request thousands of large values at once."""
 
-_put_fields = attrgetter("key", "value", "lease")
+_GROUPED = frozenset(("put", "txn", "v2"))
+"""Kinds of commands that come in large numbers. None of them changes an alarm or a permission."""
 
 T = TypeVar("T")
 
@@ -76,9 +77,9 @@ class Machine:
     def __init__(self, database: StateDatabase) -> None:
         self.database = database
         self._handlers: dict[str, Callable[[Any], Outcome]] = {
-            "put": self._put,
-            "delete_range": self._delete_range,
-            "txn": self._txn,
+            "put": lambda request: txn.apply_put(self._store, request, self.leases.exists),
+            "delete_range": lambda request: txn.apply_delete_range(self._store, request),
+            "txn": lambda request: txn.apply_txn(self._store, request, self.leases.exists),
             "compaction": self._compact,
             "lease_grant": self._lease_grant,
             "lease_revoke": self._lease_revoke,
@@ -145,7 +146,7 @@ class Machine:
 
     # --- the log ----------------------------------------------------------------------------------
 
-    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command] | Puts) -> list[Outcome]:
+    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
         """Apply the commands of the entry at `index`; returns their outcomes, or none
         if it was applied before.
 
@@ -157,7 +158,9 @@ class Machine:
         try:
             self.database.begin()
             self.observer.begin()
-            outcomes = self._apply_puts(commands) if isinstance(commands, Puts) else self._apply_all(commands)
+            outcomes: list[Outcome] = []
+            for kind, group in _groups(commands):
+                outcomes += self._apply_group(kind, group)
             self._set_applied(index, term)
         except StatementError as error:
             raise self._failed(error) from error
@@ -218,166 +221,40 @@ class Machine:
             self.reload()
         return meaning
 
-    def _apply_puts(self, puts: Puts) -> list[Outcome]:
-        """Apply the lists at once, unless an alarm or a permission may refuse some of the puts."""
-        if self.alarms or (self.auth.enabled and not self._permits(puts)):
-            return self._apply_all(puts.commands())
-        if puts.txns:
-            outcomes = plain_txns.apply_columns(self._store, puts)
-            self.observer.applied("txn", puts.txns, outcomes)
-            return outcomes
-        outcomes = self._store.put_all(puts.keys, puts.values, [0] * len(puts.keys), self.leases.exists)
-        # The observer needs only the first request, and their number.
-        first = rpc_pb2.PutRequest(key=puts.keys[0], value=puts.values[0])
-        self.observer.applied("put", [first] * len(outcomes), outcomes)
-        return outcomes
-
-    def _permits(self, puts: Puts) -> bool:
-        """Whether all puts are certainly permitted."""
-        if puts.signer is None:
-            return False
-        return all(map(self.auth.writable_by(*puts.signer).__contains__, puts.keys))
-
-    def _apply_all(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
-        """Apply runs of plain puts, and of txns, together, as these are most commands under load, and all
-        others one by one."""
-        commands = commands[:]  # Iterating over a list is faster.
-        if len(commands) == 1 and not self.auth.enabled:
-            return [self._apply_one(commands[0].WhichOneof("kind"), commands[0])]
-        if commands and commands[0].HasField("v2") and (of_v2 := self._apply_v2(commands)):
-            return of_v2
+    def _apply_group(self, kind: str, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+        """Permit and apply each command, then write their rows together."""
+        handler, writer = self._handlers[kind], self._store.writer
+        requests = [getattr(command, kind) for command in commands]
+        if kind == "put" and len(requests) > 1:
+            writer.look_up([request.key for request in requests])
+        may_refuse = self.auth.enabled or bool(self.alarms)
         outcomes: list[Outcome] = []
-        left = iter(commands)
-        # Either ends early when a command enables or disables authentication.
-        while (self._apply_permitted if self.auth.enabled else self._apply_open)(left, outcomes):
-            pass
-        return outcomes
-
-    def _apply_v2(self, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
-        """Apply commands together if all are of the v2 API and none can be refused here; otherwise none."""
-        requests = [command.v2 for command in commands if command.HasField("v2")]
-        if len(requests) < len(commands) or self.auth.enabled or self.alarms:
-            return []
-        outcomes: list[Outcome] = [*self.v2.apply_all(requests)]
-        self.observer.applied("v2", requests, outcomes)
-        return outcomes
-
-    def _apply_open(self, commands: Iterator[command_pb2.Command], outcomes: list[Outcome]) -> bool:
-        """Apply commands while authentication is off. Returns whether it was enabled, which ends this."""
-        run: list[Any] = []  # Requests of one kind that are applied together.
-        run_kind: str | None = "put"
-        for command in commands:
-            kind = command.WhichOneof("kind")
-            request: Any
-            if self.alarms:
-                request = None
-            elif kind == "put":
-                request = command.put
-                if request.prev_kv or request.ignore_value or request.ignore_lease:
-                    request = None
-            else:
-                request = command.txn if kind == "txn" else None
-            if run and (request is None or kind != run_kind):
-                outcomes += self._put_all(run) if run_kind == "put" else self._txn_all(run)
-                run = []
-            if request is not None:
-                run.append(request)
-                run_kind = kind
-                continue
-            outcomes.append(self._apply_one(kind, command))
-            if kind == "auth" and self.auth.enabled:
-                return True
-        if run:
-            outcomes += self._put_all(run) if run_kind == "put" else self._txn_all(run)
-        return False
-
-    def _apply_permitted(self, commands: Iterator[command_pb2.Command], outcomes: list[Outcome]) -> bool:
-        """Apply commands while authentication is on: each needs the permission of its user, as of now.
-        Returns whether authentication was disabled, which ends this."""
-        run: list[rpc_pb2.PutRequest] = []
-        user, auth_revision, writable = "", -1, NO_KEYS  # -1: `writable` is not known.
-        for command in commands:
-            kind = command.WhichOneof("kind")
-            put = command.put if kind == "put" and not self.alarms else None
-            # Who may use a lease depends on its keys, and so on the puts before this one.
-            if put is not None and not (put.lease or put.prev_kv or put.ignore_value or put.ignore_lease):
-                if command.user != user or command.auth_revision != auth_revision:
-                    user, auth_revision = command.user, command.auth_revision
-                    writable = self.auth.writable_by(user, auth_revision)
-                if put.key in writable:
-                    run.append(put)
-                    continue
-                auth_revision = -1  # `_refusal` may load the permissions of the user.
-                refusal = self._refusal(kind, command)
-                if refusal is None:
-                    run.append(put)
-                    continue
-            else:
-                auth_revision = -1  # The command may change permissions.
-                refusal = None
-            if run:
-                outcomes += self._put_all(run)
-                run = []
-            refusal = refusal or self._refusal(kind, command)
-            outcomes.append(refusal or self._apply_one(kind, command))
-            if not self.auth.enabled:
-                return True
-        if run:
-            outcomes += self._put_all(run)
-        return False
-
-    def _refusal(self, kind: str | None, command: command_pb2.Command) -> errors.EtcdError | None:
-        """Why the user of a command may not do it (now), or None."""
-        requirement = requirement_of(kind, command)
-        if requirement is None or kind is None:
-            return None
-        try:
-            user = self.auth.authorized(command.user, command.auth_revision)
-            requirement(user, getattr(command, kind), self.leases.keys)
-        except errors.EtcdError as error:
-            return error
-        return None
-
-    def _apply_one(self, kind: str | None, command: command_pb2.Command) -> Outcome:
-        handler = self._handlers.get(kind) if kind is not None else None
-        if handler is None or kind is None:
-            raise errors.Internal(
-                "a command in the log is of an unknown kind: it was written by a newer version"
-            )
-        request = getattr(command, kind)
-        outcome: Outcome | None = self.alarms.refusal(kind, request) if self.alarms else None
-        if outcome is None:
+        for command, request in zip(commands, requests, strict=True):
+            refusal = self._refusal(kind, command, request) if may_refuse else None
             try:
-                outcome = handler(request)
+                outcomes.append(refusal or handler(request))
             except errors.ClientError as error:
-                outcome = error
-        self.observer.applied(kind, (request,), (outcome,))
-        return outcome
-
-    def _put_all(self, run: Sequence[rpc_pb2.PutRequest]) -> list[Outcome]:
-        keys, values, leases = zip(*map(_put_fields, run), strict=True)
-        outcomes = self._store.put_all(keys, values, leases, self.leases.exists)
-        self.observer.applied("put", run, outcomes)
+                outcomes.append(error)
+        writer.flush()
+        self.observer.applied(kind, requests, outcomes)
         return outcomes
 
-    def _txn_all(self, run: Sequence[rpc_pb2.TxnRequest]) -> list[Outcome]:
-        outcomes = plain_txns.apply_txns(self._store, run, self.leases.exists)
-        self.observer.applied("txn", run, outcomes)
-        return outcomes
+    def _refusal(self, kind: str, command: command_pb2.Command, request: Any) -> errors.EtcdError | None:
+        """Why the permissions of its user, as of now, or an alarm forbid a command; or None."""
+        requirement = requirement_of(kind, command) if self.auth.enabled else None
+        if requirement is not None:
+            try:
+                requirement(
+                    self.auth.authorized(command.user, command.auth_revision), request, self.leases.keys
+                )
+            except errors.EtcdError as error:
+                return error
+        return self.alarms.refusal(kind, request) if self.alarms else None
 
     # --- commands, by the fields of etcdpy.Command ------------------------------------------------
 
     def _change_auth(self, request: command_pb2.AuthCommand) -> Outcome:
         return self.revision, self.auth.apply(request, self.applied_index + 1)
-
-    def _put(self, request: rpc_pb2.PutRequest) -> Outcome:
-        return txn.apply_put(self._store, request, self.leases.exists)
-
-    def _delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Outcome:
-        return txn.apply_delete_range(self._store, request)
-
-    def _txn(self, request: rpc_pb2.TxnRequest) -> Outcome:
-        return txn.apply_txn(self._store, request, self.leases.exists)
 
     def _compact(self, request: rpc_pb2.CompactionRequest) -> Outcome:
         self._compaction.compact(request.revision)
@@ -484,7 +361,7 @@ class Machine:
 
     def take_changes(self) -> list[Change]:
         """The changes since the last call, in order, one for each main revision."""
-        return self._store.take_changes()
+        return self._store.writer.take_changes()
 
     def take_lease_changes(self) -> list[tuple[int, int | None]]:
         """(lease id, TTL in seconds or None when revoked) since the last call, in order."""
@@ -492,7 +369,7 @@ class Machine:
 
     def events_since(
         self, first_main_revision: int, up_to_main_revision: int, limit_rows: int
-    ) -> list[HistoryRow]:
+    ) -> list[Event]:
         """Events of these main revisions, whole revisions only; see `Store.events_since`."""
         return self._store.events_since(first_main_revision, up_to_main_revision, limit_rows)
 
@@ -550,3 +427,18 @@ class Machine:
             raise self._failed(error) from error
         self.observer.compacted(self.compacted_revision, is_finished=not is_unfinished)
         return is_unfinished
+
+
+def _groups(commands: Sequence[command_pb2.Command]) -> Iterator[tuple[str, list[command_pb2.Command]]]:
+    """The commands in their order: consecutive ones of a kind of _GROUPED together, the others alone. Raises
+    Internal."""
+    # Iterating over a list is faster than over a repeated field.
+    for kind, same in groupby(commands[:], methodcaller("WhichOneof", "kind")):
+        if kind is None:
+            raise errors.Internal(
+                "a command in the log is of an unknown kind: it was written by a newer version"
+            )
+        if kind in _GROUPED:
+            yield kind, list(same)
+        else:
+            yield from ((kind, [command]) for command in same)

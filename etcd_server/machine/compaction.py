@@ -18,7 +18,8 @@ from __future__ import annotations
 
 from etcd_server.api import errors
 from etcd_server.machine.hashing import BeforeCompaction
-from etcd_server.machine.mvcc import Store, key_of
+from etcd_server.machine.mvcc import Store
+from etcd_server.machine.writer import key_of
 from etcd_server.storage.schema import last_of, main_revision, pack
 from etcd_server.storage.tables.facts import FactTables, Meta
 

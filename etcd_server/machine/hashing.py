@@ -32,8 +32,9 @@ from etcd_server.machine.alarms import Alarms
 from etcd_server.machine.auth.store import AuthStore
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
-from etcd_server.machine.mvcc import Store, key_of
+from etcd_server.machine.mvcc import Store
 from etcd_server.machine.v2.store import FIRST_INDEX, V2Store
+from etcd_server.machine.writer import key_of
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, SUB_REVISION_BITS, last_of
 
 _BUCKET = b"key"

@@ -58,12 +58,11 @@ class Leases:
         """
         if not self.exists(lease_id):
             raise errors.LeaseNotFound
-        keys = self.keys(lease_id)
-        if len(keys) > MAX_CHANGES_PER_REVISION:
+        live = self._store.tables.current_of(self.keys(lease_id))
+        if len(live) > MAX_CHANGES_PER_REVISION:
             raise errors.TooManyOperations
-        write = self._store.write()
-        write.delete_keys(keys)
-        write.finish()
+        self._store.writer.delete(sorted(live.items()))
+        self._store.writer.finish()
         self._facts.delete_lease(lease_id)
         self._changes.append((lease_id, None))
 

@@ -16,11 +16,12 @@ from etcd_server.api.encoding import integer_field, read_varint, tag
 from etcd_server.api.keys import Interval, interval
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import MORE, Store
-from etcd_server.storage.tables.keys import ChunkLimit
+from etcd_server.storage.tables.keys import Selection
 
 FIRST_ROWS = 10
 """Key-values in the first message."""
 UNLIMITED = (1 << 63) - 1
+_LARGEST_PART_BYTES = 16 << 20
 _KEY_VALUE = tag(2, 2)  # of RangeResponse
 
 
@@ -81,8 +82,8 @@ def next_part(store: Store, rest: Rest) -> Part:
     store.check_revision(rest.revision)
     tables, (low, high) = store.tables, rest.span
     at = None if rest.revision == store.revision else rest.revision
-    limit = ChunkLimit(min(rest.limit_rows, rest.left), rest.limit_bytes)
-    chunk = tables.chunk_fields(2, low, high, at, rest.keys_only, limit)
+    selection = Selection(at=at, keys_only=rest.keys_only, limit=min(rest.limit_rows, rest.left))
+    chunk = tables.join(2, low, high, selection, min(rest.limit_bytes, _LARGEST_PART_BYTES))
     fields, end = chunk.fields, chunk.end
     sent, left = rest.sent + chunk.count, rest.left - chunk.count
     if end is None:

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from etcd_server.api.errors import EtcdError, MessageTooLarge
 from etcd_server.api.proto import rpc_pb2, v2_pb2
 from etcd_server.machine import range_stream, txn
-from etcd_server.machine.mvcc import Operations, Outcome, Store, has_revision_filters
+from etcd_server.machine.mvcc import Outcome, Store, has_revision_filters
 from etcd_server.machine.range_stream import UNLIMITED, Part, Rest
 from etcd_server.machine.v2.store import V2Store
+from etcd_server.machine.writer import Operations
 from etcd_server.storage.reading import StateReader
 
 

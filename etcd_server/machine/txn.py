@@ -15,17 +15,16 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from etcd_server.api import errors
-from etcd_server.api.columns import FEWEST_PUTS, puts_of_success
-from etcd_server.api.encoding import integer_field, message_field, repeated_field, tag, varint
+from etcd_server.api.encoding import integer_field, message_field, tag, varint
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
-from etcd_server.machine.mvcc import Outcome, Store, Write, has_revision_filters
+from etcd_server.machine.mvcc import Outcome, Store, has_revision_filters
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, main_revision
-from etcd_server.storage.tables.keys import Column, CurrentRow
+from etcd_server.storage.tables.keys import Column, CurrentRow, Selection
 
 LeaseExists = Callable[[int], bool]
 
@@ -97,10 +96,8 @@ def _check_operations(
     for compare in compares[:]:
         if not compare.key:
             raise errors.KeyNotProvided
-    puts = puts_of_success(request) if len(success) >= FEWEST_PUTS else None
-    is_success_valid = puts is not None and len(set(puts.key[:])) == len(success)
     branches = []
-    for branch in (failure[:],) if is_success_valid else (success[:], failure[:]):
+    for branch in (success[:], failure[:]):
         put_keys, is_nested = set(), False
         for operation in branch:
             match operation.WhichOneof("request"):
@@ -219,7 +216,7 @@ def compare_holds(store: Store, compare: rpc_pb2.Compare) -> bool:
     """
     name, column = _COLUMNS.get(compare.target, ("", None))
     if column is None or not (compare.range_end or column is Column.VALUE):
-        return holds_for_row(compare, store.tables.current(compare.key))
+        return _holds_for_row(compare, store.writer.current(compare.key))
     sign, holds = _SIGNS.get(compare.result, ("", _always))
     wanted = getattr(compare, name)
     low, high = interval(compare.key, compare.range_end)
@@ -229,7 +226,7 @@ def compare_holds(store: Store, compare: rpc_pb2.Compare) -> bool:
     return every or not sign
 
 
-def holds_for_row(compare: rpc_pb2.Compare, row: CurrentRow | None) -> bool:
+def _holds_for_row(compare: rpc_pb2.Compare, row: CurrentRow | None) -> bool:
     """`compare_holds` for one key, unless its value is compared: the hot path of compare-and-swap."""
     _, holds = _SIGNS.get(compare.result, ("", _always))
     packed, create, version, lease = row or (0, 0, 0, 0)
@@ -257,17 +254,15 @@ def apply_put(store: Store, request: rpc_pb2.PutRequest, lease_exists: LeaseExis
     """Apply a put with any options. Raises LeaseNotFound, KeyNotFound, without changing anything."""
     _check_lease(request, lease_exists)
     _check_previous(store, request)
-    write = store.write()
-    body = _put(write, request)
-    return write.finish(), body
+    body = _put(store, request)
+    return store.writer.finish(), body
 
 
 def apply_delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> Outcome:
     """Delete a range. If it has no keys, there is no new revision. Raises TooManyOperations."""
     _check_deletions(store, (request,))
-    write = store.write()
-    body = _delete_range(write, request)
-    return write.finish(), body
+    body = _delete_range(store, request)
+    return store.writer.finish(), body
 
 
 def _check_lease(request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> None:
@@ -276,22 +271,22 @@ def _check_lease(request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> None
 
 
 def _check_previous(store: Store, request: rpc_pb2.PutRequest) -> None:
-    if (request.ignore_value or request.ignore_lease) and store.tables.current(request.key) is None:
+    if (request.ignore_value or request.ignore_lease) and store.writer.current(request.key) is None:
         raise errors.KeyNotFound
 
 
-def _put(write: Write, request: rpc_pb2.PutRequest) -> bytes:
+def _put(store: Store, request: rpc_pb2.PutRequest) -> bytes:
     value, lease = request.value, request.lease
     kv = None
     if request.prev_kv or request.ignore_value or request.ignore_lease:
-        kv = write.latest(request.key)
+        kv = store.tables.latest(request.key)
         # None only if the same txn has deleted the key. etcd accepts such a txn and then panics; here the
         # value and the lease are empty.
         before = kv_pb2.KeyValue.FromString(kv or b"")
         value = before.value if request.ignore_value else value
         lease = before.lease if request.ignore_lease else lease
-    write.put(request.key, value, lease)
-    return message_field(2, kv) if request.prev_kv and kv is not None else b""
+    store.writer.put(request.key, value, lease)
+    return message_field(2, kv) if kv is not None and request.prev_kv else b""
 
 
 def _check_deletions(store: Store, requests: Sequence[rpc_pb2.DeleteRangeRequest], others: int = 0) -> None:
@@ -308,25 +303,25 @@ def _check_deletions(store: Store, requests: Sequence[rpc_pb2.DeleteRangeRequest
         raise errors.TooManyOperations
 
 
-def _delete_range(write: Write, request: rpc_pb2.DeleteRangeRequest) -> bytes:
-    span = interval(request.key, request.range_end)
-    previous = repeated_field(3, write.range(span)) if request.prev_kv else b""
-    return integer_field(2, write.delete(span)) + previous
+def _delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> bytes:
+    tables, (low, high) = store.tables, interval(request.key, request.range_end)
+    previous = tables.join(3, low, high, Selection()).fields if request.prev_kv else b""
+    live = tables.current_rows(low, high)
+    store.writer.delete(live)
+    return integer_field(2, len(live)) + previous
 
 
 # --- transactions ---------------------------------------------------------------------------------
 
 
-_SUCCEEDED = integer_field(2, 1)
-
-
 class _Branch(NamedTuple):
-    """The result of a txn's compares, and the operations that they select. `nested`:
-    of its txns, in order."""
+    """The result of a txn's compares, and the operations that they select.
+
+    operations: the name of each in RequestOp, with its request; that of a nested txn is its _Branch.
+    """
 
     succeeded: bool
-    operations: Sequence[rpc_pb2.RequestOp]
-    nested: Sequence[_Branch]
+    operations: list[tuple[str, Any]]
 
 
 def _choose(store: Store, request: rpc_pb2.TxnRequest) -> _Branch:
@@ -335,37 +330,43 @@ def _choose(store: Store, request: rpc_pb2.TxnRequest) -> _Branch:
         if not compare_holds(store, compare):
             succeeded = False
             break
-    operations = (request.success if succeeded else request.failure)[:]
-    nested = [_choose(store, op.request_txn) for op in operations if op.HasField("request_txn")]
-    return _Branch(succeeded, operations, nested)
+    operations: list[tuple[str, Any]] = []
+    for operation in (request.success if succeeded else request.failure)[:]:
+        kind = operation.WhichOneof("request")
+        if kind == "request_txn":
+            operations.append((kind, _choose(store, operation.request_txn)))
+        elif kind is not None:
+            operations.append((kind, getattr(operation, kind)))
+    return _Branch(succeeded, operations)
 
 
-def _flat(branch: _Branch) -> Iterator[rpc_pb2.RequestOp]:
+def _flat(branch: _Branch) -> Iterator[tuple[str, Any]]:
     """All selected operations in order, including those of nested txns."""
-    nested = iter(branch.nested)
-    for operation in branch.operations:
-        if operation.HasField("request_txn"):
-            yield from _flat(next(nested))
+    for kind, request in branch.operations:
+        if kind == "request_txn":
+            yield from _flat(request)
         else:
-            yield operation
+            yield kind, request
 
 
 def _check(store: Store, branch: _Branch, lease_exists: LeaseExists) -> None:
     """Check all operations. If several have errors, the first one is raised, as in etcd 3.6."""
-    deletions, others = [], 0
-    for operation in _flat(branch):
-        match operation.WhichOneof("request"):
-            case "request_range":
-                store.check_revision(operation.request_range.revision)
+    deletions, put_keys = [], []
+    for kind, request in _flat(branch):
+        match kind:
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
-                _check_previous(store, operation.request_put)
-                _check_lease(operation.request_put, lease_exists)
-                others += 1
+                _check_previous(store, request)
+                _check_lease(request, lease_exists)
+                put_keys.append(request.key)
+            case "request_range":
+                store.check_revision(request.revision)
             case "request_delete_range":
-                deletions.append(operation.request_delete_range)
+                deletions.append(request)
     if deletions:
-        _check_deletions(store, deletions, others)
+        _check_deletions(store, deletions, len(put_keys))
+    elif len(put_keys) > 1:
+        store.writer.look_up(put_keys)  # For the execution that follows.
 
 
 def apply_txn(store: Store, request: rpc_pb2.TxnRequest, lease_exists: LeaseExists) -> Outcome:
@@ -377,54 +378,47 @@ def apply_txn(store: Store, request: rpc_pb2.TxnRequest, lease_exists: LeaseExis
     store.operations.txns += 1
     branch = _choose(store, request)
     _check(store, branch, lease_exists)
-    write = store.write()
-    body = _execute(store, write, branch)
-    return write.finish(), body
+    body = _execute(store, branch)
+    return store.writer.finish(), body
 
 
 def read_txn(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
     """The response to a txn that contains only ranges, without its header. Raises
     FutureRevision, Compacted."""
     store.operations.txns += 1
-    branch = _choose(store, request)
-    _check(store, branch, lambda lease_id: False)
-    return _execute(store, store.write(), branch)
+    try:
+        branch = _choose(store, request)
+        _check(store, branch, lambda lease_id: False)
+        return _execute(store, branch)
+    finally:
+        store.writer.flush()  # It forgets the rows of the compares.
 
 
-def _execute(store: Store, write: Write, branch: _Branch) -> bytes:
-    nested = iter(branch.nested)
-    responses = []
-    for operation in branch.operations:
-        match operation.WhichOneof("request"):
-            case "request_range":
-                revision = write.revision
-                body = store.range(operation.request_range, revision)
-                responses.append(message_field(1, _header(revision) + body))
+def _execute(store: Store, branch: _Branch) -> bytes:
+    """The response without its header. Each element of `responses` is a ResponseOp."""
+    parts = [integer_field(2, branch.succeeded)]
+    for kind, request in branch.operations:
+        match kind:
             case "request_put":
-                body = _put(write, operation.request_put)
-                responses.append(message_field(2, _header(write.revision) + body))
+                number, body = 2, _put(store, request)
+            case "request_range":
+                number, body = 1, store.range(request)
             case "request_delete_range":
-                body = _delete_range(write, operation.request_delete_range)
-                responses.append(message_field(3, _header(write.revision) + body))
-            case "request_txn":
-                # As in etcd, the response of a nested txn has an empty header.
-                responses.append(message_field(4, b"\x0a\x00" + _execute(store, write, next(nested))))
-    return integer_field(2, branch.succeeded) + repeated_field(3, responses)
+                number, body = 3, _delete_range(store, request)
+            case _:
+                number, body = 4, _execute(store, request)
+        # As in etcd, the response of a nested txn has an empty header.
+        revision = 0 if kind == "request_txn" else store.writer.open_revision
+        parts += _response_start(number, revision, len(body)), body
+    return b"".join(parts)
 
 
-def response_of_puts(revision: int, count: int, *, succeeded: bool) -> bytes:
-    """What `_execute` returns for a branch of `count` puts without options."""
-    number = varint(revision)
-    return (_SUCCEEDED if succeeded else b"") + (_put_response_start(len(number)) + number) * count
+@lru_cache(maxsize=16)
+def _response_start(number: int, revision: int, body_bytes: int) -> bytes:
+    """An element of TxnResponse.responses up to the body of its response, whose header has only a revision.
 
-
-@cache
-def _put_response_start(revision_bytes: int) -> bytes:
-    """An element of TxnResponse.responses for a put, up to the revision in its header."""
-    response = message_field(3, message_field(2, message_field(1, tag(3, 0) + bytes(revision_bytes))))
-    return response[:-revision_bytes]
-
-
-def _header(revision: int) -> bytes:
-    """The header of a response inside a txn, which has only a revision."""
-    return message_field(1, integer_field(3, revision))
+    number: of its field in ResponseOp. The puts of a txn all have the same start.
+    """
+    header = message_field(1, integer_field(3, revision))
+    response = tag(number, 2) + varint(len(header) + body_bytes) + header
+    return tag(3, 2) + varint(len(response) + body_bytes) + response

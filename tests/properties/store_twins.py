@@ -144,11 +144,11 @@ def told(lab: Lab, first: int, limit_rows: int) -> list[Event]:
     """All events from revision `first` on, read in pages as the watch hub does."""
     events: list[Event] = []
     while rows := lab.machine.events_since(first, lab.machine.revision, limit_rows):
-        for packed, is_deletion, key, kv, previous in rows:
+        for kind, key, packed, kv, previous in rows:
             before = lab.machine.kv_at(previous)
             message = kv_pb2.KeyValue.FromString(kv)
             assert message.key == key
             parsed = None if before is None else kv_pb2.KeyValue.FromString(before)
-            events.append(Event(packed >> 24, is_deletion, message, parsed))
-        first = (rows[-1][0] >> 24) + 1
+            events.append(Event(packed >> 24, bool(kind), message, parsed))
+        first = (rows[-1].packed_revision >> 24) + 1
     return events

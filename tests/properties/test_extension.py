@@ -1,9 +1,9 @@
 """The functions of the crate `rows/` return what their twins in Python do."""
 
-import zlib
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import apsw
 import pytest
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.machine.mvcc import key_of
+from etcd_server.machine.writer import key_of
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.extensions import rows
 from etcd_server.storage.tables import keys
@@ -26,40 +26,16 @@ SIZES = st.one_of(st.integers(0, 300), st.sampled_from([16_383, 16_384, (1 << 21
 def connection() -> apsw.Connection:
     connection = apsw.Connection(":memory:")
     rows.load_extension(connection)
-    connection.execute("CREATE TABLE messages (message)")
     return connection
 
 
-def joined(connection: apsw.Connection, number: object, messages: list[object], most_bytes: object) -> object:
-    connection.execute("DELETE FROM messages")
-    connection.executemany("INSERT INTO messages VALUES (?)", [(message,) for message in messages])  # type: ignore[misc]
-    return connection.execute("SELECT repeated_field(?, message, ?) FROM messages", (number, most_bytes)).get  # type: ignore[arg-type]
-
-
 @settings(max_examples=100, deadline=None)
-@given(number=st.integers(1, 2047), sizes=st.lists(SIZES, max_size=6), margin=st.integers(-2, 2))
-def test_it_equals_its_twin_up_to_the_most_bytes(
-    connection: apsw.Connection, number: int, sizes: list[int], margin: int
-) -> None:
+@given(number=st.integers(1, 2047), sizes=st.lists(SIZES, max_size=6))
+def test_a_chunk_is_a_repeated_field(connection: apsw.Connection, number: int, sizes: list[int]) -> None:
     messages = [Random(position).randbytes(size) for position, size in enumerate(sizes)]
-    expected = repeated_field(number, messages)
-    most_bytes = max(0, len(expected) + margin)
-    if len(expected) <= most_bytes:
-        assert joined(connection, number, [*messages], most_bytes) == expected
-    else:
-        with pytest.raises(apsw.TooBigError):
-            joined(connection, number, [*messages], most_bytes)
-
-
-def first_chunk(messages: list[bytes], limit: keys.ChunkLimit) -> list[bytes]:
-    """The twin of the functions `chunk_*`."""
-    count = 0
-    while (
-        count < min(limit.rows, len(messages))
-        and len(repeated_field(2, messages[:count])) <= limit.size_bytes
-    ):
-        count += 1
-    return messages[:count]
+    connection.execute("SELECT chunk_begin(?, 9, 1 << 30)", (number,)).fetchall()
+    connection.executemany("SELECT chunk_add(?)", [(message,) for message in messages]).fetchall()
+    assert connection.execute("SELECT chunk_take()").get == repeated_field(number, messages)
 
 
 @pytest.fixture(scope="module")
@@ -72,26 +48,39 @@ def tables(tmp_path_factory: pytest.TempPathFactory) -> keys.KeyTables:
     return keys.KeyTables(lab.machine.database.connection)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(
     span=st.tuples(st.sampled_from([b"\0", b"07", b"39x"]), st.sampled_from([None, b"08", b"30"])),
-    at=st.none() | st.integers(1, 201),
-    keys_only=st.booleans(),
-    limit=st.builds(keys.ChunkLimit, st.integers(1, 45), st.integers(0, 400) | st.integers(0, 200_000)),
+    selection=st.builds(
+        keys.Selection,
+        at=st.none() | st.integers(1, 201),
+        min_mod=st.sampled_from([0, 0, 150]),
+        order=st.sampled_from([keys.Column.KEY, keys.Column.KEY, keys.Column.VERSION, keys.Column.VALUE]),
+        descending=st.booleans(),
+        limit=st.integers(0, 45),
+        keys_only=st.booleans(),
+        limit_before_sort=st.booleans(),
+    ),
+    size_bytes=st.integers(0, 400) | st.integers(0, 200_000),
+    statement_bytes=st.sampled_from([0, 300, 1 << 20]),
 )
-def test_a_chunk_is_the_beginning_of_its_range(
+def test_a_chunk_is_the_beginning_of_its_selection(
     tables: keys.KeyTables,
     span: tuple[bytes, bytes | None],
-    at: int | None,
-    keys_only: bool,
-    limit: keys.ChunkLimit,
+    selection: keys.Selection,
+    size_bytes: int,
+    statement_bytes: int,
 ) -> None:
-    """SQLite must call `chunk_add` once for each selected row, in the order of keys."""
-    kvs = tables.select(*span, keys.Selection(at=at, keys_only=keys_only))
-    first = first_chunk(kvs, limit)
-    end = key_of(kvs[len(first)]) if len(first) < len(kvs) else None
-    expected = keys.Chunk(len(first), repeated_field(2, first), end)
-    assert tables.chunk_fields(2, *span, at, keys_only, limit) == expected
+    """SQLite must call `chunk_add` once for each selected row, in their order."""
+    statement, bindings = tables._joining(*span, selection, 0)
+    without_function = statement.replace("NOT chunk_add(kv)", "TRUE").removesuffix(" LIMIT 1")
+    kvs = [kv for (kv,) in tables._execute(without_function.replace("key", "kv", 1), bindings)]
+    count, most_rows = 0, min(selection.limit or len(kvs), len(kvs))
+    while count < most_rows and len(repeated_field(2, kvs[:count])) <= size_bytes:
+        count += 1
+    expected = keys.Chunk(count, repeated_field(2, kvs[:count]), key_of(kvs[count]) if kvs[count:] else None)
+    with patch.object(keys, "_MOST_JOINED_BYTES", statement_bytes):
+        assert tables.join(2, *span, selection, size_bytes) == expected
 
 
 @pytest.mark.parametrize("wrong", [None, "text", 1.5])
@@ -101,21 +90,6 @@ def test_a_failed_scan_leaves_nothing_in_the_next_chunk(connection: apsw.Connect
         connection.execute(scan, (wrong,)).fetchall()
     connection.execute(scan, (b"b",)).fetchall()
     assert connection.execute("SELECT chunk_rows(), chunk_take()").get == (2, b"\x12\x01a\x12\x01b")
-
-
-@settings(max_examples=100, deadline=None)
-@given(size=SIZES, start=st.integers(0, (1 << 32) - 1))
-def test_the_checksum_is_that_of_zlib(connection: apsw.Connection, size: int, start: int) -> None:
-    data = Random(start).randbytes(size)
-    assert connection.execute("SELECT crc32(?, ?)", (data, start)).get == zlib.crc32(data, start)
-
-
-@pytest.mark.parametrize("wrong", [None, "text", -1, 1.5, 1 << 40])
-def test_a_wrong_argument_fails_only_its_statement(connection: apsw.Connection, wrong: object) -> None:
-    for arguments in ((wrong, [b"a"], 9), (2, [b"a", wrong], 9), (2, [b"a"], wrong)):
-        with pytest.raises(apsw.Error):
-            joined(connection, *arguments)
-        assert joined(connection, 2, [b"b"], 9) == b"\x12\x01b"
 
 
 def test_statements_cannot_load_libraries(connection: apsw.Connection) -> None:

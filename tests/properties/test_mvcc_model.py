@@ -47,9 +47,7 @@ class KeySpace(Twins):
         for main, events in self.lab.machine.take_changes():
             rows = self.lab.machine.events_since(main, main, 1)
             if main > self.model.compacted:
-                assert [(kind, key, at, kv, before) for kind, key, at, kv, before in events] == [
-                    (int(is_deletion), key, at, kv, before) for at, is_deletion, key, kv, before in rows
-                ]
+                assert list(events) == rows
 
 
 TestKeySpace = KeySpace.TestCase

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 import apsw
 from google.protobuf.message import Message as Request
 
-from etcd_server.api.columns import Puts
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine import reading
@@ -113,7 +112,7 @@ class ObservedMachine(Machine):
         self.invariants = invariants
         super().__init__(database)
 
-    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command] | Puts) -> list[Outcome]:
+    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
         is_new = index > self.applied_index
         outcomes = super().apply(index, term, commands)
         if is_new:

@@ -20,7 +20,6 @@ from typing import Any
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import bytes_field
-from etcd_server.api.keys import ALL_KEYS, NO_KEYS, IntervalSet
 from etcd_server.api.proto import auth_pb2, command_pb2, rpc_pb2
 from etcd_server.machine.auth.permissions import Permissions, is_valid_range
 from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
@@ -93,13 +92,6 @@ class AuthStore:
         if revision < permissions.valid_from:
             raise errors.AuthRevisionOld
         return permissions
-
-    def writable_by(self, user: str, revision: int) -> IntervalSet:
-        """Keys that a user may certainly write, or nothing if only `authorized` can find it out."""
-        found = self._permissions.get(user)
-        if found is None or revision < found.valid_from:
-            return NO_KEYS
-        return ALL_KEYS if found.is_root else found.writable
 
     def password_hash(self, user: str) -> str:
         """The bcrypt hash of a user's password; empty for an unknown user and for one without a password."""

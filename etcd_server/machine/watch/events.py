@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from etcd_server.api.encoding import integer_field, message_field
-from etcd_server.machine.changes import Event, HistoryRow
+from etcd_server.machine.changes import DELETE, Event
 from etcd_server.storage.schema import main_revision
 
 # The form of a watcher's events: a set of these flags.
@@ -38,7 +38,7 @@ class History(Protocol):
 
     def events_since(
         self, first_main_revision: int, up_to_main_revision: int, limit_rows: int
-    ) -> Sequence[HistoryRow]:
+    ) -> Sequence[Event]:
         """The changes of `first_main_revision` to `up_to_main_revision`, both included, in order.
 
         Whole revisions only: about `limit_rows` changes, and always at least the first revision that has any.
@@ -71,11 +71,11 @@ class EventEncoder:
         with_previous = form & PREV_KV
         fields = []
         if with_previous:
-            self._superseded.update([(event[2], event[4]) for event in events])
+            self._superseded.update([(event.packed_revision, event.previous) for event in events])
         for event in events:
-            if form & (NO_DELETE if event[0] else NO_PUT):
+            if form & (NO_DELETE if event.kind == DELETE else NO_PUT):
                 continue
-            name = (event[2], with_previous)
+            name = (event.packed_revision, with_previous)
             field = made.get(name)
             if field is None:
                 field = made[name] = self._field(event, with_previous, events)
@@ -93,7 +93,11 @@ class EventEncoder:
                 previous = self._superseded[previous]
             if not previous:
                 # The txn has deleted the key, created it again, and deleted it again.
-                previous = next(one[4] for one in events if one[1] == key and main_revision(one[2]) == main)
+                previous = next(
+                    one.previous
+                    for one in events
+                    if one.key == key and main_revision(one.packed_revision) == main
+                )
             previous_kv = self._history.kv_at(previous)
             if previous_kv is not None:
                 message += message_field(3, previous_kv)

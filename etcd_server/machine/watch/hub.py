@@ -337,7 +337,7 @@ class WatchHub:
         """Send the events of the current revision to the SYNCED watchers."""
         matched: dict[Group, list[Event]] = {}
         for event in events:
-            for group in self._groups.index.match(event[1]):
+            for group in self._groups.index.match(event.key):
                 matched.setdefault(group, []).append(event)
         if not matched:
             return
@@ -382,7 +382,7 @@ class WatchHub:
         waiting = {p: list(w) for p, w in self._groups.lagging.items() if position <= p <= read_to}
         wanted: dict[Group, list[Event]] = {w.group: [] for watchers in waiting.values() for w in watchers}
         for event in events:
-            for group in self._groups.index.match(event[1]):
+            for group in self._groups.index.match(event.key):
                 if group in wanted:
                     wanted[group].append(event)
 
@@ -415,12 +415,12 @@ class WatchHub:
         size_bytes = 0
         last = self._groups.revision
         while first <= last and len(events) < limit_rows and size_bytes < BYTES_PER_RESPONSE:
-            rows = self._history.events_since(first, last, min(limit_rows - len(events), ROWS_PER_READ))
-            if not rows:
+            found = self._history.events_since(first, last, min(limit_rows - len(events), ROWS_PER_READ))
+            if not found:
                 return events, last
-            events.extend([(row[1], row[2], row[0], row[3], row[4]) for row in rows])
-            size_bytes += sum(len(row[3]) for row in rows)
-            first = main_revision(rows[-1][0]) + 1
+            events += found
+            size_bytes += sum(len(event.kv) for event in found)
+            first = main_revision(found[-1].packed_revision) + 1
         return events, first - 1
 
     def _responses(self, head: bytes, form: int, fields: list[bytes]) -> list[bytes]:

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_server.api import errors
-from etcd_server.api.columns import Puts
 from etcd_server.api.proto import command_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.raft.confchange import ChangeKind, ConfChange
@@ -36,7 +35,7 @@ RAFT_CHANGES = {
     command_pb2.ConfChange.PROMOTE: ChangeKind.ADD_VOTER,
 }
 
-Content = command_pb2.Batch | Puts | command_pb2.ConfChange | None
+Content = command_pb2.Batch | command_pb2.ConfChange | None
 """The data of an entry; None for those that raft adds itself."""
 
 
@@ -86,7 +85,7 @@ class Applier:
         if isinstance(content, command_pb2.ConfChange):
             outcome = machine.apply_conf_change(entry.index, entry.term, content)
             return () if outcome is None else (outcome,)
-        commands = content.commands if isinstance(content, command_pb2.Batch) else content or ()
+        commands = () if content is None else content.commands
         return machine.apply(entry.index, entry.term, commands)
 
     def _answer(self, proposal_id: int, outcomes: Sequence[Outcome]) -> None:

@@ -12,11 +12,9 @@ same error for a request with several.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from copy import copy
-from operator import attrgetter, itemgetter, length_hint
+from operator import attrgetter
 
 from etcd_server.api import errors
-from etcd_server.api.columns import serialize_common_txns
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.range_stream import Part
@@ -111,8 +109,6 @@ class KV(Service):
     def txn(self, calls: Calls) -> None:
         core = self._core
         refused = core.refuses_growth()
-        if refused is None and length_hint(calls) > 1 and self._propose_common_txns(calls):
-            return
         linearizable = self._reads.gathered
         for call_id, request, caller in calls:
             try:
@@ -129,15 +125,6 @@ class KV(Service):
                 core.refuse_growth(call_id, refused)
             else:
                 core.propose(TXN, request, call_id, caller)
-
-    def _propose_common_txns(self, calls: Calls) -> bool:
-        """Check and propose the txns together if all have a common form; otherwise take no call."""
-        core = self._core
-        requests: Iterable[rpc_pb2.TxnRequest] = map(itemgetter(1), copy(calls))
-        serialized = serialize_common_txns(requests, core.settings.max_txn_operations)
-        for data, (call_id, _, caller) in zip(serialized, calls, strict=False):
-            core.propose_serialized(TXN, data, call_id, caller)
-        return bool(serialized)
 
     def _answer_txn(self, call_id: int, request: rpc_pb2.TxnRequest) -> None:
         try:

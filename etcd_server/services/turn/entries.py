@@ -15,7 +15,6 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from etcd_server.api import errors, urls
-from etcd_server.api.columns import Puts, read_entry
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.txn import MAX_NESTED, check_txn
@@ -92,13 +91,13 @@ class Entries:
     """Parses the data of entries for one member."""
 
     def __init__(self) -> None:
-        self._read: dict[int, tuple[bytes, command_pb2.Batch | Puts]] = {}
+        self._read: dict[int, tuple[bytes, command_pb2.Batch]] = {}
         self._read_bytes = 0
 
-    def read(self, data: bytes, count: int | None = None) -> command_pb2.Batch | Puts:
-        """Parse the data of a NORMAL entry before it enters the log, and keep the result. count: as for
-        `read_entry`. Raises DecodeError."""
-        read = read_entry(data, count)
+    def read(self, data: bytes) -> command_pb2.Batch:
+        """Parse the data of a NORMAL entry before it enters the log, and keep the result. Raises
+        DecodeError."""
+        read = command_pb2.Batch.FromString(data)
         self._read_bytes += len(data)
         if self._read_bytes > MAX_KEPT_BYTES:
             self._read.clear()
@@ -107,18 +106,18 @@ class Entries:
         self._read[id(data)] = data, read
         return read
 
-    def take(self, data: bytes) -> command_pb2.Batch | Puts:
+    def take(self, data: bytes) -> command_pb2.Batch:
         """The parsed data of a NORMAL entry that is being applied."""
         found = self._read.pop(id(data), None)
         if found is None:
-            return read_entry(data)
+            return command_pb2.Batch.FromString(data)
         self._read_bytes -= len(data)
         return found[1]
 
-    def is_readable(self, data: bytes, count: int) -> bool:
-        """Whether `count` commands of this member can be parsed, and so may enter the log."""
+    def is_readable(self, data: bytes) -> bool:
+        """Whether commands of this member can be parsed, and so may enter the log."""
         try:
-            self.read(data, count)
+            self.read(data)
         except DecodeError:
             return False
         return True
@@ -133,8 +132,6 @@ class Entries:
         try:
             if kind is EntryKind.NORMAL:
                 read = self.read(data)
-                if isinstance(read, Puts):
-                    return None
                 commands = read.commands[:]  # Iterating over a list is faster.
                 kinds = {command.WhichOneof("kind") for command in commands}
                 if None in kinds:

@@ -150,7 +150,7 @@ class Proposals:
         proposal_id = self._next_id
         self._next_id += 1
         data = b"".join((b"\x08", varint(proposal_id), *parts))
-        if not self.entries.is_readable(data, len(waiters)):
+        if not self.entries.is_readable(data):
             parts = [b"".join(parts[at : at + _PARTS]) for at in range(0, len(parts), _PARTS)]
             fit = [is_readable(part) for part in parts]
             self._unreadable += [waiter for waiter, fits in zip(waiters, fit, strict=True) if not fits]

@@ -217,10 +217,7 @@ class MemberState:
 
     def propose(self, tag: bytes, request: Message, waiter: Waiter, caller: Caller) -> None:
         """Propose a request, unless it is too large or the device is full."""
-        self.propose_serialized(tag, request.SerializeToString(), waiter, caller)
-
-    def propose_serialized(self, tag: bytes, data: bytes, waiter: Waiter, caller: Caller) -> None:
-        """As `propose`, for a request that has been serialised."""
+        data = request.SerializeToString()
         if len(data) > self.settings.max_request_bytes:
             self.answer(waiter, errors.RequestTooLarge())
         elif self.refuses_everything:

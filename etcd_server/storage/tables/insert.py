@@ -17,7 +17,7 @@ class Insert:
     """The statements that insert into one table. one: for a single row."""
 
     def __init__(self, table: str, values: str, *, conflict: str = "FAIL") -> None:
-        """table: its name, and the names of the columns unless they are all. values: of a row, as "?, 0, ?".
+        """table: its name, and the names of the columns unless they are all. values: of a row, as "?, ?, ?".
         conflict: SQLite's algorithm.
 
         With the default, ABORT, SQLite would keep a journal to undo the earlier rows of a failed statement.
@@ -40,9 +40,3 @@ class Insert:
             rows = rows[len(rows) - len(rows) % GROUP_ROWS :]
         if rows:
             cursor.executemany(self.one, rows)
-
-    def run_columns(self, cursor: apsw.Cursor, *columns: Sequence[Any]) -> None:
-        """As `run`, but faster, for one list for each "?". They have the same length."""
-        cursor.executemany(self._group, zip(*[*map(iter, columns)] * GROUP_ROWS, strict=False))
-        if left := len(columns[0]) % GROUP_ROWS:
-            cursor.executemany(self.one, zip(*[column[-left:] for column in columns], strict=True))

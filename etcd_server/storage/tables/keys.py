@@ -10,14 +10,14 @@ Errors of SQLite pass through as `StatementError`; `StateDatabase.failed` transl
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from functools import cache
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 import apsw
 
-from etcd_server.api.encoding import repeated_field
 from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
 from etcd_server.storage.tables.insert import Insert
@@ -27,11 +27,34 @@ Execute = Callable[..., Any]
 """A cursor's `execute`. The types of its rows follow from the schema, which the type
 checker does not know."""
 
-CurrentRow = tuple[int, int, int, int]
-"""(packed revision, create_revision, version, lease) of a live key."""
+
+class CurrentRow(NamedTuple):
+    """The row of a live key."""
+
+    packed_revision: int
+    create_revision: int
+    version: int
+    lease: int
+
 
 RevisionRow = tuple[int, int, int | None, bytes]
 """(packed revision, previous packed revision, value size or None for a tombstone, serialised key-value)."""
+
+
+@dataclass(slots=True)
+class Rows:
+    """The bindings of the statements that change keys, in the order of the changes.
+
+    created: as for `insert_current`. updated: (packed revision, version, lease, key). deleted: (key,).
+    superseded: as for `insert_history`.
+    """
+
+    revisions: list[RevisionRow] = field(default_factory=list)
+    created: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
+    updated: list[tuple[int, int, int, bytes]] = field(default_factory=list)
+    deleted: list[tuple[bytes]] = field(default_factory=list)
+    superseded: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
+
 
 _LARGEST_MAIN_REVISION = (1 << 39) - 2
 
@@ -43,13 +66,10 @@ _CURRENT_OF_GROUP = {
     f" FROM (VALUES {', '.join(['(?)'] * keys)}) CROSS JOIN current ON key = column1"
     for keys in range(1, _GROUP_KEYS + 1)
 }
-_ANY_CURRENT = "SELECT EXISTS (SELECT 1 FROM current WHERE key BETWEEN ? AND ?)"
 _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM current WHERE key = ?)"
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
 _INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", "?, ?, ?, ?")
 _INSERT_CURRENT = Insert("current", "?, ?, ?, ?, ?")
-_INSERT_FIRST_REVISION = Insert("revisions (revision, previous, value_size, kv)", "?, 0, ?, ?")
-_INSERT_FIRST_CURRENT = Insert("current", "?, ?, ?, 1, 0")
 _UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
 _DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
 _INSERT_HISTORY = Insert("history", "?, ?, ?, ?, ?")
@@ -78,7 +98,7 @@ class Selection:
     order: equal rows are in the order of keys.
     limit: maximum number of rows; 0: no limit.
     keys_only: omit the values.
-    limit_before_sort: select the first `limit` rows in the order of keys, then sort them.
+    limit_before_sort: select the first `limit` + 1 rows in the order of keys, then sort them.
     """
 
     at: int | None = None
@@ -93,22 +113,15 @@ class Selection:
     limit_before_sort: bool = False
 
 
-_MOST_JOINED_BYTES = 16 << 20
-"""A larger result is joined from rows, because the extension needs its memory three times."""
-
-
-@dataclass(frozen=True, slots=True)
-class ChunkLimit:
-    """A chunk ends after `rows` keys, or after the key with which it exceeds `size_bytes`."""
-
-    rows: int
-    size_bytes: int
+_MOST_JOINED_BYTES = 256 << 20
+"""Of one statement, because SQLite's blobs end at 1 GB."""
+_ALL_ROWS = (1 << 63) - 1
 
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """The first part of an interval. fields: its key-values as elements of a repeated field. end: the first
-    key after it; None if it is the whole interval."""
+    """The first rows of a selection. fields: their key-values as elements of a repeated field. end: the key
+    of the next row; None if there is none."""
 
     count: int
     fields: bytes
@@ -123,13 +136,6 @@ _WITHOUT_VALUE = (
 )
 
 
-def _live(open_ended: bool) -> str:
-    """The tables and the condition for the live keys of an interval. CROSS JOIN makes `current` the outer
-    loop, so an aggregate gets the rows in the order of keys."""
-    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
-    return f"current c CROSS JOIN revisions r ON r.revision = c.revision WHERE {bounds}"
-
-
 @cache
 def _select(
     open_ended: bool,
@@ -140,7 +146,7 @@ def _select(
     keys_only: bool,
     limit_before_sort: bool,
 ) -> str:
-    """The statement for a selection: rows of (sort key, key, kv), with LIMIT :limit.
+    """The statement for a selection: rows of (sort key, key, kv), with LIMIT :limit OFFSET :skipped.
 
     A read in the past combines rows of `current` and `history`. Both parts are in the order of keys, so that
     SQLite can merge them and stop at the limit.
@@ -160,10 +166,20 @@ def _select(
         halves += " UNION ALL " + half("history", ("c.revision <= :at", "c.superseded > :at"))
     direction = "DESC" if descending else "ASC"
     if order is Column.KEY:
-        return f"{halves} ORDER BY key {direction} LIMIT :limit"
+        return f"{halves} ORDER BY key {direction} LIMIT :limit OFFSET :skipped"
     if limit_before_sort:
         halves = f"SELECT * FROM ({halves} ORDER BY key LIMIT :limit)"
-    return f"{halves} ORDER BY sort_key {direction}, key LIMIT :limit"
+    return f"{halves} ORDER BY sort_key {direction}, key LIMIT :limit OFFSET :skipped"
+
+
+@cache
+def _live(open_ended: bool) -> str:
+    """The statement that joins the live keys of an interval. CROSS JOIN makes `current` the outer loop."""
+    bounds = "c.key >= :low" if open_ended else "c.key >= :low AND c.key < :high"
+    return (
+        "SELECT key FROM current c CROSS JOIN revisions r ON r.revision = c.revision"
+        f" WHERE {bounds} AND NOT chunk_add(kv) ORDER BY key LIMIT 1"
+    )
 
 
 @cache
@@ -220,8 +236,8 @@ class KeyTables:
 
     def current(self, key: bytes) -> CurrentRow | None:
         """The live key's row."""
-        row: CurrentRow | None = self._find_current(_CURRENT, (key,)).get
-        return row
+        row = self._find_current(_CURRENT, (key,)).get
+        return None if row is None else CurrentRow(*row)
 
     def current_of(self, keys: Sequence[bytes]) -> dict[bytes, CurrentRow]:
         """The rows of those keys that are live. One statement finds a group of keys, because starting a
@@ -229,13 +245,9 @@ class KeyTables:
         find, found = self._find_current, {}
         for start in range(0, len(keys), _GROUP_KEYS):
             group = keys[start : start + _GROUP_KEYS]
-            for row in find(_CURRENT_OF_GROUP[len(group)], group):
-                found[row[0]] = row[1:]
+            for key, packed, create, version, lease in find(_CURRENT_OF_GROUP[len(group)], group):
+                found[key] = CurrentRow(packed, create, version, lease)
         return found
-
-    def is_any_live_between(self, first: bytes, last: bytes) -> bool:
-        """Whether a key with first <= key <= last is live."""
-        return bool(self._execute(_ANY_CURRENT, (first, last)).get)
 
     def latest(self, key: bytes) -> bytes | None:
         """The live key's serialised key-value."""
@@ -247,35 +259,39 @@ class KeyTables:
         kv: bytes | None = self._execute(_AT, (packed,)).get
         return kv
 
-    def range(self, low: bytes, high: bytes | None) -> list[bytes]:
-        """All live key-values of the interval in the order of keys, serialised."""
-        statement = f"SELECT kv FROM {_live(high is None)} ORDER BY c.key"
-        return self.limit.values(self._execute, statement, self._bindings(low, high, None))
+    def join(
+        self, number: int, low: bytes, high: bytes | None, selection: Selection, size_bytes: float = inf
+    ) -> Chunk:
+        """The selected key-values as elements of the repeated field `number`. Raises ReadTooLong.
 
-    def range_fields(self, number: int, low: bytes, high: bytes | None) -> tuple[int, bytes]:
-        """The number of key-values in the interval, and the key-values as elements of the repeated field
-        `number`. Raises ReadTooLong."""
-        most_bytes = int(min(_MOST_JOINED_BYTES, self.limit.left_bytes))
-        statement = f"SELECT count(*), repeated_field({number}, kv, :most_bytes) FROM {_live(high is None)}"
-        try:
-            count, fields = self._execute(statement, {"low": low, "high": high, "most_bytes": most_bytes}).get
-        except apsw.TooBigError:
-            self.limit.count_bytes(most_bytes)
-            if most_bytes < _MOST_JOINED_BYTES:
-                raise ReadTooLong from None
-            kvs = self.range(low, high)
-            return len(kvs), repeated_field(number, kvs)
-        self.limit.count_bytes(len(fields))
-        return count, fields
-
-    def select(self, low: bytes, high: bytes | None, selection: Selection) -> list[bytes]:
-        """The selected key-values, serialised, in the selection's order. Raises ReadTooLong."""
-        return [row[2] for row in self.limit.rows(self._execute, *self._selecting(low, high, selection), 2)]
+        size_bytes: they end with the one that exceeds it. The extension joins them (rows/src/chunk.rs): its
+        function in the condition takes each row, and the first row for which it has no room ends the scan.
+        """
+        left_bytes, most_rows = self.limit.left_bytes, selection.limit or _ALL_ROWS
+        most_bytes = min(size_bytes, left_bytes)
+        parts: list[bytes] = []
+        count = joined_bytes = 0
+        while True:
+            room_bytes = int(min(most_bytes - joined_bytes, _MOST_JOINED_BYTES))
+            self._execute("SELECT chunk_begin(?, ?, ?)", (number, most_rows - count, room_bytes)).fetchall()
+            end = self._execute(*self._joining(low, high, selection, count)).get
+            rows, fields = self._execute("SELECT chunk_rows(), chunk_take()").get
+            parts.append(fields)
+            count, joined_bytes = count + rows, joined_bytes + len(fields)
+            if end is None or count == most_rows or joined_bytes > most_bytes:
+                break
+        self.limit.count_bytes(joined_bytes)
+        if joined_bytes > left_bytes:
+            raise ReadTooLong
+        return Chunk(count, b"".join(parts), end)
 
     @staticmethod
-    def _selecting(low: bytes, high: bytes | None, selection: Selection) -> tuple[str, dict[str, Any]]:
-        """The statement for a selection, and its bindings."""
-        bindings: dict[str, Any] = {"low": low, "high": high, "limit": selection.limit or -1}
+    def _joining(
+        low: bytes, high: bytes | None, selection: Selection, skipped: int
+    ) -> tuple[str, dict[str, Any]]:
+        """The statement that joins a selection without its first `skipped` rows, and its bindings."""
+        limit = selection.limit + 1 if selection.limit else -1  # The row after the last one is the `end`.
+        bindings: dict[str, Any] = {"low": low, "high": high, "limit": limit, "skipped": skipped}
         if selection.at is not None:
             bindings["at"] = last_of(selection.at)
         filters = []
@@ -284,7 +300,10 @@ class KeyTables:
             if main:
                 filters.append(condition)
                 bindings[name] = bound(main)
-        statement = _select(
+        is_in_order = selection.order is Column.KEY and not selection.descending
+        if is_in_order and selection.at is None and not (filters or selection.keys_only or skipped):
+            return _live(high is None), bindings  # A subquery would copy each key-value once more.
+        selected = _select(
             high is None,
             selection.at is not None,
             tuple(filters),
@@ -293,31 +312,7 @@ class KeyTables:
             selection.keys_only,
             selection.limit_before_sort,
         )
-        return statement, bindings
-
-    def chunk_fields(
-        self, number: int, low: bytes, high: bytes | None, at: int | None, keys_only: bool, limit: ChunkLimit
-    ) -> Chunk:
-        """The first chunk of an interval, as elements of the repeated field `number`.
-
-        at: main revision; None: the current one. keys_only: omit the values. Raises ReadTooLong.
-        """
-        if at is None and not keys_only:
-            # A subquery would copy each key-value once more.
-            rows = f"{_live(high is None)} AND NOT chunk_add(kv) ORDER BY key"
-            bindings = self._bindings(low, high, None)
-        else:
-            selected, bindings = self._selecting(low, high, Selection(at=at, keys_only=keys_only))
-            rows = f"({selected}) WHERE NOT chunk_add(kv)"
-        left_bytes = self.limit.left_bytes
-        size_bytes = int(min(limit.size_bytes, _MOST_JOINED_BYTES, left_bytes))
-        self._execute("SELECT chunk_begin(?, ?, ?)", (number, limit.rows, size_bytes)).fetchall()
-        end = self._execute(f"SELECT key FROM {rows} LIMIT 1", bindings).get
-        count, fields = self._execute("SELECT chunk_rows(), chunk_take()").get
-        self.limit.count_bytes(len(fields))
-        if len(fields) > left_bytes:
-            raise ReadTooLong
-        return Chunk(count, fields, end)
+        return f"SELECT key FROM ({selected}) WHERE NOT chunk_add(kv) LIMIT 1", bindings
 
     @staticmethod
     def _bindings(low: bytes, high: bytes | None, at: int | None) -> dict[str, Any]:
@@ -328,14 +323,14 @@ class KeyTables:
         number: int = self._execute(_count(high is None, at is not None), self._bindings(low, high, at)).get
         return number
 
-    def current_rows(self, low: bytes, high: bytes | None) -> list[tuple[bytes, int, int, int, int]]:
-        """(key, packed revision, create_revision, version, lease) of the live keys, in their order."""
+    def current_rows(self, low: bytes, high: bytes | None) -> list[tuple[bytes, CurrentRow]]:
+        """The live keys with their rows, in their order."""
         bound = "key >= ?" if high is None else "key >= ? AND key < ?"
-        rows: list[tuple[bytes, int, int, int, int]] = self._execute(
+        rows = self._execute(
             f"SELECT key, revision, create_revision, version, lease FROM current WHERE {bound} ORDER BY key",
             (low,) if high is None else (low, high),
-        ).fetchall()
-        return rows
+        )
+        return [(key, CurrentRow(*row)) for key, *row in rows]
 
     def compare(
         self, low: bytes, high: bytes | None, column: Column, sign: str, wanted: int | bytes
@@ -406,58 +401,24 @@ class KeyTables:
 
     # --- writing ----------------------------------------------------------------------------------
 
+    def write(self, rows: Rows) -> None:
+        """Write changes. A key may be created, then updated, then deleted, but not in another order."""
+        self.insert_revisions(rows.revisions)
+        if rows.created:
+            self.insert_current(rows.created)
+        if rows.updated:
+            self._executemany(_UPDATE_CURRENT, rows.updated)
+        if rows.deleted:
+            self._executemany(_DELETE_CURRENT, rows.deleted)
+        if rows.superseded:
+            self.insert_history(rows.superseded)
+
     def insert_revisions(self, rows: Sequence[RevisionRow]) -> None:
         _INSERT_REVISION.run(self._writer, rows)
 
     def insert_current(self, rows: Sequence[tuple[bytes, int, int, int, int]]) -> None:
         """New live keys: (key, packed revision, create_revision, version, lease)."""
         _INSERT_CURRENT.run(self._writer, rows)
-
-    def update_current(self, rows: Iterable[tuple[int, int, int, bytes]]) -> None:
-        """Overwritten keys: (packed revision, version, lease, key)."""
-        self._executemany(_UPDATE_CURRENT, rows)
-
-    def put_all(
-        self,
-        revisions: Sequence[RevisionRow],
-        inserted: Sequence[tuple[bytes, int, int, int, int]],
-        updated: Sequence[tuple[int, int, int, bytes]],
-        superseded: Sequence[tuple[bytes, int, int, int, int]],
-    ) -> None:
-        """Write many puts. New keys are inserted first, because a later put may update one of them."""
-        self.insert_revisions(revisions)
-        if inserted:
-            self.insert_current(inserted)
-        if updated:
-            self.update_current(updated)
-            self.insert_history(superseded)
-
-    def put_new(
-        self,
-        keys: Sequence[bytes],
-        packed: Sequence[int],
-        create_revisions: Sequence[int],
-        value_sizes: Sequence[int],
-        kvs: Sequence[bytes],
-    ) -> None:
-        """Write puts of different keys that are not live, without leases. Each list has one element for
-        each."""
-        _INSERT_FIRST_REVISION.run_columns(self._writer, packed, value_sizes, kvs)
-        _INSERT_FIRST_CURRENT.run_columns(self._writer, keys, packed, create_revisions)
-
-    def put(self, row: RevisionRow, key: bytes, create_revision: int, version: int, lease: int) -> None:
-        """Write one put to `revisions`, `current` and `history`."""
-        execute = self._execute
-        packed, previous, _, _ = row
-        execute(_INSERT_REVISION.one, row)
-        if previous:
-            execute(_INSERT_HISTORY.one, (key, previous, packed, create_revision, version - 1))
-            execute(_UPDATE_CURRENT, (packed, version, lease, key))
-        else:
-            execute(_INSERT_CURRENT.one, (key, packed, create_revision, version, lease))
-
-    def delete_current(self, keys: Iterable[tuple[bytes]]) -> None:
-        self._executemany(_DELETE_CURRENT, keys)
 
     def insert_history(self, rows: Sequence[tuple[bytes, int, int, int, int]]) -> None:
         """Superseded rows of `current`: (key, packed revision, superseded by, create_revision, version)."""

@@ -54,10 +54,6 @@ class ReadLimit:
         if self._most != inf:
             self.done += size_bytes // _BYTES
 
-    def values(self, execute: Any, statement: str, bindings: Bindings) -> list[bytes]:
-        """All rows of a statement with a single column. Raises ReadTooLong, Interrupted."""
-        return [value for (value,) in self.rows(execute, statement, bindings, 0)]
-
     def rows(self, execute: Any, statement: str, bindings: Bindings, column: int) -> list[Any]:
         """All rows of a statement. column: where its values are, which can be large or None. Raises
         ReadTooLong, Interrupted."""

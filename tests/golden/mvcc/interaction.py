@@ -27,8 +27,9 @@ from typing import Any
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.keys import FROM_KEY, prefix_end
 from etcd_server.api.proto import command_pb2, kv_pb2, rpc_pb2
-from etcd_server.machine.mvcc import DELETE, key_of
+from etcd_server.machine.changes import DELETE
 from etcd_server.machine.txn import check_txn
+from etcd_server.machine.writer import key_of
 from tests.golden.datadriven import Command
 from tests.unit.machine.machines import Lab
 from tests.unit.machine.operations import delete, put, read, txn, when
@@ -173,7 +174,7 @@ class Interaction:
         rows = self.lab.machine.events_since(
             command.number("from"), command.number("to"), command.number("rows", 100)
         )
-        return _lines(*(_event(is_deletion, at, kv, before) for at, is_deletion, _, kv, before in rows))
+        return _lines(*(_event(kind == DELETE, at, kv, before) for kind, _, at, kv, before in rows))
 
     def _tables(self, command: Command) -> str:
         lab = self.lab

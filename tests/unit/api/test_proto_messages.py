@@ -335,23 +335,6 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         " 12 etcdserverpb.AuthRoleRevokePermissionRequest role_revoke_permission (kind)",
         "etcdpy.Login: 1 string user, 2 string letters, 3 uint64 auth_revision",
         "etcdpy.Batch: 1 uint64 proposal_id, 2 repeated etcdpy.Command commands",
-        "etcdpy.PutColumns: 1 uint64 proposal_id, 2 etcdpy.PutColumns.Commands commands",
-        "etcdpy.PutColumns.Put: 1 repeated bytes key, 2 repeated bytes value, 3 int64 lease,"
-        " 4 bool prev_kv, 5 bool ignore_value, 6 bool ignore_lease",
-        "etcdpy.PutColumns.Commands: 1 etcdpy.PutColumns.Put put, 2 bytes delete_range (other),"
-        " 3 etcdpy.TxnColumns txn, 4 bytes compaction (other), 5 bytes lease_grant (other),"
-        " 6 bytes lease_revoke (other), 7 bytes alarm (other), 8 bytes member_attributes (other),"
-        " 9 bytes cluster_version (other), 10 bytes auth (other), 11 bytes v2 (other),"
-        " 13 repeated string user, 14 repeated uint64 auth_revision",
-        "etcdpy.TxnColumns: 1 etcdpy.TxnColumns.Compare compare, 2 etcdpy.TxnColumns.Operations success,"
-        " 3 etcdpy.TxnColumns.Operations failure",
-        "etcdpy.TxnColumns.Compare: 3 repeated bytes key",
-        "etcdpy.TxnColumns.Range: 1 repeated bytes key, 5 int32 sort_order, 6 int32 sort_target",
-        "etcdpy.TxnColumns.DeleteRange: 1 repeated bytes key",
-        "etcdpy.TxnColumns.Operations: 1 etcdpy.TxnColumns.Range request_range (other),"
-        " 2 etcdpy.PutColumns.Put request_put, 3 etcdpy.TxnColumns.DeleteRange request_delete_range (other),"
-        " 4 bytes request_txn (other)",
-        "etcdpy.CommandCount: 2 repeated bytes commands",
         "etcdpy.MemberAttributes: 1 uint64 member_id, 2 string name, 3 repeated string client_urls",
         "etcdpy.ClusterVersion: 1 string version, 2 string downgrade_target (_downgrade_target)",
         "etcdpy.ConfChange: 1 uint64 proposal_id, 2 etcdpy.ConfChange.Kind kind,"

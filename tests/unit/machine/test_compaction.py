@@ -47,7 +47,7 @@ def test_a_tombstone_at_the_compacted_revision_stays_for_watches_from_there(exam
     example.compact(4)
     example.finish_compaction()
     rows = example.machine.events_since(4, 5, 10)
-    assert [(row[0], row[1]) for row in rows] == [(pack(4), True), (pack(5), False)]
+    assert [(row.packed_revision, row.kind) for row in rows] == [(pack(4), True), (pack(5), False)]
 
 
 def test_a_later_compaction_removes_a_tombstone_that_was_kept(example: Lab) -> None:

@@ -236,7 +236,7 @@ def test_events_since_returns_complete_revisions(lab: Lab) -> None:
     lab.put(b"a", b"2")
     read = lab.machine.events_since
     rows = read(2, 5, 100)
-    assert [(row[0], row[1], row[2], row[4]) for row in rows] == [
+    assert [(row.packed_revision, row.kind, row.key, row.previous) for row in rows] == [
         (pack(2), False, b"a", 0),
         (pack(3), False, b"b", 0),
         (pack(4, 0), True, b"a", pack(2)),
@@ -248,11 +248,7 @@ def test_events_since_returns_complete_revisions(lab: Lab) -> None:
     assert read(4, 5, 1) == rows[2:4]
     assert read(3, 4, 100) == rows[1:4]
     assert read(6, 9, 100) == []
-    assert [row[3] for row in rows] == [events[0][3] for events in _events(lab)]
-
-
-def _events(lab: Lab) -> list[list[tuple[int, bytes, int, bytes, int]]]:
-    return [[event] for _, events in lab.machine.take_changes() for event in events]
+    assert rows == [event for _, events in lab.machine.take_changes() for event in events]
 
 
 def test_kv_at(lab: Lab) -> None:

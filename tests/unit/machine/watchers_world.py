@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcd_server.api.encoding import message_field, varint
 from etcd_server.api.proto import kv_pb2, rpc_pb2
-from etcd_server.machine.changes import Change, Event, HistoryRow
+from etcd_server.machine.changes import Change, Event
 from etcd_server.machine.watch.hub import WatchHub
 
 PUT = kv_pb2.Event.PUT
@@ -22,7 +22,7 @@ class MemoryHistory:
     def __init__(self) -> None:
         self.revision = 1
         self.compacted_revision = -1
-        self.rows: list[HistoryRow] = []
+        self.rows: list[Event] = []
         self.live: dict[bytes, tuple[int, kv_pb2.KeyValue]] = {}
         self.rows_read = 0
 
@@ -44,31 +44,34 @@ class MemoryHistory:
                     version=old.version + 1,
                 )
                 self.live[key] = (packed, kv)
-            event = (DELETE if value is None else PUT, key, packed, kv.SerializeToString(), previous)
+            event = Event(DELETE if value is None else PUT, key, packed, kv.SerializeToString(), previous)
             events.append(event)
-            self.rows.append((packed, value is None, key, event[3], previous))
+            self.rows.append(event)
         return self.revision, events
 
     def compact(self, revision: int) -> None:
         """Remove what is not visible at `revision` or later, except deletions at `revision` itself."""
         self.compacted_revision = revision
-        superseded = {row[4] for row in self.rows if row[0] >> 24 <= revision}
+        superseded = {row.previous for row in self.rows if row.packed_revision >> 24 <= revision}
         self.rows = [
-            row for row in self.rows if row[0] not in superseded and not (row[1] and row[0] >> 24 < revision)
+            row
+            for row in self.rows
+            if row.packed_revision not in superseded
+            and not (row.kind == DELETE and row.packed_revision >> 24 < revision)
         ]
 
-    def events_since(self, first: int, up_to: int, limit_rows: int) -> list[HistoryRow]:
-        found = [row for row in self.rows if first <= row[0] >> 24 <= up_to]
+    def events_since(self, first: int, up_to: int, limit_rows: int) -> list[Event]:
+        found = [row for row in self.rows if first <= row.packed_revision >> 24 <= up_to]
         if len(found) > limit_rows:
-            last = found[limit_rows - 1][0] >> 24
-            if found[limit_rows][0] >> 24 == last and found[0][0] >> 24 != last:
+            last = found[limit_rows - 1].packed_revision >> 24
+            if found[limit_rows].packed_revision >> 24 == last and found[0].packed_revision >> 24 != last:
                 last -= 1
-            found = [row for row in found if row[0] >> 24 <= last]
+            found = [row for row in found if row.packed_revision >> 24 <= last]
         self.rows_read += len(found)
         return found
 
     def kv_at(self, packed_revision: int) -> bytes | None:
-        return next((row[3] for row in self.rows if row[0] == packed_revision), None)
+        return next((row.kv for row in self.rows if row.packed_revision == packed_revision), None)
 
 
 class World:

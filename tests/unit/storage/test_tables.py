@@ -40,16 +40,17 @@ def plans(database: StateDatabase, selections: list[tuple[bytes | None, Selectio
     seen: list[str] = []
 
     def trace(cursor: apsw.Cursor, statement: str, bindings: object) -> bool:
-        seen.append(statement)
+        if "FROM" in statement:
+            seen.append(statement)
         return True
 
     tables = KeyTables(database.connection)
     database.connection.exec_trace = trace
     for high, selection in selections:
-        tables.select(b"a", high, selection)
+        tables.join(2, b"a", high, selection)
         tables.count(b"a", high, selection.at)
     database.connection.exec_trace = None
-    names = ("low", "high", "at", "limit", "min_mod", "max_mod", "min_create", "max_create")
+    names = ("low", "high", "at", "limit", "skipped", "min_mod", "max_mod", "min_create", "max_create")
     bindings = dict.fromkeys(names)
     return [
         [row[3] for row in database.connection.execute(f"EXPLAIN QUERY PLAN {statement}", bindings)]
@@ -117,7 +118,8 @@ def test_the_rows_of_many_keys_are_those_of_each(database: StateDatabase, count:
 def test_the_two_most_frequent_statements_for_one_key(database: StateDatabase) -> None:
     tables = KeyTables(database.connection)
     for number, (key, value) in enumerate([(b"a", b"1"), (b"b", b""), (b"c", b"3")], 2):
-        tables.put((pack(number), 0, len(value), b"head" + value), key, number, 1, 0)
+        tables.insert_revisions([(pack(number), 0, len(value), b"head" + value)])
+        tables.insert_current([(key, pack(number), number, 1, 0)])
     assert tables.current(b"b") == (pack(3), 3, 1, 0)
     assert tables.latest(b"c") == tables.at(pack(4)) == b"head3"
     assert tables.latest(b"d") is None
@@ -149,7 +151,8 @@ def test_compare(
 ) -> None:
     tables = KeyTables(database.connection)
     for number, (key, value) in enumerate([(b"a", b"1"), (b"b", b"2"), (b"c", b"3")], 2):
-        tables.put((pack(number), 0, len(value), b"head" + value), key, number, 1, 0)
+        tables.insert_revisions([(pack(number), 0, len(value), b"head" + value)])
+        tables.insert_current([(key, pack(number), number, 1, 0)])
     assert tables.compare(low, high, column, sign, wanted) == expected
 
 
