@@ -179,8 +179,8 @@ class Loop:
         for news in posted:
             self._take(news, batch)
         self._front.resume(batch, now)
-        if http:
-            self._front.take_all(http, batch, now)
+        for event in http:
+            self._front.take(event, batch, now)
         passed = int((now - self._last_tick_s) / self._tick_s)
         if passed:
             batch.ticks = min(passed, MAX_TICKS_PER_TURN)
@@ -248,7 +248,6 @@ class Loop:
             log.warning("there is room again; writes are taken")
 
     def _perform(self, effects: Effects, *, alone: bool = False) -> None:
-        self._front.follow()
         self._audit.responses(effects)
         self._transport.send_to_members(effects)
         for message, reason in effects.protocol_violations:

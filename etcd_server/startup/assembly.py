@@ -23,7 +23,6 @@ from etcd_server.config.settings import Config
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.node import Node
 from etcd_server.raft.state import Config as RaftConfig
-from etcd_server.runtime.audit.trail import Level
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
@@ -67,7 +66,6 @@ from etcd_server.transport.http.v2.auth import AuthV2
 from etcd_server.transport.http.v2.discovery import DiscoveryPages
 from etcd_server.transport.http.v2.guard import GuardV2
 from etcd_server.transport.http.v2.keys import KeysV2
-from etcd_server.transport.http.v2.plain import PlainRequests
 from etcd_server.transport.metrics.collect import Collector
 from etcd_server.transport.metrics.measurements import Measurements
 from etcd_server.transport.peer.links import Handshake, Links
@@ -447,8 +445,6 @@ def build_front(
         frozenset(config.cors), frozenset(config.host_whitelist), client_urls if has_console else tuple
     )
     listener = CLIENT_HTTP if config.listen_client_http_urls else CLIENT
-    is_audited = config.audit_log and Level(config.audit_level) is not Level.NONE
-    has_plain = config.enable_v2 and not is_audited
     return HttpFront(
         transport,
         SERVED,
@@ -462,7 +458,6 @@ def build_front(
         auth=AuthV2(engine, guard).take if config.enable_v2 else None,
         tokens=DiscoveryPages(engine, guard, keys).take if config.enable_v2 else None,
         guard=guard,
-        plain=PlainRequests(engine, transport, keys, guard, access, listener) if has_plain else None,
         console=Console(access, readers.run, pages.has_certified_user, audit_tail) if has_console else None,
     )
 

@@ -60,7 +60,6 @@ class Connection:
     listener: name of the listener; is_tls: whether it uses TLS. caller: of gRPC calls without metadata.
     latest, latest_metadata: the result of the latest `caller_with`, and the metadata for which it was made.
     requests: counts the gRPC calls, with those of other clients of the same version.
-    plain_headers: the latest headers that `http/v2/plain.py` has accepted; sends_form: they announce a form.
     """
 
     __slots__ = (
@@ -70,9 +69,7 @@ class Connection:
         "latest",
         "latest_metadata",
         "listener",
-        "plain_headers",
         "requests",
-        "sends_form",
     )
 
     def __init__(
@@ -88,8 +85,6 @@ class Connection:
         self.caller = Caller(CallerKind.CLIENT, certificate_name, remote)
         self.latest_metadata: Mapping[str, str] | None = None
         self.latest = self.caller
-        self.plain_headers: object = None
-        self.sends_form = False
         self._versions = versions or ClientVersions()
         self.requests = self._versions.count_of(None)
 

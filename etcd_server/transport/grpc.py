@@ -15,7 +15,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice, repeat
+from itertools import islice
 from math import inf
 from typing import Any, Protocol
 
@@ -37,7 +37,7 @@ from etcd_server.services.turn.events import (
 )
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire, WireError
-from etcd_server.transport.answers import Headers, error_text
+from etcd_server.transport.answers import error_text
 from etcd_server.transport.connections import METADATA_KEYS, ClientVersions, Connection
 from etcd_server.transport.guard import Guard, SparingLog
 from etcd_server.transport.metrics.calls import COUNTED_BY_SERVICES, Arrival, CallCounts
@@ -142,9 +142,6 @@ class Transport:
             size_advice=f"send less, or raise {limit_flag}",
             **limits,
         )
-        self.keep_answers, self.revise_answers = self._wire.keep_answers, self._wire.revise_answers
-        self.take_repeated = self._wire.take_repeated
-        """These three are about the answers that the wire repeats itself."""
         self.guard = Guard()
         """Handles exceptions that fail one event or reply."""
         self._refusals = RefusalLog()
@@ -670,12 +667,6 @@ class Transport:
     def respond(self, exchange_id: int, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
         """Answer a plain HTTP exchange with the next `perform`."""
         self._replies.append((_wire.RESPOND, exchange_id, status, headers, body))
-
-    def respond_all(
-        self, ids: Iterable[int], statuses: Iterable[int], headers: Iterable[Headers], bodies: Iterable[bytes]
-    ) -> None:
-        """As `respond`, for each of some exchanges."""
-        self._replies += zip(repeat(_wire.RESPOND), ids, statuses, headers, bodies, strict=False)
 
     def begin(self, exchange_id: int, status: int, headers: list[tuple[str, str]]) -> None:
         """Begin a streamed answer to an HTTP request."""

@@ -9,9 +9,8 @@ Sources: etcd 3.4 etcdserver/api/v2store/{event,node_extern,node,watcher,watcher
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from functools import lru_cache
-from itertools import repeat
 from json.encoder import encode_basestring
 from typing import Final
 
@@ -30,7 +29,6 @@ _DAYS_UNTIL_1970 = 719_468
 # What Go escapes in another way than Python.
 _SPECIAL = re.compile("([<>&\b\f\u2028\u2029])")
 _ESCAPES = {character: f"\\u{ord(character):04x}" for character in "<>&\b\f\u2028\u2029"}
-_NEVER_ESCAPED = bytes(range(0x20, 0x7F)).translate(None, b'"\\<>&')
 
 
 def quoted(text: str) -> str:
@@ -43,13 +41,6 @@ def quoted(text: str) -> str:
         return encode_basestring(text)
     parts = [_ESCAPES.get(part) or encode_basestring(part)[1:-1] for part in _SPECIAL.split(text)]
     return f'"{"".join(parts)}"'
-
-
-def _escaped(texts: Sequence[str]) -> Sequence[str]:
-    """As `quoted` for each text, but without the quotation marks."""
-    if "".join(texts).encode().translate(None, _NEVER_ESCAPED):
-        return [quoted(text)[1:-1] for text in texts]
-    return texts
 
 
 @lru_cache(maxsize=1000)
@@ -112,7 +103,7 @@ def tree(rows: Iterable[TreeRow], top: str, now_ns: int) -> list[str]:
         path = f"{parent}/{name}"
         nodes = found.pop(path, ())
         if name[0] != "_":
-            row = (value, created, modified, expires_ns)
+            row = NodeRow(value, created, modified, expires_ns)
             found.setdefault(parent, []).append(node(path, row, now_ns, reversed(nodes)))
     return found.get(top, [])[::-1]
 
@@ -122,19 +113,6 @@ def event(action: str, changed: str, previous: str = "") -> bytes:
     changed = changed and f',"node":{changed}'
     previous = previous and f',"prevNode":{previous}'
     return f'{{"action":"{action}"{changed}{previous}}}\n'.encode()
-
-
-def sets(
-    paths: Sequence[str], values: Sequence[str], indexes: range, formers: Mapping[str, NodeRow], now_ns: int
-) -> list[bytes]:
-    """As `event`, for files without a TTL that were set. formers: by path, the files that they replace."""
-    previous = {path: f',"prevNode":{node(path, row, now_ns)}' for path, row in formers.items()}
-    columns = _escaped(paths), _escaped(values), map(str, indexes), map(previous.get, paths, repeat(""))
-    return [
-        f'{{"action":"set","node":{{"key":"{key}","value":"{value}",'
-        f'"modifiedIndex":{index},"createdIndex":{index}}}{former}}}\n'.encode()
-        for key, value, index, former in zip(*columns, strict=True)
-    ]
 
 
 def concerns(event: EventRow, path: str, *, is_recursive: bool) -> bool:

@@ -13,13 +13,11 @@ Sources: etcd 3.4 etcdserver/api/v2store/store.go, etcdserver/api/v2error/error.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
-from itertools import accumulate, islice, repeat
-from operator import attrgetter
 from typing import Final
 
-from etcd_server.api.encoding import SHORT_VARINTS, bytes_field, integer_field
+from etcd_server.api.encoding import bytes_field, integer_field, varint
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2 import errors, events
 from etcd_server.machine.v2.errors import V2Refusal
@@ -31,10 +29,7 @@ FIRST_INDEX: Final = 3
 # etcd ignores the expiry of a new node before 2000 (minExpireTime in store.go).
 _EARLIEST_EXPIRY_NS = 946_684_800 * events.SECOND_NS
 
-_body = attrgetter("body")
 _OK = integer_field(2, 200)
-_event_row = partial(tuple.__new__, EventRow)
-"""Takes a tuple of the fields, and a third of the time of `EventRow`."""
 
 GROWING: Final = frozenset((V2Request.PUT, V2Request.POST, V2Request.PUT_ALL))
 """The methods that can make the store larger."""
@@ -42,8 +37,6 @@ GROWING: Final = frozenset((V2Request.PUT, V2Request.POST, V2Request.PUT_ALL))
 Outcome = tuple[int, bytes]
 Answer = tuple[int, bytes]
 """HTTP status and body."""
-FileAnswer = tuple[bytes, bool]
-"""The body, and whether it stays the same until the file changes: otherwise it has the remaining time."""
 
 
 class V2Store:
@@ -58,26 +51,14 @@ class V2Store:
         self.counts = Counter[str]() if counts is None else counts
         self.index, self.nodes = tables.newest_event() or (FIRST_INDEX, 0)
         self.latest: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
-        self._new: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
-        """The events of the running `apply_all`."""
         self._unwritten: deque[EventRow] = deque(maxlen=KEPT_EVENTS)
         """The kept events that are not in the table yet. Under load, most are replaced before a commit."""
         self._known_directory = ""
         """One that exists: usually the next node is created in the directory of the last one."""
-        self._changed: deque[str | None] = deque(maxlen=KEPT_EVENTS)
-        """The paths of the latest events; None for a directory that was removed."""
 
     def apply(self, request: V2Request) -> Outcome:
         """Change the tree; the method must not be GET."""
-        return self.apply_all((request,))[0]
-
-    def apply_all(self, requests: Iterable[V2Request]) -> list[Outcome]:
-        """As `apply` for each request."""
-        outcomes = [CHANGES[request.method](self, request) for request in requests]
-        if self._new:
-            self._keep(self._new)
-            self._new.clear()
-        return outcomes
+        return CHANGES[request.method](self, request)
 
     def write_events(self) -> None:
         """Complete the table of events; this must precede each commit."""
@@ -92,20 +73,10 @@ class V2Store:
     def read_file(self, request: V2Request) -> Outcome | None:
         """The same for a file; None for all others. It takes little time."""
         row = self._tables.node(request.path) if request.path else None
-        if row is None or row[0] is None:
+        if row is None or row.value is None:
             return None
         self.counts["get"] += 1
         return self.index, _OK + bytes_field(3, _got(request.path, row, request.time_ns))
-
-    def read_files(self, paths: Sequence[str], now_ns: int) -> list[FileAnswer | None]:
-        """The answer for each path that is one of a small file; None for the others."""
-        found = {
-            path: (_got(path, row, now_ns), not row[3])
-            for path, row in self._tables.small_files(list(set(paths))).items()
-        }
-        answers = list(map(found.get, paths))
-        self.counts["get"] += len(answers) - answers.count(None)
-        return answers
 
     def _outcome(self, request: V2Request, method: Callable[[V2Store, V2Request], Answer]) -> Outcome:
         status, body = self._answer(request, method)
@@ -133,7 +104,7 @@ class V2Store:
     def next_expiry_ns(self) -> int:
         """When the next node expires; 0: no node has a time of expiry."""
         expiry = self._tables.next_expiry()
-        return 0 if expiry is None else expiry[0]
+        return 0 if expiry is None else expiry.expires_ns
 
     # --- watches ------------------------------------------------------------------------------------------
 
@@ -164,21 +135,18 @@ class V2Store:
         """The index of the oldest event that is kept."""
         return self.index - len(self._sizes) + 1
 
-    def _keep(self, new: Iterable[EventRow]) -> None:
-        """Add the newest events, and remove the oldest ones beyond the limits."""
-        sizes = list(map(len, map(_body, new)))
+    def _keep(self, event: EventRow) -> None:
+        """Add the newest event, and remove the oldest ones beyond the limits."""
         # Beyond KEPT_EVENTS, a new event replaces the oldest one.
-        replaced = islice(self._sizes, max(0, len(self._sizes) + len(sizes) - KEPT_EVENTS))
-        self._kept_bytes += sum(sizes) - sum(replaced)
-        self._sizes += sizes
-        self._unwritten += new
+        self._kept_bytes += len(event.body) - (self._sizes[0] if len(self._sizes) == KEPT_EVENTS else 0)
+        self._sizes.append(len(event.body))
+        self._unwritten.append(event)
         while self._kept_bytes > KEPT_BYTES and len(self._sizes) > 1:
             self._tables.delete_event(self._oldest)
             self._kept_bytes -= self._sizes.popleft()
         while len(self._unwritten) > len(self._sizes):
             self._unwritten.popleft()
-        self.latest += new
-        self._changed += [None if event.kind == events.REMOVED_DIRECTORY else event.path for event in new]
+        self.latest.append(event)
 
     def events_since(self, index: int, limit: int = KEPT_EVENTS) -> list[EventRow]:
         """The events from this index on, at most `limit`. Raises V2Refusal as `check_kept`."""
@@ -190,12 +158,6 @@ class V2Store:
 
     # --- reading ------------------------------------------------------------------------------------------
 
-    def changed_since(self, index: int) -> list[str] | None:
-        """The paths of the files that may have changed after the event `index`; None: any file."""
-        latest = list(islice(reversed(self._changed), self.index - index))
-        paths = [path for path in latest if path is not None]
-        return paths if len(paths) == self.index - index else None
-
     def names(self, directory: str) -> list[str]:
         """The names of the nodes in a directory, with the hidden ones."""
         return self._tables.names(directory)
@@ -203,13 +165,13 @@ class V2Store:
     def expiry_ns(self, path: str) -> int:
         """When a node expires; 0 if it does not, or is missing."""
         row = self._tables.node(path)
-        return 0 if row is None else row[3]
+        return 0 if row is None else row.expires_ns
 
     def _get(self, request: V2Request) -> Answer:
         path, now_ns = request.path, request.time_ns
-        row = self._existing(path) if path else (None, 0, 0, 0)
+        row = self._existing(path) if path else NodeRow(None, 0, 0, 0)
         nodes = []
-        if row[0] is None:
+        if row.value is None:
             rows = self._tables.tree(path) if request.recursive else self._tables.children(path)
             nodes = events.tree(rows, path, now_ns)
         self.counts["get"] += 1
@@ -224,7 +186,7 @@ class V2Store:
         while above := missing.rpartition("/")[0]:
             found = self._tables.node(above)
             if found is not None:
-                if found[0] is not None:
+                if found.value is not None:
                     raise V2Refusal(errors.NOT_A_DIRECTORY, above)
                 break
             missing = above
@@ -268,56 +230,22 @@ class V2Store:
                 self._existing(path)  # Raises the error for a missing node.
             self._make_directories(path)
             return 201, self._replace(request, "set", path, value)
-        if former[0] is None:
+        if former.value is None:
             raise V2Refusal(errors.NOT_A_FILE, path)
         if request.refresh:
-            value = former[0]
+            value = former.value
         return 200, self._replace(request, "set", path, value, former)
 
     def _put_all(self, request: V2Request) -> Outcome:
-        """Set a file for each path and value."""
-        paths, values, now_ns = request.paths[:], request.values[:], request.time_ns
-        answers = self._set_together(paths, values, now_ns)
-        if answers is None:
-            each = (
-                V2Request(method=V2Request.PUT, path=path, value=value, time_ns=now_ns)
-                for path, value in zip(paths, values, strict=True)
-            )
-            pairs = [self._answer(one, V2Store._set) for one in each]
-            answers = [status for status, _ in pairs], [body for _, body in pairs]
-        statuses = b"".join(map(SHORT_VARINTS.__getitem__, answers[0]))
-        return self.index, _OK + bytes_field(3, b"".join(answers[1])) + bytes_field(4, statuses)
-
-    def _set_together(
-        self, paths: list[str], values: list[str], now_ns: int
-    ) -> tuple[list[int], list[bytes]] | None:
-        """As `_set` for each path, with few statements and calls; returns the statuses and the bodies.
-
-        None, without a change, unless the sets are independent of each other, and none can be refused.
-        """
-        if len(set(paths)) < max(len(paths), 1) or USERS_ROOT in "".join(paths):
-            return None
-        parents, slashes, names = zip(*map(str.rpartition, paths, repeat("/")), strict=True)
-        if "" in slashes or not self._are_directories(parents):
-            return None
-        indexes = range(self.index + 1, self.index + 1 + len(paths))
-        formers = self._tables.set_files(
-            paths, list(zip(parents, names, values, indexes, indexes, repeat(0)))
+        """Set a file for each path and value. Only older versions propose this."""
+        sets = (
+            V2Request(method=V2Request.PUT, path=path, value=value, time_ns=request.time_ns)
+            for path, value in zip(request.paths, request.values, strict=True)
         )
-        if formers is None:
-            return None
-        bodies = events.sets(paths, values, indexes, formers, now_ns)
-        statuses = [200 if path in formers else 201 for path in paths]
-        [_, *nodes] = accumulate(map((201).__eq__, statuses), initial=self.nodes)
-        self._new += map(_event_row, zip(indexes, repeat(events.CHANGED), paths, nodes, bodies, strict=False))
-        self.index, self.nodes = indexes[-1], nodes[-1]
-        self.counts["set"] += len(paths)
-        return statuses, bodies
-
-    def _are_directories(self, paths: Iterable[str]) -> bool:
-        unknown = set(paths) - {"", self._known_directory}
-        rows = self._tables.nodes(list(unknown)) if unknown else {}
-        return [row[0] for row in rows.values()] == [None] * len(unknown)
+        answers = [self._answer(one, V2Store._set) for one in sets]
+        statuses = b"".join(varint(status) for status, _ in answers)
+        bodies = b"".join(body for _, body in answers)
+        return self.index, _OK + bytes_field(3, bodies) + bytes_field(4, statuses)
 
     def _replace(
         self, request: V2Request, action: str, path: str, value: str, former: NodeRow | None = None
@@ -325,7 +253,7 @@ class V2Store:
         """Write a new node, also over a former one."""
         index = self.index + 1
         expires_ns = request.expires_ns if request.expires_ns >= _EARLIEST_EXPIRY_NS else 0
-        row = (None if request.dir else value, index, index, expires_ns)
+        row = NodeRow(None if request.dir else value, index, index, expires_ns)
         self._tables.set_node(path, *row)
         changed = events.node(path, row, request.time_ns)
         if former is None:
@@ -343,7 +271,7 @@ class V2Store:
         while path := path.rpartition("/")[0]:
             found = self._tables.node(path)
             if found is not None:
-                if found[0] is not None:
+                if found.value is not None:
                     raise V2Refusal(errors.NOT_A_DIRECTORY, path)
                 break
             missing.append(path)
@@ -355,7 +283,7 @@ class V2Store:
     def _update(self, request: V2Request) -> Answer:
         """Change the value and the expiry of a file, or the expiry of a directory."""
         former = self._changeable(request.path)
-        if former[0] is None and request.value:
+        if former.value is None and request.value:
             raise V2Refusal(errors.NOT_A_FILE, request.path)
         return 200, self._overwrite(request, "update", former)
 
@@ -384,7 +312,7 @@ class V2Store:
         former_value, created, modified, _ = former
         value = former_value if former_value is None or request.refresh else request.value
         self._tables.set_node(path, value, created, modified if value is None else index, expires_ns)
-        changed = events.node(path, (value, created, index, expires_ns), request.time_ns)
+        changed = events.node(path, NodeRow(value, created, index, expires_ns), request.time_ns)
         previous = events.node(path, former, request.time_ns)
         return self._finish(request, _kind(request), action, path, changed, previous)
 
@@ -395,7 +323,7 @@ class V2Store:
                 raise V2Refusal(errors.NOT_A_FILE, "")
             return 200, self._remove(request, "compareAndDelete", path, self._compared(request))
         former = self._changeable(path)
-        if former[0] is None and not request.recursive:
+        if former.value is None and not request.recursive:
             if not request.dir:
                 raise V2Refusal(errors.NOT_A_FILE, path)
             if self._tables.has_children(path):
@@ -405,10 +333,9 @@ class V2Store:
     def _expire(self, request: V2Request) -> Answer:
         for _ in range(request.limit):
             expiry = self._tables.next_expiry()
-            if expiry is None or expiry[0] > request.time_ns:
+            if expiry is None or expiry.expires_ns > request.time_ns:
                 break
-            path = expiry[1]
-            self._remove(request, "expire", path, self._existing(path))
+            self._remove(request, "expire", expiry.path, self._existing(expiry.path))
         return 200, b""
 
     def _remove(self, request: V2Request, action: str, path: str, former: NodeRow) -> bytes:
@@ -419,7 +346,7 @@ class V2Store:
         if value is None:
             self.nodes -= self._tables.delete_tree(path)
             self._known_directory = ""
-        removed = events.node(path, (value, created, self.index + 1, 0), 0, has_value=False)
+        removed = events.node(path, NodeRow(value, created, self.index + 1, 0), 0, has_value=False)
         previous = events.node(path, former, request.time_ns)
         kind = events.REMOVED_DIRECTORY if value is None else events.CHANGED
         return self._finish(request, kind, action, path, removed, previous)
@@ -433,7 +360,7 @@ class V2Store:
         if path.startswith(USERS_ROOT):
             self.__dict__.pop("users", None)
         body = events.event(action, changed, previous)
-        self._new.append(EventRow(self.index, kind, path, self.nodes, body))
+        self._keep(EventRow(self.index, kind, path, self.nodes, body))
         return events.event(action, "") if request.no_value and request.method != V2Request.DELETE else body
 
 

@@ -200,7 +200,7 @@ class V2Users:
     def file(self, *parts: str) -> tuple[str, int]:
         """(content, index of the last change) of a file; ("", 0) if there is none."""
         row = self._tables.node(path_of(*parts))
-        return ("", 0) if row is None or row[0] is None else (row[0], row[2])
+        return ("", 0) if row is None or row.value is None else (row.value, row.modified)
 
     def user(self, name: str) -> User | None:
         """A user with the hash of its password."""

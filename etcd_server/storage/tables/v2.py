@@ -6,9 +6,7 @@ through as `StatementError`. A path is "/a/b"; that of the root, which has no ro
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
-from itertools import chain, repeat
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import apsw
@@ -22,38 +20,36 @@ KEPT_EVENTS: Final = 1_000
 KEPT_BYTES: Final = 32 << 20
 """Of their bodies. Otherwise events with large values could use the whole quota, which no deletion frees. The
 newest event is always kept. It must not change either."""
-SMALL_FILE_BYTES: Final = 4 << 10
-"""Of the value. A turn can read thousands of such files without a limit."""
 
-NodeRow = tuple[str | None, int, int, int]
-"""(value, or None for a directory; created index; modified index; time of expiry in ns, 0: never). A plain
-tuple, because one is made for each request."""
+
+class NodeRow(NamedTuple):
+    """value: None for a directory. created, modified: indexes. expires_ns: 0 for never."""
+
+    value: str | None
+    created: int
+    modified: int
+    expires_ns: int
+
+
+class Expiry(NamedTuple):
+    """When a node expires."""
+
+    expires_ns: int
+    path: str
+
 
 TreeRow = tuple[str, str, str | None, int, int, int]
 """(path of the parent, name) and the fields of a NodeRow."""
 
 _VALUE_COLUMN = 2
 _NODE = "SELECT value, created, modified, expires_ns FROM v2_nodes WHERE parent = ? AND name = ?"
-_GROUP_PATHS = 32
-_SMALL = f"octet_length(value) <= {SMALL_FILE_BYTES}"
 _SET_NODE = Insert("v2_nodes", "?, ?, ?, ?, ?, ?", conflict="REPLACE")
-_ADD_NODE = Insert("v2_nodes", "?, ?, ?, ?, ?, ?", conflict="IGNORE")
 _SET_EVENT = Insert("v2_events", "?, ?, ?, ?, ?, ?", conflict="REPLACE")
 _EVENT = 'SELECT "index", kind, path, nodes, body FROM v2_events WHERE slot = ?'
 _TREE = "SELECT parent, name, value, created, modified, expires_ns FROM v2_nodes"
 _ORDER = " ORDER BY parent, name"
 # The paths below "/a" are those from "/a/" to "/a0": "0" follows "/".
 _BELOW = " WHERE parent = ?1 OR (parent >= ?1 || '/' AND parent < ?1 || '0')"
-
-
-@cache
-def _nodes_of_group(size: int, condition: str) -> str:
-    """The statement for the path and the NodeRow of some nodes. Each is bound as parent, "/" and name."""
-    return (
-        "SELECT column1 || column2 || column3, value, created, modified, expires_ns"
-        f" FROM (VALUES {', '.join(['(?, ?, ?)'] * size)})"
-        f" CROSS JOIN v2_nodes ON parent = column1 AND name = column3 WHERE {condition}"
-    )
 
 
 class EventRow(NamedTuple):
@@ -74,62 +70,19 @@ class V2Tables:
         self._execute: Execute = connection.cursor().execute
         self._find: Execute = connection.cursor().execute
         self._writer = connection.cursor()
-        self._total_changes = connection.total_changes
-        self._were_all_new = False
-        """The files of the latest `set_files`. Then the next ones are probably new, too."""
 
     # --- nodes --------------------------------------------------------------------------------------------
 
     def node(self, path: str) -> NodeRow | None:
         """The node at a path that is not the root."""
         parent, _, name = path.rpartition("/")
-        row: NodeRow | None = self._find(_NODE, (parent, name)).get
-        return row
-
-    def nodes(self, paths: Sequence[str]) -> dict[str, NodeRow]:
-        """By path, those of these nodes that exist."""
-        return self._found(paths, "TRUE")
-
-    def small_files(self, paths: Sequence[str]) -> dict[str, NodeRow]:
-        """By path, those of these nodes that are files of at most SMALL_FILE_BYTES."""
-        return self._found(paths, _SMALL)
-
-    def _found(self, paths: Sequence[str], condition: str) -> dict[str, NodeRow]:
-        """One statement finds a group of nodes, because starting it takes longer than finding a node."""
-        found = {}
-        for start in range(0, len(paths), _GROUP_PATHS):
-            group = paths[start : start + _GROUP_PATHS]
-            parts = tuple(chain.from_iterable(map(str.rpartition, group, repeat("/"))))
-            for row in self._find(_nodes_of_group(len(group), condition), parts):
-                found[row[0]] = row[1:]
-        return found
+        row = self._find(_NODE, (parent, name)).get
+        return None if row is None else NodeRow(*row)
 
     def set_node(self, path: str, value: str | None, created: int, modified: int, expires_ns: int) -> None:
         """Add or replace a node."""
         parent, _, name = path.rpartition("/")
         self._writer.execute(_SET_NODE.one, (parent, name, value, created, modified, expires_ns))
-
-    def set_files(self, paths: Sequence[str], rows: Sequence[TreeRow]) -> dict[str, NodeRow] | None:
-        """Add or replace files with different paths; returns by path those that were replaced. None, without
-        a change, if a path is that of a directory. rows: their modified indexes are new."""
-        if self._were_all_new and self._add_new(rows):
-            return {}
-        formers = self.nodes(paths)
-        self._were_all_new = not formers
-        if None in [row[0] for row in formers.values()]:
-            return None
-        _SET_NODE.run(self._writer, rows)
-        return formers
-
-    def _add_new(self, rows: Sequence[TreeRow]) -> bool:
-        """Add all nodes, or none if one of them exists. For new nodes this saves the search before it."""
-        changes = self._total_changes()
-        _ADD_NODE.run(self._writer, rows)
-        if self._total_changes() - changes == len(rows):
-            return True
-        undo = "DELETE FROM v2_nodes WHERE parent = ? AND name = ? AND modified = ?"
-        self._writer.executemany(undo, [(parent, name, modified) for parent, name, _, _, modified, _ in rows])
-        return False
 
     def children(self, path: str) -> list[TreeRow]:
         """The nodes in a directory, by name."""
@@ -168,20 +121,19 @@ class V2Tables:
             self._execute(f"DELETE FROM v2_nodes{_BELOW}", (path,))
         return number
 
-    def next_expiry(self) -> tuple[int, str] | None:
-        """(time in ns, path) of the node that expires first; nodes of the same time in the order of their
-        paths."""
+    def next_expiry(self) -> Expiry | None:
+        """That of the node that expires first; nodes of the same time in the order of their paths."""
         row = self._execute(
-            "SELECT expires_ns, parent, name FROM v2_nodes WHERE expires_ns <> 0"
+            "SELECT expires_ns, parent || '/' || name FROM v2_nodes WHERE expires_ns <> 0"
             " ORDER BY expires_ns, parent, name LIMIT 1"
         ).get
-        return None if row is None else (row[0], f"{row[1]}/{row[2]}")
+        return None if row is None else Expiry(*row)
 
     # --- events -------------------------------------------------------------------------------------------
 
     def add_events(self, events: Iterable[EventRow]) -> None:
         """Add the events that follow the newest one. Each replaces the oldest one when the ring is full."""
-        _SET_EVENT.run(self._writer, [(event[0] % KEPT_EVENTS, *event) for event in events])
+        _SET_EVENT.run(self._writer, [(event.event_index % KEPT_EVENTS, *event) for event in events])
 
     def delete_event(self, index: int) -> None:
         self._execute("DELETE FROM v2_events WHERE slot = ?", (index % KEPT_EVENTS,))

@@ -58,11 +58,6 @@ class AccessRules:
             return HttpAnswer(200, self.headers(headers), b"")
         return None
 
-    def is_plain(self, headers: Sequence[tuple[str, str]], over_tls: bool) -> bool:
-        """Whether requests with these headers are permitted and come from no web page. This does not change
-        with time, and their answers all get the same headers."""
-        return not header_of(headers, "origin") and self.answer("GET", headers, over_tls=over_tls) is None
-
     def headers(self, headers: Sequence[tuple[str, str]]) -> Headers:
         """The headers to add to the answer to a request with these headers."""
         origin = header_of(headers, "origin")

@@ -6,7 +6,7 @@ A handler adds the calls that it needs to the engine's batch, and answers when t
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
 from typing import Any
@@ -34,7 +34,6 @@ from etcd_server.transport.http.v2 import discovery
 from etcd_server.transport.http.v2 import keys as keys_v2
 from etcd_server.transport.http.v2 import stats as stats_v2
 from etcd_server.transport.http.v2.guard import GuardV2
-from etcd_server.transport.http.v2.plain import PlainRequests
 from etcd_server.transport.http.websocket import WebSocketExchange
 from etcd_server.transport.metrics.calls import Arrival
 
@@ -288,7 +287,6 @@ class HttpFront(Front):
         auth: Handler | None = None,
         tokens: Handler | None = None,
         guard: GuardV2 | None = None,
-        plain: PlainRequests | None = None,
         console: Console | None = None,
     ) -> None:
         """The arguments of `Front`, and:
@@ -296,11 +294,10 @@ class HttpFront(Front):
         listener: the name of those that serve clients over HTTP; others serve only the pages for monitoring.
         has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
         discovery; None: it is not served. guard: continues requests whose password was checked.
-        plain: takes plain requests of /v2/keys before `keys` does. console: None: it is not served.
+        console: None: it is not served.
         """
         super().__init__(transport, served, max_message_bytes, access, beside, pages.has_certified_user)
         self._guard = guard
-        self._plain = plain
         use_keys, use_auth, use_tokens = (
             None if handler is None else partial(self._serve, handler) for handler in (keys, auth, tokens)
         )
@@ -308,16 +305,6 @@ class HttpFront(Front):
         table = routes(call_rpc, use_keys, use_auth, use_tokens, pages, listener)
         self.routes = tuple(route for route in table if route.handler is not None)
         self.routes += console.routes(listener) if console else ()
-
-    def take_all(self, events: Sequence[tuple[Any, ...]], batch: Batch, now: float) -> None:
-        """Handle the HTTP events of a turn."""
-        for event in events if self._plain is None else self._plain.take(events, batch):
-            self.take(event, batch, now)
-
-    def follow(self) -> None:
-        """Call this after each turn of the engine, before its answers are sent."""
-        if self._plain is not None:
-            self._plain.follow()
 
     def resume(self, batch: Batch, now: float) -> None:
         if self._guard is not None:

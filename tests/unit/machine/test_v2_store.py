@@ -11,7 +11,7 @@ from etcd_server.api.proto.v2_pb2 import V2Request, V2Response
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.machine.v2.events import SECOND_NS, concerns, timestamp
 from etcd_server.storage.tables.limit import ReadTooLong
-from etcd_server.storage.tables.v2 import KEPT_BYTES, KEPT_EVENTS, SMALL_FILE_BYTES, EventRow
+from etcd_server.storage.tables.v2 import KEPT_BYTES, KEPT_EVENTS, EventRow
 from tests.unit.machine.machines import Lab
 
 NOW_S = 1_800_000_000
@@ -108,47 +108,6 @@ def test_the_state_does_not_depend_on_how_changes_share_entries(
         assert together.apply(*commands) == [apart.do(v2=request) for request in requests]
         assert together.rows("v2_events") == apart.rows("v2_events")
         assert together.machine.v2.take_events() == apart.machine.v2.take_events()
-
-
-@pytest.mark.parametrize(
-    ("method", "path", "fields"),
-    [
-        ("PUT", "/d/f", {"value": "2"}),
-        ("PUT", "/d/f", {"value": "2", "prev_value": "1"}),
-        ("PUT", "/d/f", {"dir": True}),
-        ("PUT", "/d/f", {"refresh": True, "prev_exist": True, "ttl_s": 5}),
-        ("DELETE", "/d/f", {}),
-        ("DELETE", "/d", {"recursive": True}),
-    ],
-)
-def test_each_change_of_a_file_is_known(lab: Lab, method: str, path: str, fields: dict[str, Any]) -> None:
-    do(lab, "PUT", "/d/f", "1")
-    store = lab.machine.v2
-    index = store.index
-    assert store.changed_since(index) == []
-    do(lab, method, path, **fields)
-    assert store.changed_since(index) == ([path] if path == "/d/f" else None)
-
-
-def test_too_many_changes_may_be_of_any_file(lab: Lab) -> None:
-    store = lab.machine.v2
-    lab.apply(*[Command(v2=V2Request(method=V2Request.PUT, path="/a"))] * (KEPT_EVENTS + 1))
-    assert store.changed_since(store.index - KEPT_EVENTS) == ["/a"] * KEPT_EVENTS
-    assert store.changed_since(store.index - KEPT_EVENTS - 1) is None
-
-
-def test_only_small_files_are_read_together(lab: Lab) -> None:
-    do(lab, "PUT", "/d/small", "é" * (SMALL_FILE_BYTES // 2))
-    do(lab, "PUT", "/d/large", "é" * (SMALL_FILE_BYTES // 2) + "x")
-    do(lab, "PUT", "/d/brief", "1", ttl_s=5)
-    store, now_ns = lab.machine.v2, NOW_S * SECOND_NS
-    small, brief = (
-        V2Response.FromString(store.read(V2Request(path=path, time_ns=now_ns))[1]).body
-        for path in ("/d/small", "/d/brief")
-    )
-    asked = ["/d/small", "/d", "/d/large", "/d/none", "/d/brief", "/d/small"]
-    assert store.read_files(asked, now_ns) == [(small, True), None, None, None, (brief, False), (small, True)]
-    assert store.counts["get"] == 2 + 3
 
 
 def test_events_are_the_same_before_and_after_a_commit(lab: Lab) -> None:
