@@ -41,7 +41,6 @@ from etcd_server.storage.directory.files import (
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.directory.upgrade import connect_current
 from etcd_server.storage.errors import StorageError, SyncFailed, damaged, opening, translate, translated
-from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.extent import Extent
 
 APPLICATION_ID = 0x65747072  # "etpr"
@@ -81,8 +80,7 @@ _OWN_ROOM_BYTES = 64 * FRAME_SIZE_BYTES
 _CACHE_SIZE_BYTES = 1 << 20
 _ROWS_PER_CUT = 128
 
-# The fifth value is the checksum of an entry without data. The extension continues it faster than zlib.
-_INSERT = "INSERT INTO entries VALUES (?1, ?2, ?3, ?4, crc32(?6, ?5), ?6)"
+_INSERT = "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)"
 _INSERT_ZEROS = "INSERT INTO entries VALUES (-1, 0, 0, 0, 0, zeroblob(?))"
 _DELETE_SUFFIX = 'DELETE FROM entries WHERE "index" >= ?'
 _DELETE_PREFIX = (
@@ -164,7 +162,6 @@ class RaftLog:
                     vfs=vfs,
                 )
                 connections.append(append)
-                load_extension(append)
                 keep_journal(append)
                 # A journal that has grown beyond this is truncated to it when it is reset.
                 append.pragma("journal_size_limit", 4 * journal_size_bytes)
@@ -371,7 +368,7 @@ class RaftLog:
         commit = was.commit if hard_state is None else hard_state.commit
         for entry in entries:
             index, term, kind, data = entry.index, entry.term, entry.kind.value, entry.data
-            crc = checksum(index, term, kind, commit, b"")
+            crc = checksum(index, term, kind, commit, data)
             statements.append((_INSERT, (index, term, kind, commit, crc, data)))
         if hard_state is not None and not (
             entries and hard_state.term == was.term and hard_state.vote == was.vote

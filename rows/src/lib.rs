@@ -1,11 +1,9 @@
-//! A loadable extension of SQLite: functions that join rows to protobuf, CRC-32, and a VFS that
+//! A loadable extension of SQLite: functions that join rows to protobuf, and a VFS that
 //! coalesces writes and paces long reads.
 //!
 //! The extension links no SQLite: it uses that of the connection, because two copies in one process would break
 //! each other's file locks. It knows no table and no rule of etcd. `etcd_server/storage/extensions/rows.py` loads it.
 
-mod aggregate;
-mod checksum;
 mod chunk;
 mod coalesce;
 mod field;
@@ -20,9 +18,7 @@ use rusqlite::{Connection, Result, ffi};
 /// Returns true: the library must stay loaded after the connection is closed, because the VFS does.
 fn register(connection: Connection) -> Result<bool> {
     vfs::register()?;
-    aggregate::register(&connection)?;
     chunk::register(&connection)?;
-    checksum::register(&connection)?;
     Ok(true)
 }
 

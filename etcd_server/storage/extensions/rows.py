@@ -1,8 +1,7 @@
 """Loads the SQLite extension of the crate `rows/`, which has some functions and a VFS.
 
-The aggregate `repeated_field` joins the rows of a range in one call, without the interpreter lock and without
-an object for each row (docs/adr/0016-speed.md); the functions `chunk_*` do so for its first part. `crc32` is
-that of zlib, but faster. The VFS writes adjacent pages with one system call
+The functions `chunk_*` join the rows of a range, without the interpreter lock and without an object for each
+row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
 (docs/adr/0022-coalesced-writes.md), and lets long reads yield their processor
 (docs/adr/0024-long-work-yields.md).
 """
