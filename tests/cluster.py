@@ -17,8 +17,10 @@ from typing import Any
 from google.protobuf.message import Message
 
 from etcd_server.api.errors import EtcdError
+from etcd_server.api.levels import Release
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import command_pb2, rpc_pb2
+from etcd_server.api.proto.v2_pb2 import V2Response
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState, InstallSnapshot, Ready, Snapshot
 from etcd_server.raft.messages import Message as RaftMessage
@@ -38,7 +40,7 @@ from etcd_server.services.turn.events import (
     SnapshotRequest,
     whole,
 )
-from etcd_server.services.turn.state import Settings
+from etcd_server.services.turn.state import OWN_RELEASE, Settings
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.maintenance import StateMaintenance
 from etcd_server.storage.raftlog import RaftLog
@@ -64,6 +66,10 @@ class ClusterMember:
         self.folder.mkdir(exist_ok=True)
         self.is_running = False
         self.version = "3.6.0"
+        self.release: Release | None = OWN_RELEASE
+        """What it announces."""
+        self.known: dict[int, Release] = {}
+        """As the file `releases`."""
         self.date_error_s = 0
         self.answers: dict[int, bytes | EtcdError] = {}
         self.delivered: dict[int, list[bytes]] = {}
@@ -72,6 +78,7 @@ class ClusterMember:
         self.inbox: list[RaftMessage | Forwarded] = []
         self.connected: list[tuple[int, bool]] = []
         self.versions: list[tuple[int, str]] = []
+        self.releases: list[tuple[int, Release | None]] = []
         self.boots = 0
         self.protocol_violations: list[tuple[RaftMessage | Forwarded, str]] = []
         self.snapshots_sent: list[tuple[int, bool]] = []
@@ -115,10 +122,13 @@ class ClusterMember:
             machine=machine,
             random=random.Random(seed + 500),
         )
+        for number, release in self.known.items():
+            self.engine.core.gate.learn(number, release)
         self.is_running = True
         self.inbox.clear()
         self.connected.clear()
         self.versions.clear()
+        self.releases.clear()
         self.snapshots_sent.clear()
         self.snapshots_received.clear()
         self.durable_index = 0
@@ -127,6 +137,7 @@ class ClusterMember:
     def crash(self) -> None:
         """Crash as by SIGKILL: the open transaction of the state is lost, the log is kept."""
         self.is_running = False
+        self.known = dict(self.engine.core.gate.known)
         self.database.rollback()
         self.close()
         self.cluster.links_changed()
@@ -157,6 +168,7 @@ class ClusterMember:
         batch.unix_time_s = self.cluster.unix_time_s + self.date_error_s
         batch.connected, self.connected = tuple(self.connected), []
         batch.versions, self.versions = tuple(self.versions), []
+        batch.releases, self.releases = tuple(self.releases), []
         batch.snapshots_sent, self.snapshots_sent = tuple(self.snapshots_sent), []
         batch.snapshots_received, self.snapshots_received = tuple(self.snapshots_received), []
         batch.durable_index, self.durable_index = self.durable_index, 0
@@ -219,7 +231,7 @@ class ClusterMember:
         answer = self.answers.pop(call_id)
         if isinstance(answer, EtcdError):
             raise answer
-        return METHODS[path].response.FromString(answer)
+        return (METHODS[path].response if path in METHODS else V2Response).FromString(answer)
 
     def call(self, path: str, request: Message, limit_s: float = 10.0, *, caller: Caller = CALLER) -> Any:
         """Send a call and advance the time until it is answered."""
@@ -323,6 +335,7 @@ class Cluster:
                     sender.connected.append((receiver.number, is_up))
                     if is_up:
                         receiver.versions.append((sender.number, sender.version))
+                        receiver.releases.append((sender.number, sender.release))
 
     # --- time -------------------------------------------------------------------------------------------
 

@@ -392,6 +392,7 @@ class Process:
         self.batch.connected += ((member_id, is_up),)
         if is_up:
             self.batch.versions += ((member_id, VERSION),)
+            self.batch.releases += ((member_id, self.settings.release),)
         self.wake()
 
     # --- snapshots ----------------------------------------------------------------------------------------

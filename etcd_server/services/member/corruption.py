@@ -4,7 +4,7 @@ data differ (etcd: server/etcdserver/corrupt.go).
 There are two checks, each with its own interval: one of the current revision, and one of the latest compacted
 revision. Hashes can be compared only if they are of the same revision and the same compacted revision. So a
 member that is behind is asked again, until it has applied both, or until the check has taken too long.
-Members that are not connected are not waited for.
+Members that are not connected are not waited for, nor are those of the first release, which do not answer.
 
 The members whose hash is that of a majority are right. Without a majority it is unknown which data are
 damaged, and the alarm names member 0, as in etcd.
@@ -20,6 +20,7 @@ from functools import partial
 from google.protobuf.message import Message
 
 from etcd_server.api.errors import Compacted, EtcdError
+from etcd_server.api.levels import FIRST_LEVEL
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.quorum import majority
 from etcd_server.services.service import Parts, Service
@@ -116,7 +117,7 @@ class Corruption(Service):
         core, now = self._core, self._core.turn.now
         members = [member.ID for member in core.machine.members.all()]
         values = comparable(check.hashes)
-        missing = [number for number in members if number not in values and core.peers.is_connected(number)]
+        missing = [number for number in members if number not in values and self._can_answer(number)]
         if check.is_over or not missing or now - check.begun_s >= LONGEST_CHECK_S:
             self._end()
             if not check.is_over:
@@ -129,6 +130,10 @@ class Corruption(Service):
                 check.asked_s[member] = now
                 request = rpc_pb2.HashKVRequest(revision=check.revision)
                 self._forwarding.ask(member, HASH_KV, request, partial(self._take, check, member))
+
+    def _can_answer(self, member: int) -> bool:
+        release = self._core.gate.release_of(member)
+        return self._core.peers.is_connected(member) and (release is None or release.level > FIRST_LEVEL)
 
     def _take(self, check: Check, member: int, answer: Message | EtcdError) -> None:
         if isinstance(answer, rpc_pb2.HashKVResponse):

@@ -35,7 +35,7 @@ from etcd_server.machine.apply import Machine
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.errors import Implausible, ProposalDropped
 from etcd_server.raft.log import LogStorage
-from etcd_server.raft.messages import InstallSnapshot
+from etcd_server.raft.messages import ForwardProposal, InstallSnapshot
 from etcd_server.raft.node import Node
 from etcd_server.services.access.access import Access
 from etcd_server.services.access.logins import Logins
@@ -44,6 +44,7 @@ from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.apply_delay import ApplyDelay
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.leader_duties import LeaderDuties
+from etcd_server.services.member.probes import Probes
 from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
 from etcd_server.services.member.snapshots import Snapshots
@@ -84,6 +85,7 @@ SERVICES: tuple[type[Service], ...] = (
     Hashes,
     Backups,
     Corruption,
+    Probes,
     Auth,
     Watch,
     Lock,
@@ -355,6 +357,8 @@ class Engine:
         core, node, now = self.core, self.node, self.core.turn.now
         for member_id, version in batch.versions:
             core.peers.set_version(member_id, version)
+        for member_id, release in batch.releases:
+            core.gate.learn(member_id, release)
         for member_id, is_up in batch.connected:
             core.peers.set_connected(member_id, is_up=is_up, now=now)
             if not is_up:
@@ -368,6 +372,8 @@ class Engine:
         for _ in range(batch.ticks):
             node.tick()
         for message in batch.messages:
+            if type(message) is ForwardProposal and self.forwarding.stops(message):
+                continue
             # An InstallSnapshot is valid only with the received file; see `snapshots.py`.
             if type(message) is not InstallSnapshot:
                 try:
@@ -526,8 +532,8 @@ class Engine:
         accepted anything."""
         self.forwarding.send()
         proposals, now = self.core.proposals, self.core.turn.now
-        if unreadable := proposals.seal(now):
-            self._fail(unreadable, errors.MalformedMessage())
+        for waiter, error in proposals.seal(now, self.core.gate):
+            self._fail((waiter,), error)
         proposed = False
         while (sealed := proposals.next_sealed()) is not None:
             if sealed.is_own and not self.core.is_leader:

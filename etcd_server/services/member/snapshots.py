@@ -20,15 +20,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from etcd_server.api.levels import STATE_LEVELS
 from etcd_server.machine.watch.hub import WatchHub
 from etcd_server.raft.confchange import Configuration
 from etcd_server.raft.errors import Implausible
-from etcd_server.raft.messages import InstallSnapshot, Message, Snapshot
+from etcd_server.raft.messages import AppendRequest, InstallSnapshot, Message, Snapshot
 from etcd_server.raft.node import Node
 from etcd_server.raft.progress import ProgressState
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.turn.events import ReceivedSnapshot, SnapshotRequest
 from etcd_server.services.turn.state import MemberState
+from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 
 RETRY_S = 1.0
 """Delay before the next snapshot for a member after one has failed."""
@@ -53,17 +55,22 @@ class Snapshots:
     # --- sending ------------------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send raft's messages. An InstallSnapshot is replaced by a request for a copy of the state."""
+        """Send raft's messages. An InstallSnapshot is replaced by a request for a copy of the state.
+
+        A member gets no entries and no copy that it could not use; raft tries again after its upgrade.
+        """
+        gate = self._core.gate
         for message in messages:
             if type(message) is InstallSnapshot:
                 self._request_copy(message)
-            else:
+            elif type(message) is not AppendRequest or gate.may_send(message.to):
                 self._core.turn.effects.send.append(message)
 
     def _request_copy(self, message: InstallSnapshot) -> None:
         to, index = message.to, message.snapshot.index
         self._sending[to] = index
-        if self._core.state_full or not self._applier.commit():
+        is_usable = self._core.gate.may_send(to, STATE_LEVELS[STATE_SCHEMA_VERSION])
+        if not is_usable or self._core.state_full or not self._applier.commit():
             self.sent([(to, False)])
             return
         self._core.turn.effects.make_snapshots += (SnapshotRequest(to, message.term, index),)

@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 
 from etcd_server.api import errors, urls
 from etcd_server.api.errors import EtcdError
+from etcd_server.api.levels import level_of
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.members import member_id
 from etcd_server.machine.mvcc import Outcome
@@ -223,6 +224,8 @@ class Cluster(Service):
         fault = self._core.entries.find_fault(EntryKind.CONF_CHANGE, data, is_proposed=True)
         if fault is not None:
             return errors.InvalidRequest(f"etcdserver: {fault}")
+        if not self._core.gate.permits(level := level_of(change)):
+            return self._core.gate.refusal(level)
         members = self._core.machine.members.all()
         is_strict = self._core.settings.strict_reconfig_check
         match change.kind:

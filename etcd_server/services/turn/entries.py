@@ -15,6 +15,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from etcd_server.api import errors, urls
+from etcd_server.api.levels import level_of
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.txn import MAX_NESTED, check_txn
@@ -78,13 +79,12 @@ ENTRY_CHECKS: Checks = {"txn": check_depth, "auth": _check_auth, "v2": _check_v2
 rules, and a follower that rejects an entry of the leader's log can never commit the entries after it."""
 
 
-def is_readable(part: bytes) -> bool:
-    """Whether a serialised part of a Batch can be parsed as one."""
+def needed_level(part: bytes) -> int | None:
+    """The level that the commands of a serialised Batch need; None if they cannot be parsed."""
     try:
-        command_pb2.Batch.FromString(part)
+        return level_of(command_pb2.Batch.FromString(part))
     except DecodeError:
-        return False
-    return True
+        return None
 
 
 class Entries:

@@ -16,6 +16,7 @@ from typing import overload
 from google.protobuf.message import Message as ProtoMessage
 
 from etcd_server.api.errors import EtcdError
+from etcd_server.api.levels import Release
 from etcd_server.machine.reading import LongOutcome, LongRead
 from etcd_server.raft.messages import Message, Ready, Snapshot
 from etcd_server.services.turn.caller import Call, Caller
@@ -145,6 +146,8 @@ class Batch:
     that went down may be lost."""
     versions: tuple[tuple[int, str], ...] = ()
     """Versions that other members have reported: (member id, "major.minor.patch")."""
+    releases: tuple[tuple[int, Release | None], ...] = ()
+    """What the same members have announced about etcd-py: (member id, release or None for nothing)."""
     snapshots_sent: tuple[tuple[int, bool], ...] = ()
     """Results of `Effects.make_snapshots`: (member id, whether the member has installed the snapshot)."""
     snapshots_received: tuple[ReceivedSnapshot, ...] = ()

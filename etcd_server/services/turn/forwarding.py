@@ -23,7 +23,7 @@ from etcd_server.api import errors
 from etcd_server.api.encoding import read_varint, split_header
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.methods import METHODS
-from etcd_server.raft.messages import ForwardProposal
+from etcd_server.raft.messages import EntryKind, ForwardProposal
 from etcd_server.services.turn.caller import Call, Caller, CallerKind
 from etcd_server.services.turn.events import Forwarded, ForwardedAnswer, ForwardedCall, ProposalRefused, whole
 from etcd_server.services.turn.state import MemberState
@@ -100,9 +100,9 @@ class Forwarding:
 
     def ask(
         self, member_id: int, path: str, request: Message, respond: Callable[[Message | EtcdError], None]
-    ) -> None:
-        """Send a call of this member to any member, which may be itself. Nothing is repeated: without an
-        answer, `respond` is never called."""
+    ) -> int:
+        """Send a call of this member to any member, which may be itself; returns its id. Nothing is repeated:
+        without an answer, `respond` is never called."""
         call_id, self._next_id = self._next_id, self._next_id + 1
         self._asked[call_id] = Question(member_id, path, respond)
         own_id = self._core.settings.member_id
@@ -111,6 +111,12 @@ class Forwarding:
             self._serve(call)
         else:
             self._core.turn.effects.forward.append(call)
+
+        return call_id
+
+    def forget(self, call_id: int) -> None:
+        """The answer to a call of `ask` is no longer needed."""
+        self._asked.pop(call_id, None)
 
     def forget_asked(self) -> None:
         """The answers to all calls of `ask` are no longer needed."""
@@ -222,8 +228,15 @@ class Forwarding:
                 case ProposalRefused():
                     self._core.proposals.rejected(one.proposal_id)
 
+    def stops(self, proposal: ForwardProposal) -> bool:
+        """Reject a proposal if it does not pass the gate; its sender may be of a release that has none."""
+        is_stopped = proposal.kind is EntryKind.NORMAL and self._core.gate.stops(proposal.data)
+        if is_stopped:
+            self.reject((proposal,))
+        return is_stopped
+
     def reject(self, proposals: Iterable[ForwardProposal]) -> None:
-        """Inform other members which of their proposals raft has dropped."""
+        """Inform other members which of their proposals were dropped."""
         own_id = self._core.settings.member_id
         for proposal in proposals:
             # Both a Batch and a ConfChange (command.proto) begin with the proposal's id.

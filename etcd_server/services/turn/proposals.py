@@ -13,6 +13,8 @@ lost its leadership is never proposed again, because it may still be applied.
 A leader's own proposals (`add_own`) have a separate entry that is not proposed again, because they depend on
 what only the leader of this term knows.
 
+Every command passes the gate when its entry is sealed (`gate.py`), whichever service has proposed it.
+
 Invariant: each waiter is answered once: with the outcome when its entry is applied, or with an error when the
 entry is dropped or its outcome is not known in time.
 """
@@ -22,13 +24,14 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import compress
 from typing import NamedTuple
 
+from etcd_server.api import errors
 from etcd_server.api.encoding import SHORT_VARINTS, read_varint, varint
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.services.turn.caller import BY_MEMBER
-from etcd_server.services.turn.entries import Entries, is_readable
+from etcd_server.services.turn.entries import Entries, needed_level
+from etcd_server.services.turn.gate import WAIT_S, Gate
 
 MAX_ENTRY_BYTES = 1024 * 1024
 """An entry ends with the command that reaches this. Copies of larger ones miss the processor's cache."""
@@ -52,6 +55,7 @@ V2 = b"\x5a"
 
 Waiter = int | Callable[[Outcome], None] | None
 """What receives the outcome: a call by its id, or a function; None if the outcome is not needed."""
+Refused = list[tuple[Waiter, errors.EtcdError]]
 
 
 @dataclass(slots=True)
@@ -63,6 +67,15 @@ class Pending:
     deadline_s: float
     data: bytes = b""
     term: int = 0
+
+
+class Gathered(NamedTuple):
+    """The commands for one entry: `_PARTS` parts and a waiter for each. `since_s`: when they were added."""
+
+    parts: list[bytes]
+    waiters: list[Waiter]
+    since_s: float
+    is_own: bool = False
 
 
 class Sealed(NamedTuple):
@@ -88,7 +101,9 @@ class Proposals:
         self._sealed: deque[Sealed] = deque()
         self._sealed_bytes = 0
         self._rejected: list[int] = []
-        self._unreadable: list[Waiter] = []
+        self._refused: Refused = []
+        self._at_gate: list[Gathered] = []
+        self._gate_is_due = False
         self._pending: OrderedDict[int, Pending] = OrderedDict()
         self.entries = Entries()
 
@@ -129,36 +144,59 @@ class Proposals:
         self._pending[proposal_id] = Pending((waiter,), now + self.timeout_s, term=term)
         return proposal_id, b"\x08" + varint(proposal_id) + change
 
-    def seal(self, now: float) -> list[Waiter]:
-        """Make entries of the turn's commands. Returns the waiters of commands that were left out, because
-        they cannot be parsed as part of an entry."""
-        self._unreadable = []
+    def seal(self, now: float, gate: Gate) -> Refused:
+        """Make entries of the turn's commands. Returns those that were left out, because they cannot be
+        parsed as part of an entry, or because the gate refuses them."""
+        self._refused = []
+        if self._gate_is_due:
+            at_gate, self._at_gate, self._gate_is_due = self._at_gate, [], False
+            for gathered in at_gate:
+                self._seal(gathered, now, gate)
         for parts, waiters in self._full:
-            self._seal(parts, waiters, now)
+            self._seal(Gathered(parts, waiters, now), now, gate)
         self._full.clear()
         if self._waiters:
-            self._seal(self._parts, self._waiters, now)
+            self._seal(Gathered(self._parts, self._waiters, now), now, gate)
             self._parts, self._waiters, self._gathered_bytes = [], [], 0
         if self._own_waiters:
-            self._seal(self._own_parts, self._own_waiters, now, is_own=True)
+            self._seal(Gathered(self._own_parts, self._own_waiters, now, is_own=True), now, gate)
             self._own_parts, self._own_waiters = [], []
-        return self._unreadable
+        return self._refused
 
-    def _seal(
-        self, parts: Sequence[bytes], waiters: Sequence[Waiter], now: float, *, is_own: bool = False
-    ) -> None:
+    def _seal(self, gathered: Gathered, now: float, gate: Gate) -> None:
         proposal_id = self._next_id
+        start = b"\x08" + varint(proposal_id)
+        data = b"".join((start, *gathered.parts))
+        is_readable = self.entries.is_readable(data)
+        if not is_readable or gate.stops(data):
+            gathered = self._sift(gathered, now, gate)
+            if not gathered.waiters:
+                return
+            data = b"".join((start, *gathered.parts))
         self._next_id += 1
-        data = b"".join((b"\x08", varint(proposal_id), *parts))
-        if not self.entries.is_readable(data):
-            parts = [b"".join(parts[at : at + _PARTS]) for at in range(0, len(parts), _PARTS)]
-            fit = [is_readable(part) for part in parts]
-            self._unreadable += [waiter for waiter, fits in zip(waiters, fit, strict=True) if not fits]
-            parts, waiters = list(compress(parts, fit)), list(compress(waiters, fit))
-            data = b"".join((b"\x08", varint(proposal_id), *parts))
-        self._pending[proposal_id] = Pending(waiters, now + self.timeout_s, b"" if is_own else data)
+        _, waiters, since_s, is_own = gathered
+        self._pending[proposal_id] = Pending(waiters, since_s + self.timeout_s, b"" if is_own else data)
         self._sealed.append(Sealed(proposal_id, data, is_own))
         self._sealed_bytes += len(data)
+
+    def _sift(self, gathered: Gathered, now: float, gate: Gate) -> Gathered:
+        """The commands that may enter the log now. The others are refused, or wait at the gate."""
+        passed, waiting = (gathered._replace(parts=[], waiters=[]) for _ in range(2))
+        may_wait = not gathered.is_own and now - gathered.since_s < WAIT_S
+        for number, waiter in enumerate(gathered.waiters):
+            parts = gathered.parts[number * _PARTS : (number + 1) * _PARTS]
+            level = needed_level(b"".join(parts))
+            if level is None:
+                self._refused.append((waiter, errors.MalformedMessage()))
+            elif (is_permitted := gate.permits(level)) or (may_wait and gate.may_open(level)):
+                kept = passed if is_permitted else waiting
+                kept.parts.extend(parts)
+                kept.waiters.append(waiter)
+            else:
+                self._refused.append((waiter, gate.refusal(level)))
+        if waiting.waiters:
+            self._at_gate.append(waiting)
+        return passed
 
     def next_sealed(self) -> Sealed | None:
         """The oldest entry that is to be proposed and has not timed out. Call `mark_proposed` or `drop_next`
@@ -186,7 +224,9 @@ class Proposals:
             self._rejected.append(proposal_id)
 
     def retry(self) -> None:
-        """Queue the refused entries again; called at each tick and when the leader changes."""
+        """Queue the refused entries again, and the commands that wait at the gate; called at each tick and
+        when the leader changes."""
+        self._gate_is_due = True
         rejected, self._rejected = self._rejected, []
         for proposal_id in rejected:
             pending = self._pending.pop(proposal_id, None)
@@ -235,12 +275,18 @@ class Proposals:
 
     def drop_all(self) -> Iterator[Waiter]:
         """Remove and return all waiters, because the member stops."""
-        yield from self.seal(0.0)
+        yield from self._unsealed()
+        self._parts, self._waiters, self._own_parts, self._own_waiters = [], [], [], []
+        self._full, self._at_gate, self._gathered_bytes = [], [], 0
         self._sealed.clear()
         while self._pending:
             yield from self._pending.popitem(last=False)[1].waiters
 
+    def _unsealed(self) -> list[Waiter]:
+        """The waiters of the commands that are in no entry yet."""
+        groups = (*self._full, *self._at_gate)
+        return [*self._waiters, *self._own_waiters, *(waiter for group in groups for waiter in group[1])]
+
     def __len__(self) -> int:
         """The number of commands whose outcome is not known, including those that the next turn proposes."""
-        gathered = [self._waiters, self._own_waiters, *(waiters for _, waiters in self._full)]
-        return sum(map(len, gathered)) + sum(len(pending.waiters) for pending in self._pending.values())
+        return len(self._unsealed()) + sum(len(pending.waiters) for pending in self._pending.values())

@@ -16,13 +16,18 @@ from google.protobuf.message import Message
 from etcd_server.api import errors
 from etcd_server.api.encoding import varint
 from etcd_server.api.errors import EtcdError
+from etcd_server.api.levels import LEVEL, Release
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.reading import LongOutcome, LongRead
 from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.events import Turn
+from etcd_server.services.turn.gate import Gate
 from etcd_server.services.turn.peers import Peers
 from etcd_server.services.turn.proposals import Proposals, Waiter
+from etcd_server.version import VERSION
+
+OWN_RELEASE = Release(VERSION, LEVEL)
 
 
 class Random(Protocol):
@@ -55,6 +60,7 @@ class Settings:
     client_urls: tuple[str, ...] = ()
     server_version: str = "3.6.0"
     cluster_version: str = "3.6.0"
+    release: Release = OWN_RELEASE
     heartbeat_interval_s: float = 0.1
     election_timeout_s: float = 1.0
     max_txn_operations: int = 128
@@ -135,6 +141,7 @@ class MemberState:
         self.entries = proposals.entries
         self.header = Headers(settings.cluster_id, settings.member_id)
         self.peers = Peers(settings.member_id, settings.server_version)
+        self.gate = Gate(settings.member_id, settings.release, machine)
         self.turn = Turn()
         """Replaced by the engine at the beginning of each turn."""
         self.is_leader = False
@@ -165,6 +172,7 @@ class MemberState:
         """The membership was loaded, or a change of it was applied."""
         own = self.machine.members.get(self.settings.member_id)
         self.is_learner = own is not None and own.isLearner
+        self.gate.members_changed()
         self.turn.effects.members_changed = True
 
     def answer(self, waiter: Waiter, outcome: Outcome) -> None:

@@ -63,7 +63,7 @@ def read_origin(data_dir: str | os.PathLike[str]) -> Origin:
     data = b"".join(OPERATING_SYSTEM.chunks(path))
     line = data.partition(b"\n")[0]
     try:
-        if data != _with_checksum(line):
+        if data != with_checksum(line):
             raise ValueError("it does not match its checksum")
         return Origin.from_text(line.decode())
     except ValueError as error:
@@ -75,10 +75,11 @@ def read_origin(data_dir: str | os.PathLike[str]) -> Origin:
 def write_origin(data_dir: str | os.PathLike[str], origin: Origin) -> None:
     """Replace the file, synced. Raises DiskFull, DiskFailed, SyncFailed."""
     path = os.path.join(data_dir, ORIGIN_FILE)
-    OPERATING_SYSTEM.write_synced(f"{path}.new", _with_checksum(origin.to_text().encode()))
+    OPERATING_SYSTEM.write_synced(f"{path}.new", with_checksum(origin.to_text().encode()))
     OPERATING_SYSTEM.rename(f"{path}.new", path)
     OPERATING_SYSTEM.sync_directory(os.fspath(data_dir))
 
 
-def _with_checksum(line: bytes) -> bytes:
+def with_checksum(line: bytes) -> bytes:
+    """The content of a file that holds this line."""
     return b"%s\nchecksum %08x\n" % (line, crc32(line))

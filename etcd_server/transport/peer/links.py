@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, Protocol
 
+from etcd_server.api.levels import Release
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import AppendRequest, InstallSnapshot, Message
@@ -38,6 +39,7 @@ LOWEST_PEER_VERSION = "3.0.0"
 
 CLUSTER_ID, MEMBER_ID, TARGET_ID = "x-etcd-cluster-id", "x-etcd-member-id", "x-etcd-target-id"
 SERVER_VERSION, LOWEST_VERSION = "x-server-version", "x-min-cluster-version"
+OWN_VERSION, COMMANDS = "x-etcd-py-version", "x-etcd-py-commands"
 
 REMEMBERED_REJECTIONS = 64
 """For how many rejected members the reason is remembered, so that it is logged once. There is a limit because
@@ -46,6 +48,8 @@ any host can send handshakes with ever new member IDs."""
 GONE = 410
 """The status for a removed member, which ends for good when it receives it."""
 
+_OWN_VERSION = re.compile(r"[0-9][0-9A-Za-z.+~_-]{0,63}")
+_LEVEL = re.compile(r"[1-9][0-9]{0,8}")
 _STATUS = re.compile(r"status (\d{3}):")
 
 Headers = Sequence[tuple[str, str]]
@@ -71,8 +75,11 @@ class Handshake:
     version: str
     lowest_version: str = LOWEST_PEER_VERSION
     introduction: Introduction | None = None
+    release: Release | None = None
+    """None for the releases 0.1.0, which announce nothing."""
 
     def to_headers(self) -> list[tuple[str, str]]:
+        release = self.release
         return [
             (CLUSTER_ID, f"{self.cluster_id:x}"),
             (MEMBER_ID, f"{self.member_id:x}"),
@@ -80,6 +87,7 @@ class Handshake:
             (SERVER_VERSION, self.version),
             (LOWEST_VERSION, self.lowest_version),
             *(self.introduction.to_headers() if self.introduction else ()),
+            *(((OWN_VERSION, release.version), (COMMANDS, str(release.level))) if release else ()),
         ]
 
     @classmethod
@@ -103,6 +111,16 @@ class Handshake:
                 raise ValueError(f'{name}: expected a version such as "3.6.0", found "{text[:40]}"')
             return text
 
+        def matching(name: str, form: re.Pattern[str], expected: str) -> str:
+            text = found.get(name, "")
+            if not form.fullmatch(text):
+                raise ValueError(f'{name}: expected {expected}, found "{text[:40]}"')
+            return text
+
+        release = None
+        if OWN_VERSION in found or COMMANDS in found:
+            own_version = matching(OWN_VERSION, _OWN_VERSION, 'a version such as "0.2.0"')
+            release = Release(own_version, int(matching(COMMANDS, _LEVEL, "a number from 1")))
         return cls(
             number(CLUSTER_ID),
             number(MEMBER_ID),
@@ -110,6 +128,7 @@ class Handshake:
             version(SERVER_VERSION, ""),
             version(LOWEST_VERSION, LOWEST_PEER_VERSION),
             Introduction.from_headers(found),
+            release,
         )
 
 
@@ -334,6 +353,7 @@ class Links:
             if self._origins and handshake.introduction:
                 self._origins.accepted(link_id, handshake.introduction)
             batch.versions += ((member_id, handshake.version),)
+            batch.releases += ((member_id, handshake.release),)
             return
         self._port.refuse_link(link_id, *rejection)
         if self._rejected.get(member_id) != rejection:

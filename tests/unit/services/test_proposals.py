@@ -1,12 +1,17 @@
 """Requests that wait for their entry: one entry per turn, and one response for each request."""
 
+from unittest.mock import Mock
+
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.services.turn import proposals as p
+
+OPEN = Mock(stops=lambda batch: False)
+"""The gate of a cluster whose members all know every command."""
 
 
 def take(proposals: p.Proposals, now: float) -> list[tuple[int, bytes]]:
     """The proposals for raft, all of them accepted in term 1."""
-    proposals.seal(now)
+    proposals.seal(now, OPEN)
     taken = []
     while (sealed := proposals.next_sealed()) is not None:
         taken.append((sealed.proposal_id, sealed.data))
@@ -111,7 +116,7 @@ def test_the_leaders_own_proposals_have_a_separate_entry() -> None:
     proposals = p.Proposals(0, 1.0)
     proposals.add_own(p.LEASE_REVOKE, b"", None)
     proposals.add(p.PUT, b"", 1)
-    proposals.seal(0.0)
+    proposals.seal(0.0, OPEN)
     first = proposals.next_sealed()
     assert first is not None and not first.is_own
     proposals.mark_proposed(term=1)
@@ -126,7 +131,7 @@ def test_the_memory_for_waiting_requests_is_limited() -> None:
     entries = p.MAX_KEPT_BYTES // p.MAX_ENTRY_BYTES + 4
     for call_id in range(entries):
         proposals.add(p.PUT, b"x" * p.MAX_ENTRY_BYTES, call_id)
-    proposals.seal(0.0)
+    proposals.seal(0.0, OPEN)
     refused = list(proposals.overflow())
     assert refused == list(range(entries - 1, entries - 1 - len(refused), -1))
     assert 4 <= len(refused) <= 6
