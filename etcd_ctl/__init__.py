@@ -49,7 +49,7 @@ FAMILIES = {
         "snapshot": "cluster.snapshot:snapshot",
         "defrag": "cluster.maintenance:defrag",
         "downgrade": "cluster.maintenance:downgrade",
-        "status": "cluster.endpoints:status",
+        "status": "cluster.endpoints:own_status",
         "top": "cluster.top:top",
     },
     "Users": {

@@ -15,7 +15,7 @@ from etcd_client.ops import range_body
 from etcd_common.display.streams import echo
 from etcd_common.durations import duration
 from etcd_ctl.commandline import Failure
-from etcd_ctl.formats import show
+from etcd_ctl.formats import OWN_VERSION, show
 from etcd_ctl.hints import reason, told
 from etcd_ctl.settings import Settings, with_settings
 
@@ -110,6 +110,37 @@ def status(settings: Settings, *, cluster: bool) -> None:
     show(settings, "Statuses", {"rows": rows})
     if not complete:
         raise SystemExit(1)
+
+
+@click.command("status")
+@CLUSTER
+@with_settings
+def own_status(settings: Settings, *, cluster: bool) -> None:
+    """As `endpoint status`, and each member's version of etcd-py.
+
+    \b
+    Example:
+      etcd-pyctl status --cluster -w table
+    """
+    rows, complete = _asked(settings, chosen(settings, cluster), "Status", "status", {})
+    if rows:
+        versions = all_at_once(lambda endpoint: _own_version(settings, endpoint), [row[0] for row in rows])
+        if any(versions):
+            for (_, found), version in zip(rows, versions, strict=True):
+                found[OWN_VERSION] = version
+    show(settings, "Statuses", {"rows": rows})
+    if not complete:
+        raise SystemExit(1)
+
+
+def _own_version(settings: Settings, endpoint: str) -> str:
+    """From /version, where every release has it; empty for etcd, and for a port without this page."""
+    try:
+        with settings.client(endpoint) as client:
+            document = client.pages().fetch("GET", "/version").document()
+    except EtcdError:
+        return ""
+    return str(document.get("etcdpy", "")) if isinstance(document, dict) else ""
 
 
 @endpoint.command()

@@ -23,6 +23,8 @@ FORMATS = {
     "protobuf": "etcd's messages, as bytes",
     "yaml": "YAML: keys and values as text where they are text",
 }
+OWN_VERSION = "etcdPyVersion"
+"""What `status` adds to a response of Status. The formats show it last, and only if it is there."""
 
 
 class Form(Protocol):

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from etcd_client.admin.gateway import Message, decode
 from etcd_common.display.streams import text_of
-from etcd_ctl.formats import Response, Unsupported
+from etcd_ctl.formats import OWN_VERSION, Response, Unsupported
 from etcd_ctl.formats.go import quoted
 
 Number: TypeAlias = Callable[[int], str]
@@ -133,6 +133,8 @@ def _statuses(message: Message, member: Number, lease: Number) -> Iterator[str]:
         yield f'"Endpoint" : {quoted(endpoint)}'
         yield f'"DowngradeTargetVersion" : {quoted(downgrade["targetVersion"])}'
         yield f'"DowngradeEnabled" : {_bool(downgrade["enabled"])}'
+        if OWN_VERSION in status:
+            yield f'"EtcdPyVersion" : {quoted(status[OWN_VERSION])}'
         yield ""
 
 

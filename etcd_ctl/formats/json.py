@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from etcd_client.admin.gateway import Message, fields, methods
-from etcd_ctl.formats import Response
+from etcd_ctl.formats import OWN_VERSION, Response
 
 # Go writes these characters so that JSON can stand in HTML.
 _ESCAPED = {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
@@ -114,6 +114,7 @@ _FORMS: dict[str, Callable[[Message, dict[str, Any]], Any]] = {
     "Statuses": lambda message, given: (
         [
             {"Endpoint": endpoint, "Status": plain("StatusResponse", status)}
+            | ({"EtcdPyVersion": status[OWN_VERSION]} if OWN_VERSION in status else {})
             for endpoint, status in message["rows"]
         ]
         or None

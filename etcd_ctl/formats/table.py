@@ -9,7 +9,7 @@ from etcd_client.admin.gateway import Message
 from etcd_common.display import printable
 from etcd_common.display.sizes import size
 from etcd_common.display.tables import drawn
-from etcd_ctl.formats import Response, Unsupported
+from etcd_ctl.formats import OWN_VERSION, Response, Unsupported
 
 
 class Columns(NamedTuple):
@@ -22,7 +22,10 @@ def text(response: Response, hexadecimal: bool) -> str:
     columns = _TABLES.get(response.method)
     if columns is None:
         raise Unsupported
-    return drawn(columns.titles.split(", "), [*columns.rows(response.message)])
+    titles = columns.titles.split(", ")
+    if response.method == "Statuses" and any(OWN_VERSION in status for _, status in response.message["rows"]):
+        titles.append("etcd-py version")
+    return drawn(titles, [*columns.rows(response.message)])
 
 
 def rows_of(method: str, message: Message) -> Iterable[Sequence[str]]:
@@ -67,6 +70,7 @@ def _statuses(message: Message) -> Iterable[Sequence[str]]:
             ", ".join(status["errors"]),
             downgrade["targetVersion"],
             _bool(downgrade["enabled"]),
+            *([status[OWN_VERSION]] if OWN_VERSION in status else []),
         )
 
 

@@ -84,6 +84,7 @@ class Loop:
         readers: Readers,
         passwords: Passwords,
         audit: AuditTrail,
+        releases: KeptReleases,
         on_serving: Callable[[], None],
         on_ready: Callable[[], None],
         on_removed: Callable[[], None],
@@ -100,6 +101,7 @@ class Loop:
         self._readers = readers
         self._passwords = passwords
         self._audit = audit
+        self._releases = releases
         self._on_serving = on_serving
         self._on_ready = on_ready
         self._on_removed = on_removed
@@ -192,6 +194,7 @@ class Loop:
     def _observe(self, now: float) -> None:
         """At each tick: log changes, inform systemd, and record the round trips to other members."""
         self._chronicle.look(now)
+        self._releases.look()
         self._systemd.ping(now)
         self._systemd.status(self._describe())
         if now - self._observed_s >= OBSERVE_INTERVAL_S:

@@ -29,6 +29,7 @@ from etcd_server.runtime.logs import duration, reopen, to_standard_error
 from etcd_server.runtime.loop import Loop, allow_deep_messages, tune_interpreter
 from etcd_server.runtime.passwords import Passwords
 from etcd_server.runtime.readers import Readers
+from etcd_server.runtime.releases import KeptReleases
 from etcd_server.runtime.scrub import Scrubber
 from etcd_server.runtime.snapshots.backups import Backups
 from etcd_server.runtime.snapshots.exchange import SnapshotExchange
@@ -202,6 +203,7 @@ def run(config: Config) -> int:
             readers=readers,
             passwords=Passwords(transport.post),
             audit=audit.trail,
+            releases=KeptReleases(engine.core.gate, directory.path),
             on_serving=lambda: tell_listeners(addresses, for_clients=True),
             on_ready=lambda: announce(config, engine, readers),
             on_removed=lambda: tell_removed(config, identity),
@@ -485,7 +487,8 @@ def build_files(
 def own_handshake(engine: Engine) -> Handshake:
     """Who this member says it is."""
     settings = engine.settings
-    return Handshake(settings.cluster_id, settings.member_id, settings.member_id, settings.server_version)
+    own_id = settings.member_id
+    return Handshake(settings.cluster_id, own_id, own_id, settings.server_version, release=settings.release)
 
 
 def reload(certificates: Certificates) -> None:

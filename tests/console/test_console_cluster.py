@@ -12,6 +12,7 @@ import requests
 from playwright.sync_api import Browser, expect
 
 from etcd_server.api.proto import rpc_pb2
+from etcd_server.version import VERSION
 from tests.console.site import (
     Site,
     assert_accessible,
@@ -42,6 +43,7 @@ def test_the_members_are_changed_after_an_explanation(browser: Browser, cluster:
     with Site(browser, [member.url for member in cluster.members]) as site:
         page = site.open("cluster")
         expect(page.get_by_text("reachable: 3, quorum: 2. Further members that may fail: 1.")).to_be_visible()
+        expect(page.get_by_text(f"etcd-py {VERSION}", exact=True)).to_have_count(3)
         chosen = cluster.followers()[0]
         button(row(page, chosen.url), "Make leader").click()
         confirm(page, "Make leader")

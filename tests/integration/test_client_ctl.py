@@ -18,7 +18,8 @@ import click
 import pytest
 
 from etcd_ctl import commands
-from tests.servers import Server, available_servers, free_ports, start_server
+from etcd_server.version import VERSION
+from tests.servers import EtcdPy, Server, available_servers, free_ports, start_server
 
 LIMIT_S = 60.0
 PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
@@ -91,6 +92,23 @@ def test_watch_prints_history_until_interrupted(server: Server) -> None:
         watching.kill()
         watching.wait(LIMIT_S)
     assert b"".join(lines) == b"PUT\n/w/k\n1\nPUT\n/w/k\n1\n/w/k\n2\nDELETE\n/w/k\n2\n/w/k\n\n"
+
+
+@pytest.mark.parametrize(
+    ("form", "addition"),
+    [
+        ("simple", ", {}"),
+        ("table", "ETCD-PY VERSION"),
+        ("fields", '"EtcdPyVersion" : "{}"'),
+        ("json", '"EtcdPyVersion":"{}"'),
+        ("yaml", "etcdPyVersion: {}"),
+    ],
+)
+def test_only_status_adds_the_version_of_etcd_py(server: Server, form: str, addition: str) -> None:
+    added = addition.format(VERSION).encode()
+    assert (added in output(server, "status", "-w", form)) == isinstance(server, EtcdPy)
+    if isinstance(server, EtcdPy):
+        assert added not in output(server, "endpoint", "status", "-w", form)
 
 
 def test_status(server: Server) -> None:

@@ -129,7 +129,13 @@ class Collector:
             runtime_version="python" + ".".join(map(str, sys.version_info[:3])),
             features=self.features,
             known_members={(own_id, f"{member.ID:x}"): 1.0 for member in machine.members.all()},
+            releases={self._release(member.ID, member.name): 1.0 for member in machine.members.all()},
         )
+
+    def _release(self, member_id: int, name: str) -> tuple[str, ...]:
+        release = self.engine.core.gate.release_of(member_id)
+        version, level = ("unknown", "unknown") if release is None else (release.version, str(release.level))
+        return f"{member_id:x}", name, version, level
 
     def _raft(self) -> RaftMetrics:
         engine = self.engine

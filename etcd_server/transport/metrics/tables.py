@@ -50,6 +50,15 @@ class MemberMetrics:
         Mapping[tuple[str, ...], float],
         Labelled("etcd_network_known_peers", "gauge", ("Local", "Remote"), "1 for each member."),
     ]
+    releases: Annotated[
+        Mapping[tuple[str, ...], float],
+        Labelled(
+            "etcdpy_member_version",
+            "gauge",
+            ("member_id", "name", "version", "commands"),
+            "1 for each member, with its version of etcd-py and its level of log commands as last announced.",
+        ),
+    ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

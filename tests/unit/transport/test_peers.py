@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from etcd_server.api.levels import Release
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.confchange import Configuration
@@ -119,7 +120,7 @@ def test_a_handshake_is_checked(
 
 
 def test_a_handshake_survives_the_headers() -> None:
-    handshake = Handshake((1 << 64) - 1, 1, 0xABC, "3.6.1", "3.1.0")
+    handshake = Handshake((1 << 64) - 1, 1, 0xABC, "3.6.1", "3.1.0", release=Release("0.2.0.dev3+g1a2b", 2))
     assert Handshake.from_headers(handshake.to_headers()) == handshake
 
 
@@ -140,6 +141,19 @@ def test_an_invalid_version_is_named(header: str, value: str) -> None:
         Handshake.from_headers(headers)
 
 
+@pytest.mark.parametrize("header", ["x-etcd-py-version", "x-etcd-py-commands"])
+@pytest.mark.parametrize("value", ["", "-1", "new", "2 3", '1"', "\u0663", "1" * 5000])
+def test_an_invalid_announcement_is_named(header: str, value: str) -> None:
+    headers = [
+        *OWN.to_headers(),
+        ("x-etcd-py-version", "0.2.0"),
+        ("x-etcd-py-commands", "2"),
+        (header, value),
+    ]
+    with pytest.raises(ValueError, match=f"{header}: expected a "):
+        Handshake.from_headers(headers)
+
+
 def test_a_member_opens_no_link_to_itself(world: World) -> None:
     world.port.take()
     assert world.ask(70, member_id=SELF) == ("refuse", 70, 404, "error sender not found")
@@ -149,6 +163,9 @@ def test_a_member_is_accepted_and_its_version_is_reported(world: World) -> None:
     world.port.take()
     assert world.ask(70) == ("accept", 70)
     assert world.batch.versions == ((PEER, "3.6.0"),)
+    assert world.batch.releases == ((PEER, None),)
+    assert world.ask(71, release=Release("0.2.0", 2)) == ("accept", 71)
+    assert world.batch.releases[-1] == (PEER, Release("0.2.0", 2))
 
 
 def test_others_are_refused(world: World, caplog: pytest.LogCaptureFixture) -> None:

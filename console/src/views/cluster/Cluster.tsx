@@ -83,7 +83,12 @@ function Members({ members, isStale }: { members: Observed[]; isStale: boolean }
       </div>,
       <span class="literal">{hexId(member.ID)}</span>,
       <Role member={member} leader={leader} />,
-      status?.version,
+      status && (
+        <div class="stack">
+          {member.release && <span>etcd-py {member.release}</span>}
+          <span class="quiet">etcd {status.version}</span>
+        </div>
+      ),
       status && `${count(status.raftIndex)} / ${count(status.raftAppliedIndex)}`,
       lag !== undefined && count(lag > 0n ? lag : 0n),
       status && `${size(status.dbSizeInUse)} / ${size(status.dbSize)}`,

@@ -15,8 +15,8 @@ export const CHARTS = [
   { title: "fsync of the log, p99 in ms", kind: "p99", metric: "etcd_disk_wal_fsync_duration_seconds" },
 ] as const;
 
-/** Without `status`, the member does not answer. */
-export type Observed = Located & { status?: StatusResponse; sample?: Sample };
+/** Without `status`, the member does not answer. `release`: its version of etcd-py. */
+export type Observed = Located & { status?: StatusResponse; sample?: Sample; release?: string };
 
 /** `values`: by the ID of a member, one for each of CHARTS. */
 export type Point = { timeS: number; values: Map<bigint, (number | null)[]> };
@@ -31,15 +31,17 @@ async function observe(member: Located): Promise<Observed> {
   const { origin } = member;
   if (!origin) return member;
   const signal = AbortSignal.timeout(LIMIT_MS);
-  const [status, page] = await Promise.allSettled([
+  const [status, page, version] = await Promise.allSettled([
     call("Status", {}, { member: origin, signal }),
     send(origin, "/metrics", { signal }).then((response) => response.text()),
+    send(origin, "/version", { signal }).then((response) => response.json() as Promise<{ etcdpy?: string }>),
   ]);
   // Another member may answer at this URL.
   if (status.status === "rejected" || status.value.header.member_id !== member.ID) return member;
   const wanted = CHARTS.map(({ metric }) => metric);
   const sample = page.status === "fulfilled" ? parseSample(page.value, wanted, Date.now() / 1000) : undefined;
-  return { ...member, status: status.value, sample };
+  const release = version.status === "fulfilled" ? version.value.etcdpy : undefined;
+  return { ...member, status: status.value, sample, release };
 }
 
 function valuesOf(before?: Sample, now?: Sample): (number | null)[] {
