@@ -34,12 +34,10 @@ def refusal(sentence: str, code: int = UNSPECIFIED) -> ssl.SSLCertVerificationEr
     return error
 
 
-def verify(
-    sent: Sequence[bytes], trusted: Collection[bytes], host: str | None, now: datetime
-) -> list[Certificate]:
+def verify(sent: Sequence[bytes], trusted: Collection[bytes], host: str, now: datetime) -> list[Certificate]:
     """The certificates that a server has sent, its own first. Raises ssl.SSLCertVerificationError.
 
-    Certificates are in DER. host: what the first must be valid for; None: anything.
+    Certificates are in DER. host: what the first must be valid for.
     """
     try:
         leaf = parse(sent[0])
@@ -51,7 +49,7 @@ def verify(
     others = list(readable(sent[1:]))
     if leaf.der not in trusted:
         _find_path(leaf, others, trusted, now)
-    if host is not None and not leaf.is_for(host):
+    if not leaf.is_for(host):
         raise refusal(f"it is not for {host}; the common name does not count as a host", WRONG_HOST)
     return [leaf, *others]
 

@@ -115,8 +115,8 @@ class VerifyingContext(ssl.SSLContext):
     """
 
     sslsocket_class, sslobject_class = _Socket, _Object
-    # They hide the settings of OpenSSL, which libraries would otherwise switch on again.
-    verify_mode, check_hostname = ssl.CERT_REQUIRED, True
+    # It hides the setting of OpenSSL, which libraries would otherwise switch on again.
+    verify_mode = ssl.CERT_REQUIRED
 
     def __new__(cls) -> VerifyingContext:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
@@ -130,12 +130,20 @@ class VerifyingContext(ssl.SSLContext):
         self.objection: Callable[[Sequence[Certificate]], str] = lambda certificates: ""
         self._trusted: dict[bytes, None] = {}
 
+    @property
+    def check_hostname(self) -> bool:
+        """The name is checked whenever the certificates are."""
+        return True
+
+    @check_hostname.setter
+    def check_hostname(self, _: bool) -> None:
+        """urllib3 switches it off once pyOpenSSL is injected, and would then need `getpeercert()`."""
+
     def check(self, sent: Sequence[bytes], host: str | None) -> None:
         """Raises ssl.SSLCertVerificationError."""
         if self.verify_mode == ssl.CERT_NONE:
             return
-        wanted = (host or "") if self.check_hostname else None
-        if sentence := self.objection(verify(sent, self._trusted, wanted, datetime.now(UTC))):
+        if sentence := self.objection(verify(sent, self._trusted, host or "", datetime.now(UTC))):
             raise refusal(sentence)
 
     def wrap_bio(self, incoming: Any, outgoing: Any, *arguments: Any, **options: Any) -> ssl.SSLObject:

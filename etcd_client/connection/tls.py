@@ -47,7 +47,6 @@ class Tls:
 
         context = VerifyingContext()
         if self.insecure_skip_verify:
-            context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         elif self.ca_file is None:
             context.load_default_certs()

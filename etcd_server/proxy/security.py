@@ -71,7 +71,7 @@ def _context(values: Values) -> ssl.SSLContext:
     """The files are read for each connection, so renewed ones need no restart."""
     context = endpoints.trusting("cacert", values["cacert"])
     if values["insecure-skip-tls-verify"]:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.verify_mode = ssl.CERT_NONE
     if path := values["cert"]:
         try:
             context.load_cert_chain(path, values["key"], password="")

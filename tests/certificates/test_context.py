@@ -115,6 +115,21 @@ def test_a_server_behind_an_http_proxy_is_checked(server: Server, files: Path, t
     assert bool(server.received) == (trusted == "ca")
 
 
+@pytest.mark.parametrize("name", [LOOPBACK, "other.example.com"])
+def test_the_name_is_checked_in_a_program_that_has_injected_pyopenssl(
+    server: Server, files: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`import etcd` of python-etcd does that. urllib3 then switches off a context's check of the name."""
+    monkeypatch.setattr("urllib3.util.ssl_.IS_PYOPENSSL", True)
+    with (
+        closing(RequestsTransport(Tls(f"{files}/ca", server_name=name))) as transport,
+        suppress(ConnectFailed),
+    ):
+        transport.send(Request(server.url, b"{}", WAIT_S, WAIT_S)).close()
+    server.close()
+    assert bool(server.received) == (name == LOOPBACK)
+
+
 def test_the_authorities_of_the_system(server: Server, files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (folder := files / "hashed").mkdir()
     (folder / "not-hashed.crt").write_bytes(ROOT.pem)

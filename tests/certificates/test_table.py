@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import re
+import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import closing
@@ -53,8 +54,9 @@ def files(kind: Kind, tmp_path: Path) -> Path:
     return tmp_path / "kind"
 
 
-def is_served(port: int, context: ssl.SSLContext) -> bool:
-    with closing(http.client.HTTPSConnection(LOOPBACK, port, context=context, timeout=WAIT_S)) as connection:
+def is_served(port: int, context: ssl.SSLContext, host: str = LOOPBACK) -> bool:
+    with closing(http.client.HTTPSConnection(host, port, context=context, timeout=WAIT_S)) as connection:
+        connection._create_connection = lambda *_: socket.create_connection((LOOPBACK, port), WAIT_S)
         try:
             connection.request("GET", "/echo")
             return connection.getresponse().status == 200
@@ -136,5 +138,4 @@ def test_as_own_files_on_both_sides(kind: Kind, files: Path, served: Owner, port
     served.wire.configure_client_tls(**own, server_name=kind.host)
     assert link_problem(served, f"https://{LOOPBACK}:{port}") == ""
     context = Tls(f"{files}/ca", (f"{files}/crt", f"{files}/key")).context()
-    context.check_hostname = kind.host == LOOPBACK
-    assert is_served(port, context)
+    assert is_served(port, context, kind.host)
