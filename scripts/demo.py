@@ -49,11 +49,11 @@ def expect(condition: bool, what: str) -> None:
         raise NotSo(what)
 
 
-def wait_for(condition: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> float:
+def wait_for(condition: Callable[[], bool], what: str) -> float:
     """Wait for a condition; returns the seconds that it took."""
     begun_s = time.monotonic()
     while not condition():
-        expect(time.monotonic() - begun_s < limit_s, f"{what} (waited {limit_s:.0f} s)")
+        expect(time.monotonic() - begun_s < LIMIT_S, f"{what} (waited {LIMIT_S:.0f} s)")
         time.sleep(0.002)
     return time.monotonic() - begun_s
 
@@ -344,7 +344,7 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
 
     title("6. Programs for the v2 API")
     on.start("site", str(BIN / "etcd-py-agent"), "--config", str(write_site(on)), "run")
-    for site in ("www.361way.com", "new.361way.com"):
+    for site in ("www.example.com", "new.example.com"):
         done = on.run(str(BIN / "etcd-pyctl"), "--endpoints", on.url, "set", "site", site, api="2")
         expect(done.stdout == f"{site}\n", f"set site: {done.stderr or done.stdout}")
         took_s = wait_for(lambda site=site: on.site() == site, f"nginx has {site}")  # type: ignore[misc]

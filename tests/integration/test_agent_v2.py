@@ -61,7 +61,7 @@ def configuration(folder: Path, server: Server, extra: str = 'backend = "etcd"')
 
 def test_an_agent_follows(server: Server, keys: KeysV2, tmp_path: Path) -> None:
     """The first read, a new value, a key that expires, and a deleted directory."""
-    keys.request("PUT", "/site", value="www.361way.com")
+    keys.request("PUT", "/site", value="www.example.com")
     keys.request("PUT", "/web/a", value="1")
     out = tmp_path / "out"
 
@@ -70,7 +70,7 @@ def test_an_agent_follows(server: Server, keys: KeysV2, tmp_path: Path) -> None:
 
     agent = LiveAgent(load(str(configuration(tmp_path, server))))
     try:
-        becomes("www.361way.com /web/a=1")
+        becomes("www.example.com /web/a=1")
         keys.request("PUT", "/site", value="new")
         becomes("new /web/a=1")
         keys.request("PUT", "/web/b", value="2", ttl=1)

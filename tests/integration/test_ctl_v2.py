@@ -18,7 +18,7 @@ from tests.servers import EtcdPy, Server, start_server
 
 LIMIT_S = 60
 SESSION = """
-set site www.361way.com
+set site www.example.com
 get site
 get /site
 get nope
@@ -259,8 +259,8 @@ def test_each_change_runs_a_command(server: Server, program: list[str]) -> None:
 
 
 def test_the_founding_commands_without_a_variable(server: Server) -> None:
-    assert run_ctl(server.url, "set", "site", "www.361way.com").stdout == "www.361way.com\n"
-    assert run_ctl(server.url, "get", "site").stdout == "site\nwww.361way.com\n"
+    assert run_ctl(server.url, "set", "site", "www.example.com").stdout == "www.example.com\n"
+    assert run_ctl(server.url, "get", "site").stdout == "site\nwww.example.com\n"
 
 
 def test_no_server_and_no_v2_api(tmp_path: Path) -> None:

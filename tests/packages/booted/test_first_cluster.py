@@ -18,7 +18,7 @@ from tests.packages.booted.network import Network
 from tests.packages.booted.test_operations import DISCOVERY, DNS, commands
 from tests.packages.booted.test_three_machines import configure, members
 
-SITE = "www.361way.com"
+SITE = "www.example.com"
 V2 = "ETCDCTL_API=2 etcdctl"
 
 
