@@ -130,7 +130,9 @@ def _ctl_rows() -> Iterator[Row]:
         yield row(f"get {form}", f"get --prefix {{top}}/ -w {form}", _stored)
     yield row("get hex", "get --prefix {top}/ --hex", _stored)
     yield row("put", "put {top}", _value_as_input, dimensions=_VALUES)
-    yield row("set", "set {top} {value}", lambda job: _note(value=shlex.quote(job.text())), dimensions=_VALUES)
+    yield row(
+        "set", "set {top} {value}", lambda job: _note(value=shlex.quote(job.text())), dimensions=_VALUES
+    )
     yield row("edit", "edit {top}", _versions, dimensions=_VALUES)
     yield row("del", "del --prefix --prev-kv {top}/", _stored)
     yield row("txn", "txn", _txn_as_input)

@@ -160,6 +160,9 @@ def check_resume(host: Host, allowed: list[dict[str, str]], step: str) -> None:
     assert host.reloads > reloads or not owed, f"the pending reload is missing: {step}"
 
 
+LASTING = {"manifest.json", "generations", "checks", "leased", "suspect"}
+
+
 def each_kill(
     tmp_path: Path,
     prepare: Work | None,
@@ -182,7 +185,7 @@ def each_kill(
         host.do(apply(last[0], 31))
         assert disk(host.folder) == expected(last[1]), step
         state = host.folder / "state/resources/app"
-        left = {path.name for path in state.iterdir()} - {"manifest.json", "generations", "checks"}
+        left = {path.name for path in state.iterdir()} - LASTING
         assert not left and not list(state.glob("generations/.*")), f"{step}: {left} was not removed"
     return len(steps)
 

@@ -12,10 +12,11 @@ import requests
 
 from etcd_server.api.proto import rpc_pb2
 from tests.faults.test_large import fill
-from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, watch_request
+from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, wait_until, watch_request
 
 KEYS = 20_000
 READS = 40
+ATTEMPTS = 10
 EVERYTHING = rpc_pb2.RangeRequest(key=b"many/", range_end=b"many0")
 
 
@@ -38,16 +39,23 @@ def test_a_watch_event_does_not_wait_for_large_ranges(tmp_path: Path) -> None:
         stream = WatchStream(others, watch_request(b"event"))
         stream.wait(lambda stream: stream.responses)
         range_ = calls.function(RANGE)
-        running = [range_.future(EVERYTHING, timeout=60) for _ in range(READS)]
-        while reads(server, "started") < READS:
-            pass
-        others.put(b"event", b"v", 60)
-        stream.wait(lambda stream: stream.events)
-        assert reads(server, "handled") < READS
-        for each in running:
-            response = each.result()
-            assert response.count == KEYS and response.header.revision in (revision, revision + 1)
-            assert response.kvs[KEYS - 1].key == b"many/%06d" % (KEYS - 1)
+        # On a busy machine all ranges may end before this process sends its put; that proves nothing.
+        for attempt in range(1, ATTEMPTS + 1):
+            running = [range_.future(EVERYTHING, timeout=60) for _ in range(READS)]
+            wait_until(lambda wanted=attempt * READS: reads(server, "started") == wanted, "the ranges")
+            others.put(b"event", b"v", 60)
+            stream.wait(lambda stream, wanted=attempt: len(stream.events) == wanted)
+            has_overtaken = reads(server, "handled") < attempt * READS
+            for each in running:
+                response = each.result()
+                assert response.count == KEYS and response.header.revision - revision in (
+                    attempt - 1,
+                    attempt,
+                )
+                assert response.kvs[KEYS - 1].key == b"many/%06d" % (KEYS - 1)
+            if has_overtaken:
+                break
+        assert has_overtaken
         stream.close()
     assert server.stop() == 0
     assert_no_traceback(server.output)

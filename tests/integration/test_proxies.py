@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -19,7 +20,6 @@ from etcd_client.certificates.issue import Use
 from etcd_client.errors import PermissionDenied
 from etcd_server.api.methods import METHODS, Kind
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.proxy.pages import METRICS
 from tests import markdown, proxies, servers
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.integration.test_agent_v2 import configuration
@@ -144,8 +144,10 @@ def test_pages(pair: Pair) -> None:
     assert "etcdserver" in page("/version")
     table = markdown.rows(markdown.section(markdown.read("docs/proxies.md"), "Pages and metrics"))
     documented = [cells for cells in table if cells[0].startswith("`etcd")]
-    assert documented == [[f"`{name}`", each.type, each.help] for name, each in METRICS.items()]
-    assert all(f"# TYPE {name} {each.type}\n" in page("/proxy/metrics") for name, each in METRICS.items())
+    metrics = page("/proxy/metrics")
+    helps = dict(re.findall(r"^# HELP (etcd\S+) (.*)", metrics, re.MULTILINE))
+    types = re.findall(r"^# TYPE (etcd\S+) (.*)", metrics, re.MULTILINE)
+    assert documented == [[f"`{name}`", kind, helps[name]] for name, kind in types]
 
 
 @needs_dnsmasq

@@ -450,9 +450,11 @@ def test_a_partly_written_frame_is_sent_again() -> None:
         with connection:
             connection.sendall(SWITCHING)
             near.wait_kind(_wire.LINK_UP, count=2)
-            near.wire.close_link(LINK)
-            data = read_to_end(connection)
-        sent = [payload for kind, payload in frames_of(data) if kind == DATA]
+            sent = []
+            while frames[-1] not in sent[-1:]:
+                head = read_exactly(connection, 5)
+                payload = read_exactly(connection, int.from_bytes(head[1:], "big"))
+                sent += [payload] if head[0] == DATA else []
         assert 5 < len(sent) <= len(frames)
         assert sent == frames[-len(sent) :]
 

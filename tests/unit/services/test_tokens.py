@@ -159,7 +159,7 @@ def test_a_token_that_has_expired_is_not_valid_while_an_entry_is_applied(tmp_pat
     ]
     enable = (77, rpc_pb2.AuthEnableRequest(), Caller(CallerKind.CLIENT))
     secured.member.turn(Batch(calls={AUTH + "AuthEnable": [enable]}, unix_time_s=NOW_S))
-    valid, expired = (secured.member.heard(watch, WATCH)[-1] for watch in watches)
-    assert not valid.canceled
-    assert expired.canceled and errors.InvalidAuthToken.text in expired.cancel_reason
+    valid, expired = watches
+    assert not secured.member.heard(valid, WATCH)[-1].canceled and valid not in secured.member.ended
+    assert "log in and watch again" in str(secured.member.ended[expired])
     secured.member.close()
