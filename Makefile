@@ -16,26 +16,41 @@ setup-%:
 demo: setup-demo ## one server, one agent, a real nginx: everything shown end to end, in a minute
 	@$(PYTHON) -m scripts.demo
 
-test: setup-test check ## all checks and tests
-	@scripts/test.sh
+test: setup-test ## style, types, and the quick tests; some minutes
+	@$(MAKE) --no-print-directory --jobs 2 --old-file setup-test check test-quick
 
-check: setup-test ## style, types and floors
+test-quick:
+	@scripts/test.sh quick
+
+test-all: setup-test-all ## all other tests: the crates, real servers and services, faults, the console in a browser
+	@scripts/test_crates.sh && scripts/test.sh rest
+
+test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too; about an hour
+	@scripts/test.sh long
+
+test-upgrade: setup-test ## rolling upgrades from earlier commits, and going back: FROM="commit ...", default the releases
+	@$(PYTHON) -m tests.upgrade $(FROM)
+
+check: setup-test ## style, types and imports
 	@$(PYTHON) -m ruff check . && $(PYTHON) -m ruff format --check . && $(PYTHON) -m mypy && .venv/bin/lint-imports
 	@cd console && npm run --silent check
 
 sim: setup-test ## simulate whole clusters: SEED=n, or SEEDS=a..b
 	@$(PYTHON) -m tests.sim.run $(or $(SEED),$(SEEDS),1..40) $(ARGS)
 
-fuzz: setup-test ## hostile input to all that strangers reach: MINUTES=n for each target, SEED=n, TARGETS="client"
+fuzz: setup-test-all ## hostile input to all that strangers reach: MINUTES=n for each target, SEED=n, TARGETS="client"
 	@$(PYTHON) -m tests.fuzz --minutes $(or $(MINUTES),5) $(if $(SEED),--seed $(SEED)) $(TARGETS)
 
-bench: setup-test ## compare with etcd on this machine: rates, latencies, CPU, memory
+bench: setup-bench ## compare with etcd on this machine: rates, latencies, CPU, memory
 	@$(PYTHON) -m benchmarks.bench $(ARGS)
 
-bench-agent: setup-test ## measure the agent: from a put to file and reload, idle CPU, a thousand watchers
+bench-agent: setup-bench ## measure the agent: from a put to file and reload, idle CPU, a thousand watchers
 	@$(PYTHON) -m benchmarks.agent $(ARGS)
 
-screenshots: setup-test ## take a picture of each view of the console: docs/images
+bench-growth: setup-bench ## the cost of template functions and commands at ten times the usual input
+	@$(PYTHON) -m benchmarks.growth $(ARGS)
+
+screenshots: setup-test-all ## take a picture of each view of the console: docs/images
 	@$(PYTHON) -m tests.console.screenshots docs/images
 
 wheels: setup ## build the client library's own wheel, etcd-py-client: build/wheels
@@ -59,4 +74,5 @@ proto: setup-test ## generate the message classes and the console's client from 
 clean: ## remove what was built
 	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES) $(CONSOLE)
 
-.PHONY: help setup demo test check sim fuzz bench bench-agent screenshots wheels rpm deb machines test-packages proto clean
+.PHONY: help setup demo test test-quick test-all test-long test-upgrade check sim fuzz bench bench-agent bench-growth
+.PHONY: screenshots wheels rpm deb machines test-packages proto clean

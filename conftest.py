@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
+
+import pytest
 
 # The agent forks processes for rendering. Where a test has used grpcio in the same process before, grpcio's
 # handlers of forks would hang or end the children.
@@ -11,6 +14,25 @@ os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 # With the defaults, garbage collection takes a quarter of the CPU time of a process that runs tests.
 gc.set_threshold(20_000)
+
+# A job in the background of a script ignores SIGINT, and so would each program that a test interrupts.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
+SLOW = (
+    "tests/sim/",
+    "tests/namespaces/",
+    "tests/properties/",
+    "tests/integration/test_recovery_matrix.py",
+    "tests/integration/test_fleet_agents.py",
+    "tests/faults/",
+    "tests/console/",
+    "tests/integration/",
+)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Slow files come first, so that no process works alone at the end."""
+    items.sort(key=lambda item: [*map(item.nodeid.startswith, SLOW), True].index(True))
 
 
 def pytest_collection_finish() -> None:

@@ -46,6 +46,12 @@ def available_servers() -> list[str]:
     return [*kinds, "etcd-py"] if etcd_py_command() else kinds
 
 
+def stores_of_plugins() -> list[str]:
+    """For long tests whose subject is not the store: etcd-py, and with EVERY_STORE=1 also etcd 3.4."""
+    wanted = ("3.4", "etcd-py") if os.environ.get("EVERY_STORE") else ("etcd-py",)
+    return [kind for kind in available_servers() if kind in wanted]
+
+
 def start_server(kind: str, folder: Path, *, flags: Sequence[str] = ()) -> Server:
     """A started and healthy server: kind "3.4", "3.5" or "etcd-py"."""
     server = EtcdPy(folder, flags=flags) if kind == "etcd-py" else RealEtcd(kind, folder, flags=flags)

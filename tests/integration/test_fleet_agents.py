@@ -20,11 +20,11 @@ from etcd_agent.cli.fleet import Host, hosts_of
 from etcd_client import Client, Event, EventKind
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
-from tests.servers import available_servers, start_server
+from tests.servers import available_servers, start_server, stores_of_plugins
 
 ROLLOUT_S = 240.0
 STATUS, GROUP = "/_agents/status", "/_agents/rollout/web/"
-STORES = [pytest.param(("etcd-py", 50), id="etcd-py"), pytest.param(("3.4", 20), id="3.4")]
+STORES = [pytest.param((kind, 50 if kind == "etcd-py" else 20), id=kind) for kind in stores_of_plugins()]
 
 
 @dataclass

@@ -31,10 +31,10 @@ from tests.plugin_support import (
     wait_for,
 )
 from tests.postgres import Cluster, Pgbouncer
-from tests.servers import Server, available_servers, free_ports, start_server
+from tests.servers import Server, free_ports, start_server, stores_of_plugins
 
 QUERIES = 10_000
-STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
+STORES = stores_of_plugins()
 GROUP = f'group = "{postgres.account()}"' if postgres.account() else ""
 
 pytestmark = [

@@ -16,11 +16,11 @@ import pytest
 from etcd_client import Client
 from tests.plugin_load import NGINX, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended, installed_plugins, plugin_module, wait_for
-from tests.servers import Server, available_servers, free_ports, start_server
+from tests.servers import Server, free_ports, start_server, stores_of_plugins
 
 HAPROXY = "/usr/sbin/haproxy"
 REQUESTS = 10_000
-STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
+STORES = stores_of_plugins()
 
 pytestmark = [
     pytest.mark.skipif(not os.path.exists(HAPROXY), reason="haproxy is not installed"),

@@ -13,11 +13,11 @@ import pytest
 from etcd_client import Client
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended, installed_plugins, wait_for
-from tests.servers import available_servers, free_ports, start_server
+from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import write_tree
 
 REQUESTS = 10_000
-STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
+STORES = stores_of_plugins()
 
 pytestmark = [
     pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed"),

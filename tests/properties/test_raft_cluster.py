@@ -3,7 +3,7 @@
 Faults: lost, duplicated and reordered messages, members cut off in one or both directions, slow disks,
 crashes that lose what was not persisted and what the state machine applied since its checkpoint, cut logs
 that require snapshots, membership changes. Then all faults end, and the cluster must become stable: one
-leader, equal states, all requests answered. RAFT_SEEDS seeds are run, by default 1,000.
+leader, equal states, all requests answered. RAFT_SEEDS seeds are run, by default 400.
 """
 
 import os
@@ -20,7 +20,7 @@ from etcd_server.raft.quorum import majority
 from etcd_server.raft.state import Config, Role
 from tests.golden.raft.lab import Envelope, Member, encode_change
 
-SEEDS = int(os.environ.get("RAFT_SEEDS", "1000"))
+SEEDS = int(os.environ.get("RAFT_SEEDS", "400"))
 SEEDS_PER_TEST = 50
 STEPS = 6000
 

@@ -1,4 +1,4 @@
-"""Whole clusters under faults: SIM_SEEDS runs (default 200), starting with SIM_FIRST_SEED (default 1).
+"""Whole clusters under faults: SIM_SEEDS runs (default 20), starting with SIM_FIRST_SEED (default 1).
 
 A failing seed prints its last events; `make sim SEED=n` runs it alone.
 """
@@ -14,7 +14,7 @@ from tests.sim.plan import draw_plan
 from tests.sim.run import main, parse_seeds, run_many, run_seed, show_failure
 from tests.sim.tally import ENOUGH_SEEDS, FAULTS, INTERESTING, Report, shortcomings, summary
 
-SEEDS = int(os.environ.get("SIM_SEEDS", "200"))
+SEEDS = int(os.environ.get("SIM_SEEDS", "20"))
 FIRST_SEED = int(os.environ.get("SIM_FIRST_SEED", "1"))
 
 

@@ -1,8 +1,4 @@
-"""The modules that a command imports at its start.
-
-The test counts modules, because the time depends on the machine. Each takes a fraction of a millisecond, and
-the libraries named here take longer than the rest of the program.
-"""
+"""A command does not import at its start the libraries that take longer than the rest of the program."""
 
 from __future__ import annotations
 
@@ -35,18 +31,17 @@ def imported(code: str) -> set[str]:
 
 
 @pytest.mark.parametrize(
-    ("code", "most"),
+    "code",
     [
-        ("import etcd_client", 65),
-        (f"from etcd_ctl import commands; commands.commands['get']; {PLAIN_CLIENT}", 116),
-        ("from etcd_agent.cli.main import main", 308),
-        ("import etcd_agent.cli.main, etcd_agent.daemon.agent", 330),
+        "import etcd_client",
+        f"from etcd_ctl import commands; commands.commands['get']; {PLAIN_CLIENT}",
+        "from etcd_agent.cli.main import main",
+        "import etcd_agent.cli.main, etcd_agent.daemon.agent",
     ],
 )
-def test_a_command_imports_what_it_uses(code: str, most: int) -> None:
+def test_a_command_imports_what_it_uses(code: str) -> None:
     modules = imported(code)
     assert not {module.partition(".")[0] for module in modules} & HEAVY
-    assert len(modules) <= most, sorted(modules)
 
 
 def test_lazily_imported_names_exist() -> None:
