@@ -15,7 +15,6 @@ from benchmarks.growth.templates import run_agent, write_agent
 from benchmarks.servers import BenchError
 from etcd_agent.cli import main as agent
 from etcd_client import Client, ops
-from etcd_client.connection.pages import Pages
 from etcd_client.v2.keys import KeysV2
 from etcd_ctl.data.files import WRITERS
 
@@ -69,7 +68,7 @@ def _versions(job: Job) -> None:
 
 def _leased(job: Job) -> None:
     with Client(job.url) as client:
-        lease = client.grant(3600).id
+        lease = client.lease(3600).id
     _put(job, job.values(), _top(job), lease)
     _note(lease=f"{lease:x}")
 
@@ -95,7 +94,7 @@ def _exported(form: str, job: Job) -> None:
 
 def _stored_v2(job: Job) -> None:
     with Client(job.url) as client:
-        tree = KeysV2(Pages(client))
+        tree = KeysV2(client.pages())
         for key, value in job.values().items():
             tree.request("PUT", _top(job) + key, value=value)
 

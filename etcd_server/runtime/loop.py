@@ -31,6 +31,7 @@ from etcd_server.runtime.disk_maintenance import DiskMaintenance
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.passwords import PasswordDone, Passwords
 from etcd_server.runtime.readers import STACK_BYTES, Done, LongReadDone, Readers
+from etcd_server.runtime.releases import KeptReleases
 from etcd_server.runtime.reports import DiskState, Durable, Failed, Persisted
 from etcd_server.runtime.snapshots.backups import BackupRead
 from etcd_server.runtime.snapshots.exchange import SnapshotExchange

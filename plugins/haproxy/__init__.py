@@ -10,12 +10,11 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
-    Adapted,
     Applied,
     CheckError,
     Problem,
@@ -30,7 +29,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines, registered, web_service
+from .. import certificates, web_service
 from ..versions import Program
 from . import check, control, fields, model, names, runtime
 

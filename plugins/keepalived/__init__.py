@@ -6,7 +6,7 @@ Attach it with a table ``[plugins.keepalived]``; README.md is the manual. The pl
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 

@@ -7,9 +7,8 @@ reads its files at each run.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from etcd_agent import Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 

@@ -11,12 +11,11 @@ import http.client
 import os
 import re
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
-    Adapted,
     Applied,
     CheckError,
     Problem,
@@ -32,7 +31,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, extra_lines, key_reader, registered, web_service
+from .. import certificates, key_reader, web_service
 from . import fields, model, names, process, stream, tree
 
 AGENT_API = ">=1,<2"

@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import re
 import tempfile
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
-from .. import extra_lines, service, units
+from .. import service, units
 from . import model
 
 AGENT_API = ">=1,<2"

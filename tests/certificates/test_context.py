@@ -165,4 +165,4 @@ def test_a_damaged_certificate_is_refused_and_raises_nothing_else() -> None:
         damaged = sent[0][:at] + rng.randbytes(rng.randrange(3)) + sent[0][at + rng.choice((1, 1, 2, 999)) :]
         if damaged != sent[0]:
             with pytest.raises(ssl.SSLCertVerificationError):
-                verify([damaged, *sent[1:]], trusted, None, now)
+                verify([damaged, *sent[1:]], trusted, kind.host, now)

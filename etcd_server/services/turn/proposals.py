@@ -284,8 +284,8 @@ class Proposals:
 
     def _unsealed(self) -> list[Waiter]:
         """The waiters of the commands that are in no entry yet."""
-        groups = (*self._full, *self._at_gate)
-        return [*self._waiters, *self._own_waiters, *(waiter for group in groups for waiter in group[1])]
+        groups = [waiters for _, waiters in self._full] + [each.waiters for each in self._at_gate]
+        return [*self._waiters, *self._own_waiters, *(waiter for group in groups for waiter in group)]
 
     def __len__(self) -> int:
         """The number of commands whose outcome is not known, including those that the next turn proposes."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import apsw
 
@@ -133,7 +133,8 @@ def _unproven_pages(path: str) -> dict[int, bytes]:
     try:
         flags = apsw.SQLITE_OPEN_READONLY
         with closing(open_file(path, flags, key=None, vfs=PLAIN_VFS, is_immutable=True)) as connection:
-            [(table, number)] = connection.execute(_SINGLE_ROWS).fetchall()
+            [(table, root_page)] = connection.execute(_SINGLE_ROWS).fetchall()
+            number = cast(int, root_page)
             with open(path, "rb") as file:
                 if table == "meta" and _matches(_page(file.fileno(), number)):
                     return {}
