@@ -68,7 +68,7 @@ def _versions(job: Job) -> None:
 
 def _leased(job: Job) -> None:
     with Client(job.url) as client:
-        lease = client.lease(3600).id
+        lease = client.lease(3600).lease_id
     _put(job, job.values(), _top(job), lease)
     _note(lease=f"{lease:x}")
 

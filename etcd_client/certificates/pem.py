@@ -18,24 +18,27 @@ from etcd_common.textfiles import TextError, refuse_wide
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
     """The certificates of a PEM file, at least one. Raises CertificateError."""
+    content = content_of(path)
     try:
-        return x509.load_pem_x509_certificates(content_of(path))
+        return x509.load_pem_x509_certificates(content)
     except ValueError:
         raise CertificateError(f"{path}: expected a certificate in PEM") from None
 
 
 def read_revocation_list(path: Path) -> x509.CertificateRevocationList:
     """Raises CertificateError."""
+    content = content_of(path)
     try:
-        return x509.load_pem_x509_crl(content_of(path))
+        return x509.load_pem_x509_crl(content)
     except ValueError:
         raise CertificateError(f"{path}: expected a revocation list in PEM") from None
 
 
 def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     """Raises CertificateError."""
+    content = content_of(path)
     try:
-        key = serialization.load_pem_private_key(content_of(path), password=None)
+        key = serialization.load_pem_private_key(content, password=None)
     except (ValueError, TypeError):
         raise CertificateError(f"{path}: expected a key in PEM without a passphrase") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):

@@ -36,9 +36,8 @@ def reset_root_password(data_dir: Path, is_v2: bool) -> None:
     from etcd_server.storage.directory import root_password
 
     try:
-        password = (
-            ask_password("root") if sys.stdin.isatty() else password_of(sys.stdin.readline())
-        ).encode()
+        line = None if sys.stdin.isatty() else sys.stdin.buffer.readline().decode(errors="surrogateescape")
+        password = (ask_password("root") if line is None else password_of(line)).encode()
     except TextError as error:
         raise click.UsageError(f"the password on standard input: {error.reason}") from None
     if not 0 < len(password) <= MAX_PASSWORD_BYTES:

@@ -52,6 +52,7 @@ _SERVICE = service.Service(
     _settings,
     lambda settings: {"keepalived": lambda view, host_id: model.build(view, host_id, settings.scripts)},
 )
+settings_of = _SERVICE.settings_of
 agent_check_settings = _SERVICE.agent_check_settings
 agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"keepalived.conf.j2": SYNTAX})
@@ -59,7 +60,7 @@ agent_register_templates = templates_beside(__file__, NAME, {"keepalived.conf.j2
 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    if settings := _SERVICE.settings_of(resource):
+    if settings := settings_of(resource):
         for file in service.files_of(resource, staged, f"{NAME}:keepalived.conf.j2"):
             # It prints nothing about a good file.
             command = (settings.program, "--config-test", "--use-file", file.path)
@@ -71,4 +72,4 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """A reload keeps the state of each instance, so no address moves unless the new file requires it."""
-    return service.reload(_SERVICE.settings_of(resource), resource, applied, units.RELOAD)
+    return service.reload(settings_of(resource), resource, applied, units.RELOAD)

@@ -45,6 +45,7 @@ _SERVICE = service.Service(
     _settings,
     lambda settings: {"logrotate_logs": lambda view: model.logs(view, settings.folder, settings.scripts)},
 )
+settings_of = _SERVICE.settings_of
 agent_check_settings = _SERVICE.agent_check_settings
 agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"logrotate.conf.j2": SYNTAX})
@@ -52,7 +53,7 @@ agent_register_templates = templates_beside(__file__, NAME, {"logrotate.conf.j2"
 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    settings = _SERVICE.settings_of(resource)
+    settings = settings_of(resource)
     paths = [file.path for file in service.files_of(resource, staged, f"{NAME}:logrotate.conf.j2")]
     if settings is None or not paths:
         return None

@@ -47,6 +47,7 @@ def _settings(table: Table) -> Settings:
 _SERVICE = service.Service(
     NAME, _LEVELS, _settings, lambda settings: {"rsyslog": lambda view: model.build(view, settings.folder)}
 )
+settings_of = _SERVICE.settings_of
 agent_check_settings = _SERVICE.agent_check_settings
 agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": SYNTAX})
@@ -55,7 +56,7 @@ agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     """The files are included by a minimal main file, because rsyslogd needs a work folder and an action."""
-    settings = _SERVICE.settings_of(resource)
+    settings = settings_of(resource)
     files = service.files_of(resource, staged, f"{NAME}:rsyslog.conf.j2")
     if settings is None or not files:
         return None
@@ -69,4 +70,4 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """rsyslogd reads its configuration only at its start; SIGHUP only reopens the log files."""
-    return service.reload(_SERVICE.settings_of(resource), resource, applied, units.RESTART)
+    return service.reload(settings_of(resource), resource, applied, units.RESTART)

@@ -154,6 +154,7 @@ class Watcher:
     listed: bool = False
     away: bool = False
     denied: bool = False
+    rejected: bool = False
 
     def relist(self) -> None:
         self.world.later(self.world.delay(), self.list)

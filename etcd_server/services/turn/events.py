@@ -174,7 +174,8 @@ class Batch:
         """Whether it has nothing but `messages` and `persisted`."""
         return not (
             (self.calls or self.streams or self.cancelled or self.forwarded or self.ticks)
-            or (self.connected or self.versions or self.snapshots_sent or self.snapshots_received)
+            or (self.connected or self.versions or self.releases)
+            or (self.snapshots_sent or self.snapshots_received)
             or (self.restored or self.long_reads or self.passwords or self.backup_parts or self.durable_index)
             or (self.disk_full is not None or self.log_full is not None)
         )

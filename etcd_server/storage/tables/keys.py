@@ -290,7 +290,8 @@ class KeyTables:
         low: bytes, high: bytes | None, selection: Selection, skipped: int
     ) -> tuple[str, dict[str, Any]]:
         """The statement that joins a selection without its first `skipped` rows, and its bindings."""
-        limit = selection.limit + 1 if selection.limit else -1  # The row after the last one is the `end`.
+        # The row after the last one is the `end`.
+        limit = selection.limit + 1 if 0 < selection.limit < _ALL_ROWS else -1
         bindings: dict[str, Any] = {"low": low, "high": high, "limit": limit, "skipped": skipped}
         if selection.at is not None:
             bindings["at"] = last_of(selection.at)

@@ -40,7 +40,7 @@ class StillFollower:
     def __init__(self) -> None:
         self.relists = 0
         self.stopped = False
-        self.denied = False
+        self.denied = self.rejected = False
         self.away: str | None = None
 
     def relist(self) -> None:

@@ -54,7 +54,7 @@ def functions() -> Iterator[Callable[..., Any]]:
     for module in (ops, compare):
         for name, member in vars(module).items():
             if getattr(member, "__module__", "") == module.__name__ and inspect.isfunction(member):
-                yield from () if name.startswith("_") else (member,)
+                yield from () if name.startswith("_") or name == "txn_body" else (member,)
     yield from (Client, Follow, LiveConfig, registry.Service, registry.Registration)
     yield from (registry.find, registry.parse, registry.dump, registry.check_address)
 

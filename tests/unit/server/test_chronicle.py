@@ -55,7 +55,7 @@ def test_the_messages_of_a_start(caplog: pytest.LogCaptureFixture) -> None:
     assert started.getMessage() == "starting an etcd server"
     fields = vars(started)["fields"]
     assert (fields["name"], fields["data-dir"], fields["etcd-py-version"]) == ("a", "/data/a", VERSION)
-    assert (fields["election-timeout"], fields["watch-progress-notify-interval"]) == ("1s", "600s")
+    assert (fields["election-timeout"], fields["watch-progress-notify-interval"]) == ("1s", "10m0s")
 
 
 def test_the_loss_of_a_leader_and_the_next_one(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:

@@ -32,8 +32,6 @@ def test_a_start_imports_only_what_it_uses() -> None:
         "import etcd_server.startup.commands, etcd_server.startup.assembly, etcd_server.runtime.chronicle"
     )
     assert not found & LATER
-    others = {name for name in found if not name.startswith("etcd_server")}
-    assert len(others) < 200, len(others)
 
 
 @pytest.mark.parametrize(

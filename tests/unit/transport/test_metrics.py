@@ -42,6 +42,7 @@ ETCD_PY = [
     "etcdpy_disk_pages_checked_total",
     "etcdpy_failed_logins_total",
     "etcdpy_internal_errors_total",
+    "etcdpy_member_version",
     "etcdpy_streams_reset_total",
     "etcdpy_tls_certificate_days_left",
     "etcdpy_tls_handshakes_refused_total",
