@@ -8,6 +8,7 @@ lists are ever removed.
 from __future__ import annotations
 
 import hashlib
+import stat
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -218,10 +219,10 @@ def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:
 def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tuple[int, int]) -> FileState:
     """The file with mode and owner set: from the template, else from the file on disk, else the defaults.
 
-    A sensitive file takes nothing from the file on disk: another user may have created it.
+    Raises GuardError; see ``_kept_of_secret``.
     """
     if file.sensitive:
-        before = None
+        before = _kept_of_secret(file, before, default_owner)
     uid, gid = (before.uid, before.gid) if before else default_owner
     mode = before.mode if before else (SENSITIVE_FILE_MODE if file.sensitive else NEW_FILE_MODE)
     return FileState(
@@ -230,6 +231,25 @@ def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tu
         uid=uid if file.uid is None else file.uid,
         gid=gid if file.gid is None else file.gid,
     )
+
+
+def _kept_of_secret(
+    file: RenderedFile, before: FileState | None, default_owner: tuple[int, int]
+) -> FileState | None:
+    """A sensitive file keeps only a group that alone can read it, as a service's group does with mode 0640.
+
+    Raises GuardError if another user owns such a file: that user may have created it to get the secret.
+    """
+    if before is None or before.mode & (stat.S_IRGRP | stat.S_IROTH) != stat.S_IRGRP:
+        return None
+    if file.mode is not None and (file.gid is not None or not file.mode & stat.S_IRGRP):
+        return None
+    if before.uid not in (0, default_owner[0], file.uid) and before.gid != file.gid:
+        raise GuardError(
+            f"{file.dest}: the sensitive file belongs to user {before.uid}, "
+            f"and group {before.gid} can read it; set `owner`, `group` and `mode` in its template"
+        )
+    return FileState(b"", SENSITIVE_FILE_MODE | stat.S_IRGRP, default_owner[0], before.gid)
 
 
 def _remembered(record: FileRecord | None) -> FileState | None:

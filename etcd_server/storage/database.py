@@ -62,8 +62,6 @@ class StateDatabase:
         package has no clock."""
         self.measure_release: Callable[[Callable[[], object]], object] = lambda release: release()
         """The same for the steps that release free pages."""
-        self.before_commit: Callable[[], None] = lambda: None
-        """The runtime syncs the log with it: the state must never be on disk before its entries."""
         self._checkpoint_at_bytes = share_of_device(path, CHECKPOINT_SIZE_BYTES, JOURNAL_SHARE)
         self._use(connect_again())
 
@@ -123,7 +121,6 @@ class StateDatabase:
         """
         if not self.connection.in_transaction:
             return
-        self.before_commit()
         if self._reserve is not None and self._reserve.held:
             self._make_room(self._reserve)
         try:

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 
 import pytest
 
-from etcd_agent.apply.plan import Plan, content_hash, diff, make_plan, record_of, sha256
+from etcd_agent.apply.plan import Plan, content_hash, diff, make_plan, record_of, sha256, wanted_state
 from etcd_agent.disk.manifest import Bad, Content, FileRecord, Manifest, Phase, from_json, to_json
+from etcd_agent.errors import GuardError
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 
@@ -190,3 +191,26 @@ def test_a_manifest_is_read_back_from_its_file() -> None:
 def test_a_wrong_manifest_is_a_value_error(data: bytes) -> None:
     with pytest.raises(ValueError):
         from_json(data)
+
+
+@pytest.mark.parametrize(
+    ("found", "given", "wanted"),
+    [
+        ((0o640, 0, 33), {}, (0o640, 0, 33)),
+        ((0o660, 0, 33), {}, (0o640, 0, 33)),
+        ((0o640, 0, 33), {"mode": 0o440}, (0o440, 0, 33)),
+        ((0o640, 0, 33), {"mode": 0o600}, (0o600, 0, 0)),
+        ((0o644, 0, 33), {}, (0o600, 0, 0)),
+        ((0o640, 7, 33), {"uid": 7}, (0o640, 7, 33)),
+        ((0o640, 7, 33), {"gid": 33}, (0o640, 0, 33)),
+        ((0o640, 7, 33), {"mode": 0o640, "gid": 34}, (0o640, 0, 34)),
+        ((0o640, 7, 33), {}, None),
+    ],
+)
+def test_the_group_of_a_sensitive_file_does_not_lose_its_access_silently(found, given, wanted) -> None:
+    file, before = RenderedFile(MAIN, b"new", sensitive=True, **given), FileState(b"old", *found)
+    if wanted is None:
+        with pytest.raises(GuardError, match="set `owner`, `group` and `mode`"):
+            wanted_state(file, before, (0, 0))
+    else:
+        assert wanted_state(file, before, (0, 0)) == FileState(b"new", *wanted)
