@@ -133,7 +133,7 @@ class VerifyingContext(ssl.SSLContext):
     @property
     def check_hostname(self) -> bool:
         """The name is checked whenever the certificates are."""
-        return True
+        return self.verify_mode != ssl.CERT_NONE
 
     @check_hostname.setter
     def check_hostname(self, _: bool) -> None:

@@ -86,7 +86,13 @@ def test_an_agent_follows(server: Server, keys: KeysV2, tmp_path: Path) -> None:
 
 def test_a_lost_history_is_read_again(server: Server, keys: KeysV2, tmp_path: Path) -> None:
     """The follower begins at an index that the store no longer has."""
-    store = Store(load(str(configuration(tmp_path, server))))
+    stale: list[Snapshot] = []
+
+    class SlowStore(Store):
+        def read(self, tops, above=None):
+            return stale.pop() if stale else super().read(tops, above)
+
+    store = SlowStore(load(str(configuration(tmp_path, server))))
     keys.request("PUT", "/site", value="first")
     first = store.read(["/site"])
     for number in range(1100):
@@ -94,9 +100,7 @@ def test_a_lost_history_is_read_again(server: Server, keys: KeysV2, tmp_path: Pa
     keys.request("PUT", "/site", value="last")
     with pytest.raises(Compacted, match="no changes from index"):
         next(iter(store.watch("/site", ["/site"], first.revision + 1)))
-    reads = iter([first])
-    read = store.read
-    store.read = lambda tops, above=None: next(reads, None) or read(tops, above)  # type: ignore[method-assign]
+    stale.append(first)
     mirror, changed = Mirror(["/site"]), threading.Semaphore(0)
 
     def on_list(found: Snapshot) -> None:

@@ -10,14 +10,14 @@ import pytest
 
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import make_applier
-from etcd_agent.errors import GuardError
+from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import Store, read_resource
 from etcd_client import Client
 from etcd_client.admin.gateway import call
-from tests.servers import Server, start_server
+from tests.servers import Server, available_servers, start_server
 from tests.unit.agent.live import LiveAgent, wait_for
 
 
@@ -121,8 +121,10 @@ def test_a_store_without_the_v2_api(tmp_path: Path) -> None:
         assert (tmp_path / "old").read_text() == "=2"
 
 
-def test_a_refusal_of_v3_does_not_empty_the_files(tmp_path: Path) -> None:
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=30.0) as client:
+@pytest.mark.parametrize("kind", [kind for kind in available_servers() if kind in ("3.4", "etcd-py")])
+def test_a_refusal_of_v3_does_not_empty_the_files(kind: str, tmp_path: Path) -> None:
+    """etcd goes on serving the empty v2 tree; etcd-py refuses both APIs."""
+    with start_server(kind, tmp_path, flags=["--enable-v2"]) as server, Client(server.url) as client:
         client.put(f"/{tmp_path.name}/old/a", "1")
         assert once(configure(tmp_path, server, "old", kind="etcdv3")) == ()
         config = configure(tmp_path, server, "old")
@@ -130,8 +132,8 @@ def test_a_refusal_of_v3_does_not_empty_the_files(tmp_path: Path) -> None:
         call(client, "UserAdd", {"name": "root", "password": "secret"})
         call(client, "UserGrantRole", {"user": "root", "role": "root"})
         call(client, "AuthEnable", {})
-        with pytest.raises(GuardError):
+        with pytest.raises(StoreError if kind == "etcd-py" else GuardError):
             once(config)
         with running(config) as agent:
-            agent.wait("old", state=State.FAILED)
+            wait_for(lambda: agent.agent.status().degraded)
         assert (tmp_path / "old").read_text() == "=1"

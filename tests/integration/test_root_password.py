@@ -60,7 +60,7 @@ def test_one_member_gives_the_cluster_a_new_password(site: Site) -> None:
 
 def test_the_request_outlasts_a_start_without_a_quorum(site: Site) -> None:
     first = site.voters[0]
-    site.start(site.voters[:2], site.voters)
+    site.start(site.voters, site.voters)
     fill(first.gateway, site.features)
     site.kill()
     (block,) = markdown.blocks(markdown.section(markdown.read("docs/security.md"), "A lost password of root"))

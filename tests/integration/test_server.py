@@ -122,7 +122,7 @@ def with_foreign_files(directory: Path) -> None:
 
 def of_a_newer_version(directory: Path) -> None:
     directory.mkdir()
-    (directory / "format").write_text("etcd-py data directory, format 2\n")
+    (directory / "format").write_text("etcd-py data directory, format 3\n")
 
 
 def below_a_file(directory: Path) -> None:

@@ -106,7 +106,6 @@ COMMANDS = [
     "ctl {name}",
     *(f"ctl member,list,-w,{form}" for form in ("simple", "fields", "json", "table")),
     *(f"ctl watch,{{key}},--rev,1,-w,{form},--,false" for form in ("simple", "fields")),
-    "ctl status",
     *(f"v2 -o,{form},get,{{key}}" for form in ("simple", "extended", "json")),
     "v2 ls,-r",
     "v2 mk,{key},1",

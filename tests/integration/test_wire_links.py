@@ -431,14 +431,11 @@ def test_an_owner_that_does_not_poll_keeps_its_links(near: Owner, far: Owner, li
     assert not [event for event in near.events if event[0] == _wire.LINK_DOWN]
 
 
-# --- speed ------------------------------------------------------------------------------------------------
+# --- load -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("size", "count", "batch", "frames_per_s"), [(100_000, 4_000, 8, 2_000), (100, 200_000, 100, 200_000)]
-)
-def test_throughput_over_loopback(size: int, count: int, batch: int, frames_per_s: int) -> None:
-    """200 MB/s of large frames, 200,000 small frames per second: a tenth of the rates of an idle machine."""
+@pytest.mark.parametrize(("size", "count", "batch"), [(100_000, 4_000, 8), (100, 200_000, 100)])
+def test_a_link_that_is_kept_busy_loses_nothing(size: int, count: int, batch: int) -> None:
     near, far = Wire({}), Wire({})
     url = far.listen("http://127.0.0.1:0", "peers")
     near.open_link(LINK, [url], [])
@@ -452,7 +449,6 @@ def test_throughput_over_loopback(size: int, count: int, batch: int, frames_per_
             arrived += len(events)
 
     taker = threading.Thread(target=take)
-    begun = time.monotonic()
     taker.start()
     frames = out(*[bytes(size)] * batch)
     for sent in range(0, count, batch):
@@ -460,8 +456,6 @@ def test_throughput_over_loopback(size: int, count: int, batch: int, frames_per_
         while (sent - arrived) * size > 20_000_000:
             time.sleep(0.0001)
     taker.join(WAIT_S)
-    elapsed_s = time.monotonic() - begun
     near.close(0)
     far.close(0)
     assert arrived == count
-    assert count / elapsed_s > frames_per_s

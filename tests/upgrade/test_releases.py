@@ -189,7 +189,13 @@ def test_a_mixed_cluster_serves_under_either_leader(earlier: list[str], tmp_path
                 with member.calls() as calls:
                     use(calls)
             assert error_of(new, TXN, nested_txn(FIRST_LEVEL_NESTED)) == ""
-            error = error_of(new, TXN, nested_txn(FIRST_LEVEL_NESTED + 1))
+            # This client cannot decode a response that is nested so deeply, so no branch is taken.
+            deep = rpc_pb2.TxnRequest()
+            inner = deep.failure.add().request_txn
+            for _ in range(FIRST_LEVEL_NESTED):
+                inner = inner.success.add().request_txn
+            inner.success.add(request_put=rpc_pb2.PutRequest(key=b"deep"))
+            error = error_of(new, TXN, deep)
             assert error == "" if had_users else REFUSED in error
             assert_same_keys(cluster)
         assert not new.status(CALL_S).errors  # type: ignore[union-attr]

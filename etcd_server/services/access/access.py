@@ -239,11 +239,15 @@ class Access:
             self._handle(path, [call])
 
     def _answer(self, path: str, call: Call, error: errors.EtcdError) -> None:
-        """Refuse a call. If the request is invalid, that error takes precedence, as in etcd."""
-        validate = REQUIREMENTS[path].validate
-        if validate is not None:
+        """Refuse a call. If the request is invalid, or a write is too large, that error takes precedence, as
+        in etcd."""
+        requirement = REQUIREMENTS[path]
+        if requirement.validate is not None:
+            is_large = call[1].ByteSize() > self._core.settings.max_request_bytes
+            if is_large and not requirement.reads_of([call]):
+                error = errors.RequestTooLarge()
             try:
-                validate(call[1])
+                requirement.validate(call[1])
             except errors.EtcdError as fault:
                 error = fault
         self._core.answer(call[0], error)

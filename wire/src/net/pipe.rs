@@ -175,7 +175,8 @@ impl Pipe {
         let mut discarded = [0; 4096];
         loop {
             let mut buf = ReadBuf::new(&mut discarded);
-            match Pin::new(&mut *socket).poll_read(&mut cx, &mut buf) {
+            // TLS must not be read again after it has failed.
+            match Pin::new(socket.below_tls()).poll_read(&mut cx, &mut buf) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(())) if !buf.filled().is_empty() => {}
                 Poll::Ready(_) => return Poll::Ready(()),

@@ -123,6 +123,14 @@ impl Socket {
         }
     }
 
+    /// The socket that carries the bytes as they are on the network.
+    pub fn below_tls(&mut self) -> &mut Socket {
+        match self {
+            Socket::Tls(stream) => stream.get_mut().0,
+            plain => plain,
+        }
+    }
+
     /// Reads into the free capacity of `buffer`; returns 0 at end of stream.
     pub fn poll_read_into(&mut self, cx: &mut Context<'_>, buffer: &mut BytesMut) -> Poll<io::Result<usize>> {
         let reading = self.read_buf(buffer);
