@@ -10,6 +10,7 @@ for its %files.
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -23,7 +24,7 @@ PACKAGE_OF = {
     "apsw": "server", "protobuf": "server", "google-crc32c": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
-    "attrs": "agent", "typing-extensions": "agent", "google-re2": "agent",
+    "attrs": "agent", "google-re2": "agent",
 }  # fmt: skip
 """Who needs a distribution alone; the others are for both."""
 PART_OF = {
@@ -101,7 +102,20 @@ def lists(site: Path, owners: dict[str, str]) -> dict[str, list[str]]:
     return {package: sorted(lines) for package, lines in found.items()}
 
 
+def misplaced(wheel: Path) -> list[str]:
+    """The distributions that a bundled wheel requires, and that may be missing where it is installed."""
+    name = distribution(wheel)[0]
+    with zipfile.ZipFile(wheel) as archive:
+        (path,) = (each for each in archive.namelist() if each.endswith(".dist-info/METADATA"))
+        lines = re.findall(r"^Requires-Dist: ([\w.-]+)(.*)", archive.read(path).decode(), re.MULTILINE)
+    required = (each.replace("_", "-").lower() for each, condition in lines if "extra" not in condition)
+    return [each for each in required if PACKAGE_OF.get(each) not in (None, PACKAGE_OF.get(name))]
+
+
 def write_bundled(to: Path, wheels: Path) -> None:
+    for wheel in wheels.glob("*.whl"):
+        if distribution(wheel)[0] != "etcd-py" and (names := misplaced(wheel)):
+            raise SystemExit(f"layout: {wheel.name} requires {', '.join(names)}; correct PACKAGE_OF")
     found = {distribution(wheel) for wheel in wheels.glob("*.whl")}
     for package in ("libs", "server", "agent"):
         provides = [
