@@ -47,6 +47,9 @@ bench: setup-bench ## compare with etcd on this machine: rates, latencies, CPU, 
 bench-agent: setup-bench ## measure the agent: from a put to file and reload, idle CPU, a thousand watchers
 	@$(PYTHON) -m benchmarks.agent $(ARGS)
 
+bench-fleet: setup-bench ## a rollout with 30, 300 and 3,000 hosts: time, calls and events
+	@$(PYTHON) -m benchmarks.fleet $(ARGS)
+
 bench-growth: setup-bench ## the cost of template functions and commands at ten times the usual input
 	@$(PYTHON) -m benchmarks.growth $(ARGS)
 
@@ -74,5 +77,5 @@ proto: setup-test ## generate the message classes and the console's client from 
 clean: ## remove what was built
 	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES) $(CONSOLE)
 
-.PHONY: help setup demo test test-quick test-all test-long test-upgrade check sim fuzz bench bench-agent bench-growth
+.PHONY: help setup demo test test-quick test-all test-long test-upgrade check sim fuzz bench bench-agent bench-fleet bench-growth
 .PHONY: screenshots wheels rpm deb machines test-packages proto clean

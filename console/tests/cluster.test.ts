@@ -1,9 +1,10 @@
 import { expect, test } from "vitest";
 import { decode, encode } from "../src/api/codec";
 import { type Bytes, fromText } from "../src/model/bytes";
-import { follows, groupsOf, hostsOf, isWell } from "../src/model/fleet";
+import { follows, hostsOf, isWell } from "../src/model/fleet";
 import { parseSample, quantile, rate } from "../src/model/metrics";
 import { tolerance, votersOf } from "../src/model/quorum";
+import { groupsOf } from "../src/model/rollouts";
 import { duration, hexId, size } from "../src/model/units";
 
 test("messages keep 64 bits, and get their zero values", () => {

@@ -12,7 +12,7 @@ import re
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_agent.apply.audit import Audit, changes
@@ -47,12 +47,29 @@ from etcd_agent.model.results import (
     PassOutcome,
     RenderedFile,
     Snapshot,
+    Standing,
 )
-from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, minimal_ranges
+from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Rollout, minimal_ranges
 from etcd_agent.store import apis, schema
 from etcd_agent.store.keyspace import in_subtree
 
 logger = logging.getLogger(__name__)
+
+_Result = PassOutcome | AgentError
+
+
+@dataclass(frozen=True, slots=True)
+class _Options:
+    """As in ``ResourceApplier.run``, and ``Detour``."""
+
+    noop: bool = False
+    defer: bool = False
+    force: bool = False
+    goes_back: bool = False
+
+
+def _is(result: _Result, *kinds: str) -> bool:
+    return isinstance(result, PassOutcome) and result.kind in kinds
 
 
 class ResourceApplier:
@@ -186,40 +203,84 @@ class ResourceApplier:
         and reload even if no file changed. Raises an AgentError when the resource is FAILED. The result is
         passed to ``agent_event`` in either case.
         """
-        started_s = time.monotonic()
-        defer = defer and not self._config.sync_only
-        revision = snapshot.revision if snapshot else 0
-        with concealed(self._secrets(resource, snapshot)):
-            before = self._executor.manifest(resource)
-            result = cleaned(self._tried(resource, snapshot, before, noop=noop, defer=defer, force=force))
-            if self._gate is not None and not (isinstance(result, PassOutcome) and result.kind == WAITING):
-                self._gate.release(resource, result)
-            self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
+        options = _Options(noop=noop, defer=defer and not self._config.sync_only, force=force)
+        gate = self._gate if resource.rollout.group and not noop and not self._config.sync_only else None
+        if gate is None:
+            result = self._tried(resource, snapshot, options)
+        else:
+            result = self._in_group(gate, resource, snapshot, options)
         if isinstance(result, AgentError):
             raise result
         return result
 
-    def _tried(
-        self,
-        resource: Resource,
-        snapshot: Snapshot | None,
-        before: Manifest,
-        *,
-        noop: bool,
-        defer: bool,
-        force: bool,
-    ) -> PassOutcome | AgentError:
-        """The result of the pass, or the error that ended it."""
+    def _in_group(
+        self, gate: Gate, resource: Resource, snapshot: Snapshot | None, options: _Options
+    ) -> _Result:
+        """The present keys may have to wait for their turn. What must not wait with them is applied first."""
+        self._observe(gate, resource, snapshot)
+        aside = None
+        if snapshot is not None and not options.force:
+            aside, is_over = self._detour(gate, resource, snapshot, options)
+            if is_over and aside is not None:
+                return aside
+        result = self._tried(resource, snapshot, options)
+        self._observe(gate, resource, snapshot)
+        if not _is(result, WAITING):
+            gate.release(resource, result)
+        if snapshot is not None and resource.rollout.urgent and _is(result, ROLLED_BACK):
+            self._detour(gate, resource, snapshot, options)  # the restored files may lack urgent keys
+        if aside is None or not _is(result, WAITING, HELD):
+            return result
+        assert isinstance(result, PassOutcome)
+        if isinstance(aside, AgentError) or aside.kind in (ROLLED_BACK, HELD):
+            return aside
+        return replace(result, reloaded=aside.reloaded, hash=aside.hash)
+
+    def _detour(
+        self, gate: Gate, resource: Resource, snapshot: Snapshot, options: _Options
+    ) -> tuple[_Result | None, bool]:
+        """The result of the detour if there is one, and whether the pass ends with it."""
         try:
-            outcome = self._pass(resource, snapshot, before, noop=noop, defer=defer, force=force)
-            if snapshot is not None and _goes_back(snapshot, before.current):
-                self._accepted.pop(resource.name, None)
-            return outcome
+            detour = gate.detour(resource)
         except AgentError as error:
-            return error
-        except Exception as error:  # any error must affect this resource only
-            logger.debug("%s: unexpected", resource.name, exc_info=True)
-            return unexpected(error)
+            return error, False
+        if detour is None:
+            return None, False
+        own = resource if detour.is_gated else replace(resource, rollout=Rollout())
+        defer = options.defer and not detour.goes_back
+        result = self._tried(own, detour.snapshot, _Options(defer=defer, goes_back=detour.goes_back))
+        self._observe(gate, resource, snapshot)
+        if (detour.is_final or detour.uses_slot) and not _is(result, WAITING):
+            gate.release(resource, result)
+        return result, detour.is_final or _is(result, WRITTEN, WAITING)
+
+    def _observe(self, gate: Gate, resource: Resource, snapshot: Snapshot | None) -> None:
+        manifest = self._executor.manifest(resource)
+        current, target, bad = manifest.current, manifest.target, manifest.bad
+        is_held = bool(bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision)
+        keys = current.keys if current.hash else None
+        unfinished = target.keys if target else None
+        gate.observe(resource, snapshot, Standing(keys, current.revision, unfinished, is_held))
+
+    def _tried(self, resource: Resource, snapshot: Snapshot | None, options: _Options) -> _Result:
+        """One apply: its result, or the error that ended it. Plugins and the audit log are told."""
+        started_s = time.monotonic()
+        revision = snapshot.revision if snapshot else 0
+        with concealed(self._secrets(resource, snapshot)):
+            before = self._executor.manifest(resource)
+            result: _Result
+            try:
+                result = self._pass(resource, snapshot, before, options)
+                if snapshot is not None and _goes_back(snapshot, before.current):
+                    self._accepted.pop(resource.name, None)
+            except AgentError as error:
+                result = error
+            except Exception as error:  # any error must affect this resource only
+                logger.debug("%s: unexpected", resource.name, exc_info=True)
+                result = unexpected(error)
+            result = cleaned(result)
+            self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
+        return result
 
     def has_secrets(self, resource: Resource) -> bool:
         """Whether the resource is sensitive, or shares keys with one that is."""
@@ -312,15 +373,9 @@ class ResourceApplier:
         return outcome
 
     def _pass(
-        self,
-        resource: Resource,
-        snapshot: Snapshot | None,
-        manifest: Manifest,
-        *,
-        noop: bool,
-        defer: bool,
-        force: bool,
+        self, resource: Resource, snapshot: Snapshot | None, manifest: Manifest, options: _Options
     ) -> PassOutcome:
+        noop, defer, force = options.noop, options.defer, options.force
         if snapshot is None:
             return self._pass_without_keys(resource, noop=noop, defer=defer)
         if not force and awaits_trigger(resource, snapshot, manifest):
@@ -335,7 +390,7 @@ class ResourceApplier:
             return replace(outcome, awaits="" if plan.empty else "noop", warnings=plan.warnings)
         self._executor.note_leased(resource, snapshot)
         if manifest.phase is Phase.WRITTEN:
-            return self._pass_written(resource, snapshot, defer=defer, force=force)
+            return self._pass_written(resource, snapshot, options)
         owed: AgentError | None = None
         settled = None
         try:
@@ -345,7 +400,7 @@ class ResourceApplier:
             defer = False  # there is no running service to spare, and none must start with untested files
         if settled is not None and settled.kind == WAITING:
             return settled
-        plan = self.plan(resource, snapshot, force=force)
+        plan = self.plan(resource, snapshot, force=force or options.goes_back)
         if not plan.actions and owed is not None:
             raise owed
         outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
@@ -366,14 +421,13 @@ class ResourceApplier:
         drift = self._drifted(manifest) if resource.drift != "ignore" else ()
         return replace(outcome, awaits=f"trigger {resource.trigger}" if differs else "", drift=drift)
 
-    def _pass_written(
-        self, resource: Resource, snapshot: Snapshot, *, defer: bool, force: bool
-    ) -> PassOutcome:
+    def _pass_written(self, resource: Resource, snapshot: Snapshot, options: _Options) -> PassOutcome:
         """Files are written and wait for their reload. Newer files are applied first, but the
         reload still happens.
         """
+        defer, force = options.defer, options.force
         try:
-            plan = self.plan(resource, snapshot, force=force)
+            plan = self.plan(resource, snapshot, force=force or options.goes_back)
             outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
             if outcome.kind != HELD:
                 return _reported(plan, outcome)

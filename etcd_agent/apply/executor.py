@@ -61,6 +61,11 @@ logger = logging.getLogger(__name__)
 _ACTIONS = ("restart", "reload-or-restart", "reload")
 # What each destination should be; None: removed.
 _States = Mapping[str, FileState | None]
+_BAKE_STEP_S = 0.125
+
+
+class _BakeInterruptedError(Exception):
+    """Urgent keys or an undo cannot wait for the end of the bake time."""
 
 
 class Executor:
@@ -413,6 +418,11 @@ class Executor:
         assert target is not None
         try:
             detail = self._reload(resource, manifest, target, rollback=False)
+        except _BakeInterruptedError:
+            # Newer files may now replace these, and a rollback still returns to those before both.
+            self._save(resource, replace(manifest, phase=Phase.WRITTEN))
+            detail = "the bake time goes on with newer keys"
+            return PassOutcome(WRITTEN, target.revision, detail=detail, reloaded=True, hash=target.hash)
         except (ReloadError, HealthError) as error:
             if not resource.rollback.enabled or isinstance(error, BusyError):
                 raise
@@ -460,8 +470,8 @@ class Executor:
             raise ReloadError(f"reload: a plugin failed: {type(error).__name__}: {error}") from error
         self._files.step("after reload", resource.name)
         self._await_health(resource, applied)
-        if not rollback and self._gated(resource):
-            self._bake(resource, applied)
+        if not rollback and self._gate is not None and self._gated(resource):
+            self._bake(self._gate, resource, applied)
         return str(detail or "no reload configured")
 
     def _await_health(self, resource: Resource, applied: Applied) -> None:
@@ -482,14 +492,18 @@ class Executor:
         applied = Applied(content.revision, tuple(content.files), (), resources=(resource.name,))
         return not self._plugins.veto("agent_health", resource=resource, applied=applied)
 
-    def _bake(self, resource: Resource, applied: Applied) -> None:
-        """Check health for ``rollout.bake`` before other hosts may follow."""
-        rest_s = resource.rollout.bake_s
-        while rest_s > 0:
-            pause_s = min(rest_s, max(resource.health.interval_s, 0.05))
+    def _bake(self, gate: Gate, resource: Resource, applied: Applied) -> None:
+        """Check health for the bake time before other hosts may follow."""
+        pause_s = unchecked_s = 0.0
+        while (rest_s := gate.bake(resource, pause_s)) != 0:
+            if rest_s is None:
+                raise _BakeInterruptedError
+            pause_s = min(rest_s, _BAKE_STEP_S)
             self._sleep(pause_s)
-            rest_s -= pause_s
-            self._await_health(resource, applied)
+            unchecked_s += pause_s
+            if unchecked_s >= resource.health.interval_s or pause_s == rest_s:
+                unchecked_s = 0.0
+                self._await_health(resource, applied)
 
     def _restoring(self, resource: Resource, manifest: Manifest) -> Manifest:
         manifest = replace(manifest, phase=Phase.RESTORING, reload_pending=True)

@@ -1,4 +1,4 @@
-"""``etcd-py-agent fleet`` and ``rollout``: all hosts at a glance, from their reports in the store.
+"""``etcd-py-agent fleet``: all hosts at a glance, from their reports in the store.
 
 The views are pure: keys in, lines or a JSON document out. A host is alive while the key with its lease
 exists; its last reports stay readable afterwards. Colours appear on a terminal only (and not with NO_COLOR),
@@ -7,30 +7,25 @@ numbers have units, and the exit status tells scripts whether all is well.
 
 from __future__ import annotations
 
-import getpass
 import json
-import socket
 import sys
 import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
 import click
 
-from etcd_agent.cli.support import CHANGES, LoadConfig
+from etcd_agent.cli.person import as_person, client_of
+from etcd_agent.cli.support import CHANGES
 from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.errors import ConfigError, StoreError, printable
-from etcd_agent.fleet import rules
-from etcd_agent.fleet.gate import halt_group, resume_group
 from etcd_agent.fleet.report import host_key, parse
-from etcd_agent.fleet.rules import Failure, Halt, Paths, Slot
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig
-from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, KeyValue
 from etcd_common.display.columns import padded, widths
 from etcd_common.display.streams import Styled, joined, styled
@@ -170,99 +165,31 @@ def fleet_document(hosts: Sequence[Host]) -> dict[str, Any]:
     }
 
 
-@dataclass(frozen=True, slots=True)
-class GroupView:
-    """A group as recorded in the store; ``hosts`` are those that report to be in it."""
-
-    group: str
-    slots: Mapping[int, Slot]
-    halt: Halt | None
-    failures: Sequence[Failure]
-    hosts: Sequence[Host]
-
-
-def group_of(paths: Paths, kvs: Iterable[KeyValue], hosts: Sequence[Host]) -> GroupView:
-    entries = {kv.key.decode("utf-8", "replace"): kv.value for kv in kvs}
-    halt = entries.get(paths.halt)
-    return GroupView(
-        group=paths.group,
-        slots=dict(sorted(rules.parse_slots(paths, entries).items())),
-        halt=rules.parse_halt(halt) if halt is not None else None,
-        failures=rules.parse_failures(paths, entries),
-        hosts=[host for host in hosts if (host.about or {}).get("group") == paths.group],
-    )
-
-
-def group_lines(view: GroupView, now: float) -> Iterator[str]:
-    """``rollout status`` for a person."""
-    yield f"group    {view.group}: {summary(view.hosts)}"
-    if view.halt is None:
-        yield "state    " + styled("running", fg="green")
-    else:
-        error = f": {view.halt.error}" if view.halt.by == rules.By.AGENT and view.halt.error else ""
-        since = f", {age(now - view.halt.at)} ago" if view.halt.at else ""
-        yield "state    " + styled("HALTED", fg="red") + f": {view.halt.reason}{since}{error}"
-    for index, slot in view.slots.items():
-        yield (
-            f"slot {index:<3} {slot.host}: {slot.resource} to revision {slot.revision}, "
-            f"since {age(now - slot.since)}"
-        )
-    if not view.slots:
-        yield "slots    none is taken"
-    for failure in view.failures:
-        yield (
-            f"rolled back: {failure.host}: {failure.resource} of revision {failure.revision}, "
-            f"{age(now - failure.at)} ago: {failure.error}"
-        )
-
-
-def group_document(view: GroupView) -> dict[str, Any]:
-    return {
-        "group": view.group,
-        "halted": view.halt is not None,
-        "halt": asdict(view.halt) if view.halt else None,
-        "slots": {str(index): asdict(slot) for index, slot in view.slots.items()},
-        "failures": [asdict(failure) for failure in view.failures],
-        "hosts": fleet_document(view.hosts)["hosts"],
-    }
-
-
 # --- commands ---------------------------------------------------------------------------------------------
 
 
-_watch = click.option("--watch", is_flag=True, help="show every change, until interrupted")
+watch_option = click.option("--watch", is_flag=True, help="show every change, until interrupted")
 
 
 @click.command()
 @json_option
-@_watch
+@watch_option
 @click.option("--forget", metavar="HOST", help="remove the reports of a host that no longer exists")
-@click.pass_obj
-def fleet(load_config: LoadConfig, as_json: bool, watch: bool, forget: str | None) -> None:
+@as_person
+def fleet(config: AgentConfig, as_json: bool, watch: bool, forget: str | None) -> None:
     """Show all hosts that report to the store.
 
     Exit status 0: all live and all resources are applied; 6: something is not well; 4: no store.
     """
-    config = load_config()
-    with _client(config) as client:
-        try:
-            if forget is not None:
-                _forget(client, config.report.prefix, forget)
-            elif watch:
-                prefix = config.report.prefix
-                for _ in _redraws(client, [f"{prefix}/"], as_json):
-                    _show(read_hosts(client, prefix), prefix, as_json, compact=True)
-            else:
-                sys.exit(_show(read_hosts(client, config.report.prefix), config.report.prefix, as_json))
-        except EtcdError as error:
-            raise StoreError(f"store: {error}") from error
-
-
-def _client(config: AgentConfig) -> Client:
-    try:
-        return connect(config)
-    except ValueError as error:
-        raise ConfigError(f"{config.source}: {error}") from error
+    prefix = config.report.prefix
+    with client_of(config) as client:
+        if forget is not None:
+            _forget(client, prefix, forget)
+        elif watch:
+            for _ in redraws(client, [f"{prefix}/"], as_json):
+                _show(read_hosts(client, prefix), prefix, as_json, compact=True)
+        else:
+            sys.exit(_show(read_hosts(client, prefix), prefix, as_json))
 
 
 def read_hosts(client: Client, prefix: str) -> list[Host]:
@@ -284,7 +211,7 @@ def _show(hosts: Sequence[Host], prefix: str, as_json: bool, *, compact: bool = 
     return 0 if hosts and all(host.well for host in hosts) else CHANGES
 
 
-def _redraws(client: Client, prefixes: Sequence[str], as_json: bool) -> Iterator[None]:
+def redraws(client: Client, prefixes: Sequence[str], as_json: bool) -> Iterator[None]:
     """Yields when the view has to be drawn: at the start, after each change below the prefixes, and on a
     terminal every second. Ends only by an interruption, or by an error such as a lost permission.
     """
@@ -324,89 +251,3 @@ def _forget(client: Client, prefix: str, host: str) -> None:
     if not deleted:
         raise ConfigError(f"{host} has not reported under {prefix}")
     echo(f"{host} is forgotten, with {deleted} report{'' if deleted == 1 else 's'}")
-
-
-@click.group()
-def rollout() -> None:
-    """See, halt and resume the changes of a group of hosts."""
-
-
-_group = click.argument("group", required=False)
-
-
-@rollout.command("status")
-@_group
-@json_option
-@_watch
-@click.pass_obj
-def rollout_status(load_config: LoadConfig, group: str | None, as_json: bool, watch: bool) -> None:
-    """Show which hosts are changing, and whether the group is halted.
-
-    GROUP is this host's if it is not given. --watch adds a table of the group's hosts; with --json each
-    change is one line. Exit status 0: running; 6: halted; 4: no store.
-
-    \b
-    Examples:
-      etcd-py-agent rollout status web --watch
-    """
-    config = load_config()
-    paths = _paths(config, group)
-    with _client(config) as client:
-        try:
-            for _ in _redraws(client, [paths.top, f"{config.report.prefix}/"], as_json) if watch else [None]:
-                hosts = read_hosts(client, config.report.prefix)
-                view = group_of(paths, client.get_prefix(paths.top).kvs, hosts)
-                if as_json:
-                    click.echo(json.dumps(group_document(view), indent=None if watch else 1))
-                    continue
-                lines = list(group_lines(view, time.time()))
-                if watch and view.hosts:
-                    lines += ["", *table(list(rows(view.hosts, time.time())))]
-                echo(*lines)
-        except EtcdError as error:
-            raise StoreError(f"store: {error}") from error
-    sys.exit(CHANGES if view.halt is not None else 0)
-
-
-@rollout.command("halt")
-@_group
-@click.option("--reason", default="", help="shown by rollout status and in the log of waiting hosts")
-@click.pass_obj
-def rollout_halt(load_config: LoadConfig, group: str | None, reason: str) -> None:
-    """Keep all hosts of the group from starting a change.
-
-    Running changes are finished. The halt lasts until `rollout resume`.
-    """
-    config = load_config()
-    paths = _paths(config, group)
-    by = f"{getpass.getuser()}@{socket.gethostname()}"
-    with _client(config) as client, progress("writing to the store"):
-        try:
-            halt_group(client, paths, by=by, reason=reason, now=time.time())
-        except EtcdError as error:
-            raise StoreError(f"store: {error}") from error
-    echo(f"group {paths.group} is halted")
-
-
-@rollout.command("resume")
-@_group
-@click.pass_obj
-def rollout_resume(load_config: LoadConfig, group: str | None) -> None:
-    """End a halt, whatever caused it. Hosts that rolled back still wait for a new value."""
-    config = load_config()
-    paths = _paths(config, group)
-    with _client(config) as client, progress("writing to the store"):
-        try:
-            halted = resume_group(client, paths)
-        except EtcdError as error:
-            raise StoreError(f"store: {error}") from error
-    echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
-
-
-def _paths(config: AgentConfig, group: str | None) -> Paths:
-    name = group or config.rollout.group
-    if not name:
-        raise ConfigError(f"{config.source} names no rollout.group; expected GROUP")
-    if not name.isprintable():
-        raise ConfigError(f"GROUP: expected a printable name, not {name!r}")
-    return Paths(config.rollout.prefix, name)

@@ -74,7 +74,8 @@ MODULES = {
     "explain": "explain",
     **dict.fromkeys(("plan", "put"), "preview"),
     **dict.fromkeys(("history", "apply", "rollback", "accept-cluster"), "change"),
-    **dict.fromkeys(("fleet", "rollout"), "fleet"),
+    "fleet": "fleet",
+    "rollout": "rollout",
     "plugin": "new",
     **dict.fromkeys(("schema", "completion"), "editors"),
 }
@@ -158,10 +159,12 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     logs.set_up(config.log_level, config.log_format)
     status = 0
     with state_lock(config.state_dir), store_of(config) as store:
-        gate = open_gate(config, store.client, lambda name: None) if config.rollout.group else None
+        resources = selected(config, names)
+        own = replace(config, resources=tuple(resources))  # the group must not wait for the others
+        gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
         try:
             with progress("applying"):
-                status = _each_once(config, applier_of(config, gate), store, selected(config, names))
+                status = _each_once(config, applier_of(config, gate), store, resources)
         finally:
             if gate is not None:
                 gate.close()

@@ -18,6 +18,7 @@ import click
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.plan import Plan, diff
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
+from etcd_agent.cli.person import as_person, error_of
 from etcd_agent.cli.support import (
     CHANGES,
     LoadConfig,
@@ -35,7 +36,6 @@ from etcd_agent.errors import (
     ConfigError,
     GuardError,
     SchemaError,
-    StoreError,
     printable,
 )
 from etcd_agent.model.results import ActionKind, Snapshot
@@ -274,9 +274,9 @@ def plan(
 @click.option("--plan", "planned", is_flag=True, help="show the diff and ask before writing")
 @click.option("--yes", is_flag=True, help="with --plan: do not ask")
 @click.option("--force", is_flag=True, help="write even if a schema, template, guard or check refuses")
-@click.pass_obj
+@as_person
 def put(
-    load_config: LoadConfig,
+    config: AgentConfig,
     settings: Sequence[str],
     deleted: Sequence[str],
     planned: bool,
@@ -287,7 +287,7 @@ def put(
 
     Checks the values against their schemas, renders the resources that read them, and runs the checks of
     these resources. Then it writes all keys in one transaction; with --plan only if no key of these resources
-    has changed since the diff was made.
+    has changed since the diff was made. On a machine without an agent nothing can be checked.
 
     Exit status 3: refused, and nothing was written; 4: the store is unreachable.
 
@@ -296,13 +296,15 @@ def put(
       etcd-py-agent put /app/port=8080 /app/log/level=debug
       etcd-py-agent put --plan --delete /nginx/upstreams/app/servers/b
     """
-    config = load_config()
     logs.set_up("warning", "text")
     change = _change(settings, deleted)
     if not change.keys:
         raise ConfigError("nothing to write: expected KEY=VALUE or --delete KEY")
     if config.backend.type == "etcd":
         raise ConfigError('put writes keys of v3: with backend = "etcd" use ETCDCTL_API=2 etcd-pyctl set')
+    if not config.source:
+        _put_unchecked(config, change, asks=planned and not yes)
+        return
     names = {resource.name for key in change.keys for resource in readers(config, key)}
     concerned = [resource for resource in config.resources if resource.name in names]
     with store_of(config) as store:
@@ -326,6 +328,15 @@ def put(
             sys.exit(1)
         with progress("writing to the store"):
             revision = _write(store, change, _unchanged(found) if planned else ())
+    echo(f"written at revision {revision}")
+
+
+def _put_unchecked(config: AgentConfig, change: Change, *, asks: bool) -> None:
+    echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
+    if asks and not click.confirm("Write these keys?", err=True):
+        sys.exit(1)
+    with store_of(config) as store, progress("writing to the store"):
+        revision = _write(store, change, ())
     echo(f"written at revision {revision}")
 
 
@@ -366,7 +377,7 @@ def _write(store: Store, change: Change, unchanged: Sequence[Compare]) -> int:
     try:
         result = store.client.txn(compare=unchanged, success=writes)
     except EtcdError as error:
-        raise StoreError(f"store: {error}") from error
+        raise error_of(error) from error
     if not result.succeeded:
         raise GuardError("a key was written since the preview; nothing was written now")
     return result.revision

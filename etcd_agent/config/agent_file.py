@@ -16,9 +16,9 @@ from etcd_agent.config.resource_file import (
     ResourceDefaults,
     load_resources,
     named_reloads,
-    rollout_settings,
     wait_settings,
 )
+from etcd_agent.config.rollout_table import group_settings
 from etcd_agent.config.services_file import load_services
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.errors import ConfigError
@@ -31,7 +31,6 @@ from etcd_agent.model.settings import (
     RenderLimits,
     Report,
     Retry,
-    Rollout,
     Safety,
     Srv,
     Wait,
@@ -76,7 +75,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     labels: dict[str, str] = host.take("labels", tables.string_map, {})
     host.finish()
     state_dir = root.take("state_dir", tables.absolute_path, _state_dir(instance))
-    rollout = rollout_settings(root.table("rollout"), Rollout(), labels)
+    rollout = group_settings(root.table("rollout"), labels)
     srv = _srv(root)
     nodes: tuple[str, ...] = root.take(
         "nodes", converters.endpoints, () if srv else ("http://127.0.0.1:2379",)

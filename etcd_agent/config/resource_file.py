@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import glob
 import os
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
 from etcd_agent.config import confd_file, converters
 from etcd_agent.config import toml_table as tables
+from etcd_agent.config.rollout_table import resource_settings
 from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
@@ -142,13 +143,25 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         reload=_reload(root.table("reload"), defaults),
         health=_health(root.table("health")),
         rollback=_rollback(root.table("rollback"), defaults),
-        rollout=rollout_settings(root.table("rollout"), defaults.rollout, None),
+        rollout=resource_settings(root.table("rollout"), defaults.rollout),
         plugins=_attached(root.table("plugins"), defaults),
         interval_s=interval_s,
     )
     root.finish()
     _check_destinations(root, resource)
+    _check_urgent(root.table("rollout"), resource)
     return resource
+
+
+def _check_urgent(table: Table, resource: Resource) -> None:
+    for pattern in resource.rollout.urgent:
+        if resource.trigger is not None:
+            raise table.error("rollout.urgent: with a trigger no other key is applied at once", "urgent")
+        if not any(
+            all(map(fnmatchcase, key.rstrip("/").split("/"), pattern.split("/"))) for key in resource.keys
+        ):
+            keys = ", ".join(resource.keys)
+            raise table.error(f"rollout.urgent: expected keys among {keys}, not {pattern!r}", "urgent")
 
 
 def _confd_resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
@@ -341,40 +354,6 @@ def _rollback(table: Table, defaults: ResourceDefaults) -> Rollback:
     )
     table.finish()
     return rollback
-
-
-def rollout_settings(table: Table, default: Rollout, labels: dict[str, str] | None) -> Rollout:
-    """``[rollout]`` of agent.toml (with the host's labels), or a resource's that overrides some of it."""
-    group = default.group
-    canary, prefix = default.canary, default.prefix
-    if labels is not None:
-        group = table.take("group", lambda value: _group(value, labels), "")
-        canary = table.take("canary", tables.strings, ())
-        prefix = table.take("prefix", tables.key_path, default.prefix)
-    rollout = Rollout(
-        group=group,
-        max_concurrent=table.take("max_concurrent", tables.integer(1, 10**6), default.max_concurrent),
-        canary=canary,
-        bake_s=table.take("bake", tables.duration, default.bake_s),
-        max_failures=table.take("max_failures", tables.integer(0, 10**6), default.max_failures),
-        lease_ttl_s=table.take("lease_ttl", converters.ttl, default.lease_ttl_s),
-        prefix=prefix,
-    )
-    table.finish()
-    return rollout
-
-
-def _group(value: Any, labels: dict[str, str]) -> str:
-    """A name; ``%{role}`` stands for the host's label ``role``."""
-
-    def label(match: re.Match[str]) -> str:
-        if match[1] not in labels:
-            raise ValueError(
-                f"expected a label of [host], not {match[0]!r}; known: {', '.join(labels) or 'none'}"
-            )
-        return labels[match[1]]
-
-    return converters.name(re.sub(r"%\{([^}]*)\}", label, tables.string(value)))
 
 
 def _attached(table: Table, defaults: ResourceDefaults) -> dict[str, dict[str, Any]]:

@@ -101,7 +101,7 @@ class Agent:
         self._orders: dict[str, Order] = {}
         from etcd_agent.daemon.metrics import Metrics  # slow to import, and only needed here
 
-        self._metrics = Metrics()
+        self._metrics = Metrics(lambda: self._services.rollouts)
         self._workers = Workers()
         self._locks = DestinationLocks(f"{config.runtime_dir}/destinations.lock")
         self._reloads = Reloads()
@@ -263,6 +263,8 @@ class Agent:
                 self._file.touch()
                 for resource in self._watch_groups.take(message):
                     self._scheduler.changed(resource, now)
+                    if self._services.gate is not None:
+                        self._services.gate.notice(resource)
             case Finished():
                 self._finish(message, now)
             case _Wake(name):

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable, Iterable, Iterator
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.metrics_core import GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from etcd_agent.daemon.status import AgentStatus
 from etcd_agent.errors import AgentError
+from etcd_agent.fleet.records import Phase, Progress
 from etcd_agent.model.results import (
     APPLIED,
     RESUMED,
@@ -22,12 +26,31 @@ from etcd_agent.model.results import (
 _BUCKETS_S = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30, 100)
 
 
+class _Rollouts(Collector):
+    def __init__(self, rollouts: Callable[[], Iterable[tuple[str, Progress]]]) -> None:
+        self._rollouts = rollouts
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        labels = ("group", "resource", "state")
+        states = GaugeMetricFamily("etcd_agent_rollout_state", "1: the latest rollout has it.", labels=labels)
+        hosts = GaugeMetricFamily(
+            "etcd_agent_rollout_hosts", "That it affects, and that are done.", labels=labels
+        )
+        for group, each in self._rollouts():
+            for state in Phase:
+                states.add_metric((group, each.resource, state.replace(" ", "_")), each.state == state)
+            hosts.add_metric((group, each.resource, "affected"), each.hosts)
+            hosts.add_metric((group, each.resource, "done"), each.done)
+        yield from (states, hosts)
+
+
 class Metrics:
     """All metrics of the agent. Labels may contain names of resources, never values from the store."""
 
     content_type = CONTENT_TYPE_LATEST
 
-    def __init__(self) -> None:
+    def __init__(self, rollouts: Callable[[], Iterable[tuple[str, Progress]]] = tuple) -> None:
+        """``rollouts`` gives those that this agent coordinates, each with its group."""
         self._registry = CollectorRegistry()
         registry = self._registry
         self._passes = Counter(
@@ -60,6 +83,7 @@ class Metrics:
         self._store_revision = Gauge("etcd_agent_store_revision", "Newest seen.", registry=registry)
         self._ready = Gauge("etcd_agent_ready", "1: the agent has reported READY.", registry=registry)
         ProcessCollector(registry=registry)
+        registry.register(_Rollouts(rollouts))
 
     def passed(self, name: str, result: PassOutcome | AgentError, duration_s: float) -> None:
         """A pass has ended."""

@@ -142,5 +142,6 @@ def limit_s(resource: Resource) -> float:
     health = resource.health
     check_s = resource.check.timeout_s * max(1, len(resource.templates))
     health_s = (1 + health.retries) * (2 * health.timeout_s + health.interval_s)
-    bake_s = resource.rollout.bake_s + health_s if resource.rollout.group else 0.0
-    return 2 * (check_s + resource.reload.timeout_s + health_s + 2 * health.timeout_s) + bake_s
+    bake_s = resource.rollout.longest_bake_s + health_s if resource.rollout.group else 0.0
+    applies = 3 if resource.rollout.group else 1  # with a detour before and after it
+    return 2 * applies * (check_s + resource.reload.timeout_s + health_s + 2 * health.timeout_s) + bake_s

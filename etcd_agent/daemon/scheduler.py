@@ -369,7 +369,8 @@ class Scheduler:
         changes = status.changes + (bool(outcome.changed) and outcome.kind != DRIFTED)
         if outcome.kind == WAITING:
             state = State.WAITING_SLOT if pacer.waits_for_slot else State.PENDING
-            return replace(status, state=state, waiting=outcome.detail, due_at=0.0)
+            files = outcome.hash or status.hash
+            return replace(status, state=state, error="", waiting=outcome.detail, due_at=0.0, hash=files)
         if outcome.kind == WRITTEN:
             return replace(status, state=State.PENDING, error="", changes=changes)
         if outcome.held:

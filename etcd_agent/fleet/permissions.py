@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from etcd_agent.fleet.last_good import folder_of
 from etcd_agent.fleet.plans import answers_prefix, requests_prefix
+from etcd_agent.fleet.records import Paths
 from etcd_agent.fleet.report import host_key
-from etcd_agent.fleet.rules import Paths, limits
+from etcd_agent.fleet.subjects import subjects_of
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
 from etcd_agent.store.keyspace import in_subtree
@@ -40,9 +42,15 @@ def needs(config: AgentConfig) -> Iterator[Need]:
     if config.rollout.group:
         paths = Paths(config.rollout.prefix, config.rollout.group)
         yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
-        for canary in limits(config.rollout, config.host_id):
-            reports = f"{host_key(config.report.prefix, canary)}/"
-            yield Need(Permission("read", _below(reports)), f"reports of the canary {canary}")
+        for resource in config.resources:
+            for subject in subjects_of(resource).values() if resource.rollout.group else ():
+                folder = folder_of(config.rollout.last_good_prefix, paths.group, resource.name, subject.top)
+                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subject.top}")
+        for canary in config.rollout.canary:
+            if canary != config.host_id:
+                key = host_key(config.report.prefix, canary)
+                yield Need(Permission("read", _key(key)), f"whether the canary {canary} is alive")
+                yield Need(Permission("read", _below(f"{key}/")), f"reports of the canary {canary}")
     if config.report.enabled:
         host = host_key(config.report.prefix, config.host_id)
         yield Need(Permission("write", _key(host)), "report of the host")

@@ -88,6 +88,7 @@ def check_prefixes(config: AgentConfig) -> None:
     written = {
         "report.prefix": config.report.prefix if config.report.enabled else None,
         "rollout.prefix": config.rollout.prefix if config.rollout.group else None,
+        "rollout.last_good_prefix": config.rollout.last_good_prefix if config.rollout.group else None,
         "plan.prefix": config.plan.prefix if config.plan.enabled else None,
     }
     for setting, prefix in written.items():

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from etcd_agent.fleet.gate import open_gate
+from etcd_agent.fleet.records import Progress
 from etcd_agent.fleet.registrar import Registrar
 from etcd_agent.fleet.report import check_prefixes, open_reporter
-from etcd_agent.model.results import Gate, Reporter, ResourceStatus
+from etcd_agent.model.results import Reporter, ResourceStatus
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client
 
@@ -19,7 +20,8 @@ class Services:
         """Raises ConfigError: settings that cannot work together."""
         check_prefixes(config)
         self._settings = _settings(config)
-        self.gate: Gate | None = open_gate(config, client, wake) if config.rollout.group else None
+        self._group = config.rollout.group
+        self.gate = open_gate(config, client, wake) if config.rollout.group else None
         self._reporter: Reporter | None = open_reporter(config, client) if config.report.enabled else None
         self._registrar = Registrar(client)
 
@@ -37,6 +39,11 @@ class Services:
     def offered(self) -> dict[str, str]:
         """The state of each service of this host: "registered", or why not."""
         return self._registrar.states()
+
+    @property
+    def rollouts(self) -> list[tuple[str, Progress]]:
+        """Those that this agent coordinates, each with its group. From any thread."""
+        return [(self._group, each) for each in self.gate.rollouts] if self.gate else []
 
     def differ(self, config: AgentConfig) -> bool:
         """Whether another configuration needs new objects. (The list of services may change without.)"""
@@ -61,5 +68,9 @@ class Services:
 
 
 def _settings(config: AgentConfig) -> tuple[object, ...]:
-    ranges = tuple(sorted(top for resource in config.resources for top in resource.ranges))
-    return config.rollout, config.report, config.plan, config.host_id, config.labels, ranges
+    resources = [
+        (each.name, each.ranges, each.prefix, each.trigger, each.rollout.group, each.rollout.urgent)
+        for each in config.resources
+    ]
+    modes = config.noop, config.sync_only
+    return config.rollout, config.report, config.plan, config.host_id, config.labels, resources, modes

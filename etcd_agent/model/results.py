@@ -257,13 +257,50 @@ class ResourceStatus:
     warnings: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """The keys of a resource's files, with their revisions: those in force (None: there are no files yet), as
+    of ``revision``, and those of an unfinished apply. ``is_held_by_hand``: an operator has rolled the present
+    keys back.
+    """
+
+    keys: Mapping[str, int] | None = None
+    revision: int = 0
+    target: Mapping[str, int] | None = None
+    is_held_by_hand: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Detour:
+    """Keys to apply before the present ones, which may have to wait: the last good ones, or urgent ones.
+
+    ``is_final``: they are the present ones. ``goes_back``: the guards about content do not apply.
+    ``uses_slot``: the gate must learn the outcome. ``is_gated``: it continues a bake.
+    """
+
+    snapshot: Snapshot
+    is_final: bool = False
+    goes_back: bool = False
+    uses_slot: bool = False
+    is_gated: bool = False
+
+
 class Gate(Protocol):
     """The fleet's permission to change this host: acquired between check and swap, released after health.
 
-    Both methods are called from the thread of the resource's pass and must not wait for other hosts. A pass
-    without permission ends as WAITING_SLOT. It starts again, with the newest keys, when the gate calls the
-    ``wake(name)`` that it was made with (from any thread).
+    The methods are called from the thread of the resource's pass and must not wait for other hosts to change.
+    A pass without permission ends as WAITING_SLOT. It starts again, with the newest keys, when the gate calls
+    the ``wake(name)`` that it was made with (from any thread).
     """
+
+    def observe(self, resource: Resource, snapshot: Snapshot | None, standing: Standing) -> None:
+        """The present keys, if they are known, and those of the files: before and after each apply."""
+
+    def detour(self, resource: Resource) -> Detour | None:
+        """What to apply without asking, as the pass begins. Raises StoreError."""
+
+    def bake(self, resource: Resource, baked_s: float) -> float | None:
+        """The bake time that is left after another ``baked_s``. None: a detour must interrupt it."""
 
     def acquire(self, resource: Resource, revision: int) -> str | None:
         """None: continue, this host holds the slot until ``release``. A line: the reason to wait.

@@ -114,12 +114,27 @@ class Rollback:
 
 
 @dataclass(frozen=True, slots=True)
-class Rollout:
-    """``[rollout]``: how many hosts of ``group`` may change at once. ``group`` "" means no coordination.
+class Wave:
+    """A stage of a rollout: by its end ``hosts`` have the change, or that many per cent of them.
 
-    ``canary`` are the ids of the hosts that change first. ``bake_s`` is how long health must hold before the
-    slot is released. After more than ``max_failures`` rollbacks the group is halted. ``lease_ttl_s`` frees
-    the slot of a dead host. A resource may override each of them except ``canary``.
+    ``bake_s`` None: that of the rollout. ``pause``: the next stage waits for ``rollout promote``.
+    """
+
+    hosts: int = 1
+    is_percent: bool = False
+    bake_s: float | None = None
+    pause: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """``[rollout]``: how a change moves through the hosts of ``group``; "" means no coordination.
+
+    ``canary`` are the ids of the hosts that change first, ``canaries`` is a number of any hosts instead.
+    ``concurrent_percent`` replaces ``max_concurrent`` if it is set. ``bake_s`` is how long health must hold
+    before the slot is released. After more than ``max_failures`` rollbacks the group is halted.
+    ``lease_ttl_s`` frees the slot of a dead host. The hosts of one value of the label ``spread`` never all
+    change at once. ``urgent`` are patterns of keys, relative to the resource's prefix, that need no turn.
     """
 
     group: str = ""
@@ -129,6 +144,18 @@ class Rollout:
     max_failures: int = 1
     lease_ttl_s: float = 120.0
     prefix: str = "/_agents/rollout"
+    concurrent_percent: int = 0
+    canaries: int = 0
+    waves: tuple[Wave, ...] = ()
+    spread: str = ""
+    deadline_s: float = 600.0
+    on_failure: str = "halt"
+    urgent: tuple[str, ...] = ()
+    last_good_prefix: str = "/_last_good"
+
+    @property
+    def longest_bake_s(self) -> float:
+        return max([self.bake_s, *(wave.bake_s or 0.0 for wave in self.waves)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +236,7 @@ class Backend:
 class Credentials:
     """The certificate files (PEM) and the user for the store.
 
-    The password is read from its file for each token.
+    The password is read from its file for each token, unless a person has given ``password``.
     """
 
     client_cert: str | None = None
@@ -217,6 +244,7 @@ class Credentials:
     client_cakeys: str | None = None
     username: str | None = None
     password_file: str | None = None
+    password: str | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,7 +67,7 @@ def connect(config: AgentConfig) -> Client:
         ca_file=credentials.client_cakeys,
         cert=(pair[0], pair[1]) if pair[0] is not None and pair[1] is not None else None,
         user=credentials.username,
-        password=partial(_password, credentials.password_file or ""),
+        password=credentials.password or partial(_password, credentials.password_file or ""),
     )
 
 

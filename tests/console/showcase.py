@@ -46,7 +46,7 @@ def showcase(browser: Browser, folder: Path) -> Iterator[tuple[Site, AgentFleet]
         with site, _fleet(folder, urls) as fleet:
             fleet.start(*fleet.names)
             wait_until(lambda: all(map(fleet.content, fleet.names)), "all hosts have their file")
-            wait_until(lambda: not site.stored("/_agents/rollout/"), "all slots are free")
+            wait_until(lambda: not site.stored("/_agents/rollout/web/slot/"), "all slots are free")
             for name in fleet.names[1:]:
                 (fleet.hold / name).touch()
             site.put("/shop/database", json.dumps(DATABASE | {"host": "db4.example.net", "port": 6432}))

@@ -86,3 +86,7 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     expect(page.get_by_text("h00 rolled back revision")).to_be_visible()
     expect(page.get_by_text("Halted by h00")).to_be_visible()
     expect(row(page, "ROLLED_BACK")).to_contain_text("exit status 1")
+    expect(page.get_by_text("etcd-py-agent rollout undo web --resource app")).to_be_visible()
+    button(page, "Undo").click()
+    confirm(page, "Undo")
+    expect(page.get_by_text("undone by root@console; all hosts are in the last good state")).to_be_visible()

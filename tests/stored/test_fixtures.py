@@ -128,7 +128,9 @@ def test_an_archive_is_verified_continued_and_restored(tmp_path: Path, name: str
 
 
 def with_the_fields_of(recorded: Any, found: Any) -> Any:
-    """`found` without the fields that later versions have added."""
+    """`found` without the fields that later versions have added, and with times as exact as the recorded ones."""
+    if isinstance(recorded, float) and isinstance(found, float) and recorded.is_integer():
+        return float(int(found))
     if isinstance(recorded, dict) and isinstance(found, dict):
         return {name: with_the_fields_of(recorded[name], found[name]) for name in recorded if name in found}
     if isinstance(recorded, list) and isinstance(found, list) and len(recorded) == len(found):

@@ -36,30 +36,12 @@ export interface Host {
   resources: Resource[];
 }
 
-/** A slot, a rollback or a halt. */
-export interface Incident {
-  host: string;
-  resource: string;
-  revision: number;
-  error: string;
-  atS: number;
-}
-
-/** `top`: the beginning of the group's keys. */
-export interface Group {
-  name: string;
-  top: string;
-  hosts: Host[];
-  slots: Incident[];
-  failures: Incident[];
-  halt?: Incident;
-}
-
 export const textOf = (value: unknown) =>
   typeof value === "string" ? value : value == null ? "" : JSON.stringify(value);
 export const listOf = (value: unknown): unknown[] => (Array.isArray(value) ? value : []);
 export const objectOf = (value: unknown) => (value && typeof value === "object" ? (value as Document) : {});
-const numberOf = (value: unknown) => (typeof value === "number" && value >= 0 && value < 2 ** 53 ? value : 0);
+export const numberOf = (value: unknown) =>
+  typeof value === "number" && value >= 0 && value < 2 ** 53 ? value : 0;
 
 /** Empty if the value is no JSON object. */
 export function documentOf(value: Bytes): Document {
@@ -77,7 +59,7 @@ export function nameOf(part: string): string {
   );
 }
 
-function partOf(name: string): string {
+export function partOf(name: string): string {
   const encoded = encodeURIComponent(name.toWellFormed()).replace(/%(40|3A|2B|3D|2C)/g, decodeURIComponent);
   return encoded.replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
 }
@@ -139,35 +121,3 @@ export const isWell = (host: Host) => host.isAlive && host.resources.every(isApp
 /** Whether a resource of the host follows this key. */
 export const follows = (host: Host, key: string) =>
   host.resources.some(({ keys }) => keys.some((top) => !top || key === top || key.startsWith(`${top}/`)));
-
-/** The groups that have hosts, or keys that begin with `prefix`, which ends with "/". */
-export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
-  const groups = new Map<string, Group>();
-  const group = (part: string) => {
-    const found = groups.get(part) ?? {
-      name: nameOf(part),
-      top: `${prefix}${part}/`,
-      hosts: [],
-      slots: [],
-      failures: [],
-    };
-    groups.set(part, found);
-    return found;
-  };
-  for (const host of hosts) if (host.group) group(partOf(host.group)).hosts.push(host);
-  for (const { key, value } of pairs) {
-    const [part = "", kind] = key.slice(prefix.length).split("/");
-    const document = documentOf(value);
-    const incident = {
-      host: textOf(document.host),
-      resource: textOf(document.resource),
-      revision: numberOf(document.revision),
-      error: textOf(document.error),
-      atS: numberOf(document.at ?? document.since),
-    };
-    if (kind === "halt") group(part).halt = incident;
-    if (kind === "slot") group(part).slots.push(incident);
-    if (kind === "failed") group(part).failures.push(incident);
-  }
-  return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
-}

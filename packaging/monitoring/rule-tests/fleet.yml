@@ -104,3 +104,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: bad}
             exp_annotations: {summary: "More than half of the agents cannot apply a change."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="bad", resource="app", state="blocked"}', values: 1x30}
+      - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="good", resource="app", state="blocked"}', values: 0x30}
+      - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="good", resource="app", state="paused"}', values: 1x30}
+    alert_rule_test:
+      - alertname: EtcdPyRolloutStopped
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, group: bad, resource: app, state: blocked}
+            exp_annotations: {summary: "The rollout of app in group bad is blocked."}

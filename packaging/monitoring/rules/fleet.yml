@@ -31,6 +31,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} has not finished a change for an hour."
+      - alert: EtcdPyRolloutStopped
+        expr: max by (cluster, group, resource, state) (etcd_agent_rollout_state{job="etcd-py-agent", state=~"blocked|halted"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The rollout of {{ $labels.resource }} in group {{ $labels.group }} is {{ $labels.state }}."
       - alert: EtcdPyReloadPending
         expr: etcd_agent_reload_pending{job="etcd-py-agent"} == 1
         for: 15m

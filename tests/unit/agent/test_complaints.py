@@ -342,6 +342,14 @@ class OneAtATime:
         self.holder = "another host"
         self.log: list[str] = []
 
+    def observe(self, *_: object) -> None: ...
+
+    def detour(self, resource: Resource) -> None: ...
+
+    def bake(self, resource: Resource, baked_s: float) -> float:
+        self.baked_s = self.baked_s + baked_s if baked_s else 0.0
+        return resource.rollout.bake_s - self.baked_s
+
     def acquire(self, resource: Resource, revision: int) -> str | None:
         self.log.append(f"acquire {revision}")
         if self.holder not in ("", resource.name):

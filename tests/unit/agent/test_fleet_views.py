@@ -9,21 +9,12 @@ from typing import Any
 import click
 import pytest
 
-from etcd_agent.cli.fleet import (
-    Host,
-    age,
-    fleet_document,
-    group_document,
-    group_lines,
-    group_of,
-    hosts_of,
-    rows,
-    summary,
-    table,
-)
+from etcd_agent.cli.fleet import Host, age, fleet_document, hosts_of, rows, summary, table
+from etcd_agent.cli.rollout import group_document, group_lines, view_of
 from etcd_agent.config.agent_file import load
+from etcd_agent.fleet.group import Group
+from etcd_agent.fleet.records import By, Failure, Halt, Paths, Slot, dump
 from etcd_agent.fleet.report import host_key, resource_key
-from etcd_agent.fleet.rules import By, Failure, Halt, Paths, Slot, dump
 from etcd_agent.model.results import State
 from etcd_client import KeyValue
 from tests import markdown
@@ -108,9 +99,9 @@ def test_the_document() -> None:
 
 def test_a_group() -> None:
     paths = Paths("/_agents/rollout", "web")
-    running = group_of(paths, [], fleet())
+    running = view_of(Group(paths), fleet(), NOW)
     assert [host.name for host in running.hosts] == ["web/2", "web1"]
-    lines = [click.unstyle(line) for line in group_lines(running, NOW)]
+    lines = [click.unstyle(line) for line in group_lines(running)]
     assert lines == [
         "group    web: 2 hosts, 2 alive; 3 resources: 1 FAILED, 1 APPLIED, 1 DRIFTED",
         "state    running",
@@ -124,8 +115,8 @@ def test_a_group() -> None:
         paths.failure("nginx", "web1"): dump(failure),
     }
     kvs = [KeyValue(key.encode(), value.encode(), 1, 1, 1) for key, value in entries.items()]
-    halted = group_of(paths, kvs, [])
-    assert [click.unstyle(line) for line in group_lines(halted, NOW)] == [
+    halted = view_of(Group(paths, kvs), [], NOW)
+    assert [click.unstyle(line) for line in group_lines(halted)] == [
         "group    web: 0 hosts, 0 alive; 0 resources: none",
         "state    HALTED: halted: nginx of revision 7 was rolled back on web1, 1 min ago: unhealthy: 502",
         "slot 1   web2: nginx to revision 6, since 5 s",

@@ -1,143 +1,282 @@
-"""The rules of a rollout: which host may change now, according to the keys in the store."""
+"""The rules of a rollout, each in a small group of `fleet_world`, and the documents of the group."""
 
 from __future__ import annotations
+
+import json
+from dataclasses import replace
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_agent.fleet.rules import (
+from etcd_agent.fleet import control, records
+from etcd_agent.fleet.records import (
     By,
-    Canary,
-    Failure,
     Halt,
-    Obstacle,
-    Paths,
-    Situation,
-    Slot,
-    Take,
-    Wait,
-    applied_revision,
-    change_id,
-    decide,
+    Order,
+    Part,
+    Phase,
+    Position,
+    Progress,
+    Turn,
     dump,
-    failures_of,
-    limits,
-    parse_failure,
-    parse_failures,
-    parse_halt,
-    parse_slot,
-    parse_slots,
+    load,
+    load_halt,
 )
-from etcd_agent.model.settings import Rollout
+from etcd_agent.fleet.report import host_key, resource_key
+from etcd_agent.fleet.subjects import Subject, is_urgent, name_of, subjects_of
+from etcd_agent.model.settings import Report, Resource, Rollout, Wave
+from tests.properties.fleet_world import PATHS, World, values
 
-PATHS = Paths("/_agents/rollout", "web/eu")
-HALT = Halt(By.AGENT, "web1", "nginx", 7, "abc", ("/nginx",), "unhealthy", 5.0)
-
-
-def slots(*indexes: int) -> dict[int, Slot]:
-    return {index: Slot(f"host{index}") for index in indexes}
+WAVES = (Wave(1), Wave(30, is_percent=True))
 
 
-def test_a_host_first_tries_the_slot_of_its_own_number() -> None:
-    assert decide(Situation(), max_concurrent=2) == Take((0, 1))
-    assert decide(Situation(), max_concurrent=3, first=2) == Take((2, 0, 1))
-    assert decide(Situation(slots(2)), max_concurrent=3, first=2) == Take((0, 1))
-    assert decide(Situation(), max_concurrent=10**6, first=5) == Take((5, 6, 7))
+def group(hosts=10, **settings):
+    """Hosts that have the first value."""
+    policy = Rollout("web", bake_s=1.0, lease_ttl_s=9.0, deadline_s=30.0, urgent=("/services",))
+    world = World(1, replace(policy, **{"max_concurrent": 10, **settings}), hosts)
+    world.first_wave = 99
+    world.settle()
+    return world
 
 
-def test_no_more_than_max_concurrent() -> None:
-    assert decide(Situation(slots(0, 1)), max_concurrent=2) == Wait(Obstacle.SLOT, "slot: 2 of 2 taken")
-    # Slots with higher numbers, from a time with a higher limit, are counted, too.
-    assert isinstance(decide(Situation(slots(7, 8)), max_concurrent=2), Wait)
+def having(world, start):
+    return [
+        each.name for each in world.living if values(each.target or each.files)["/app/a"].startswith(start)
+    ]
 
 
-def test_a_host_with_a_slot_needs_no_other() -> None:
-    assert decide(Situation(slots(0)), max_concurrent=1, has_slot=True) == Take(())
+def until(world, condition, limit_s=120):
+    for _ in range(2 * limit_s):
+        if condition():
+            return
+        world.run(0.5)
+    raise AssertionError(f"not reached: {world.rollout()}")
 
 
-@pytest.mark.parametrize("has_slot", [False, True])
-def test_a_halt_stops_all_hosts(has_slot: bool) -> None:
-    wait = decide(Situation(halt=HALT), max_concurrent=1, has_slot=has_slot)
-    assert wait == Wait(Obstacle.HALT, "halted: nginx of revision 7 was rolled back on web1")
-    by_hand = decide(Situation(halt=Halt(host="ann", error="maintenance")), max_concurrent=1)
-    assert by_hand == Wait(Obstacle.HALT, "halted by ann: maintenance")
+def command(world, kind):
+    control.request(world.client, PATHS, kind, world.rollout(), "ann")
+    world.run(30)
 
 
-@pytest.mark.parametrize("has_slot", [False, True])
-def test_a_change_with_too_many_rollbacks_is_not_tried(has_slot: bool) -> None:
-    """Also after a newer change has ended the halt, because a host may be behind."""
-    failures = [Failure("web1", "nginx", 7, "abc", "unhealthy", 5.0)]
-    wait = decide(Situation(failures=failures), max_concurrent=1, max_failures=0, has_slot=has_slot)
-    assert wait == Wait(Obstacle.HALT, "halted: nginx of revision 7 was rolled back on web1")
-    assert isinstance(decide(Situation(failures=failures), max_concurrent=1, max_failures=1), Take)
+def test_waves_grow_and_a_pause_waits_for_a_person():
+    world = group(waves=(Wave(1, pause=True), Wave(30, is_percent=True, pause=True)))
+    world.put("/app/a", "new")
+    world.run(100)
+    paused = world.rollout()
+    assert (paused.state, paused.reason, paused.keys) == (Phase.PAUSED, "wave 1 of 3 is done", ("/app/a",))
+    assert paused.next == "etcd-py-agent rollout promote web --resource app"
+    world.put("/hosts/h3/a", "own")
+    world.run(30)
+    assert len(having(world, b"new")) <= 2, "another key does not lead past the pause"
+    command(world, "promote")
+    assert (len(having(world, b"new")), world.rollout().state) == (3, Phase.PAUSED)
+    command(world, "promote")
+    assert (len(having(world, b"new")), world.rollout().state) == (10, Phase.DONE)
 
 
-@pytest.mark.parametrize("has_slot", [False, True])
-def test_all_canaries_go_first(has_slot: bool) -> None:
-    canaries = [Canary("c1", "APPLIED", True), Canary("c2", "APPLYING", False), Canary("c3", "", False)]
-    wait = decide(Situation(canaries=canaries), max_concurrent=5, has_slot=has_slot)
-    assert wait == Wait(Obstacle.CANARY, "canary: c2 APPLYING, c3 has not reported")
-    assert isinstance(decide(Situation(canaries=canaries[:1]), max_concurrent=5), Take)
+def test_each_wave_has_its_bake_time():
+    world = group(waves=(Wave(1, bake_s=50.0),))
+    world.put("/app/a", "new")
+    world.run(48)
+    assert len(having(world, b"new")) == 1 and world.rollout().state == Phase.IN_PROGRESS
+    world.run(20)
+    assert world.rollout().state == Phase.DONE
 
 
-def test_a_canary_does_not_wait_for_another() -> None:
-    rollout = Rollout("web", canary=("c1", "c2"))
-    assert limits(rollout, "c1") == ()
-    assert limits(rollout, "web1") == ("c1", "c2")
+@pytest.mark.parametrize(("settings", "most"), [({"concurrent_percent": 30}, 3), ({"spread": "zone"}, 8)])
+def test_so_many_change_at_once(settings, most):
+    world = group(bake_s=10.0, **settings)
+    world.put("/app/a", "new")
+    world.run(9)
+    assert len(having(world, b"new")) == most
 
 
-def test_only_the_state_applied_counts() -> None:
-    assert applied_revision({"state": "APPLIED", "revision": 9}) == 9
-    assert applied_revision({"state": "APPLIED", "revision": 9, "reload_pending": True}) is None
-    for state in ("PENDING", "APPLYING", "ROLLED_BACK", "FAILED", "DRIFTED", None):
-        assert applied_revision({"state": state, "revision": 9}) is None
-    assert applied_revision({}) is None
-    assert applied_revision({"state": "APPLIED", "revision": "x"}) is None
-    assert applied_revision({"state": "APPLIED", "revision": 0}) is None, "nothing was ever applied"
+def test_a_number_of_canaries_is_chosen_among_the_living():
+    world = group(hosts=5, canaries=2)
+    world.hosts[0].is_alive = world.hosts[1].is_alive = False
+    world.put("/app/a", "bad")
+    world.run(60)
+    assert world.rollout().state == Phase.HALTED and len(set().union(*world.exposed.values())) <= 2
+    world.put("/app/a", "new")
+    world.run(60)
+    assert world.rollout().state == Phase.DONE and len(having(world, b"new")) == 3
 
 
-def test_a_group_halts_after_more_rollbacks_of_the_same_change() -> None:
-    failures = [Failure(f"h{n}", "nginx", n, change, "", 0.0) for n, change in enumerate("aab")]
-    assert [each.host for each in failures_of(failures, "a")] == ["h0", "h1"]
-    assert failures_of(failures, "c") == []
+def test_a_dead_canary_is_reported_and_can_be_passed():
+    world = group(hosts=3, canary=("h0",))
+    world.hosts[0].is_alive = False
+    world.put("/app/a", "new")
+    world.run(25)
+    blocked = world.rollout()
+    assert (blocked.state, blocked.reason, blocked.waiting) == (
+        Phase.BLOCKED,
+        "canary h0 is not alive",
+        ("h0",),
+    )
+    command(world, "promote")
+    assert world.rollout().state == Phase.DONE
 
 
-def test_a_change_is_named_by_keys_and_revisions() -> None:
-    keys = [(b"/a", 3), (b"/b", 5)]
-    assert change_id(keys) == change_id(reversed(keys))
-    assert len({change_id(each) for each in ([], keys, keys[:1], [(b"/a", 4), (b"/b", 5)])}) == 4
-    assert change_id([(b"a 1", 2)]) != change_id([(b"a", 1), (b"1", 2)])
+def test_a_living_canary_stands_in_for_a_dead_one():
+    world = group(hosts=4, canary=("h0", "h1"))
+    world.hosts[0].is_alive = False
+    world.put("/app/a", "new")
+    world.run(45)
+    assert world.rollout().state == Phase.DONE
 
 
-def test_documents_are_read_back_from_the_store() -> None:
-    slot = Slot("web1", "nginx", 7, 5.0)
-    failure = Failure("web1", "nginx", 7, "abc", "unhealthy", 5.0)
-    assert parse_slot(dump(slot).encode()) == slot
-    assert parse_halt(dump(HALT).encode()) == HALT
-    assert parse_failure(dump(failure).encode()) == failure
-    assert PATHS.top == "/_agents/rollout/web%2Feu/"
-    entries = {PATHS.slot(3): dump(slot).encode(), PATHS.slots + "x": b"{}", PATHS.halt: b"{}",
-               PATHS.failure("nginx", "web1"): dump(failure).encode()}  # fmt: skip
-    assert parse_slots(PATHS, entries) == {3: slot}
-    assert parse_failures(PATHS, entries) == [failure]
+def test_a_change_that_kills_its_first_host_goes_no_further():
+    world = group(waves=WAVES, bake_s=10.0)
+    world.put("/app/a", "new")
+    until(world, lambda: having(world, b"new"))
+    (victim,) = (each for each in world.hosts if each.target)
+    victim.is_alive = False
+    world.run(100)
+    assert world.rollout().reason == f"{victim.name} died while it took the change"
+    assert not having(world, b"new")
 
 
-@example(b'{"revision":Infinity}')
-@example(b'{"since":1' + b"0" * 400 + b"}")
+def test_a_canary_has_nothing_to_say_about_the_key_of_another_host():
+    world = group(hosts=3, canary=("h0",))
+    world.hosts[0].is_alive = False
+    world.run(20)
+    world.client.put(resource_key(Report().prefix, "h0", "app"), json.dumps({"keys": ["/app", "/hosts/h0"]}))
+    world.put("/hosts/h2/a", "own")
+    world.run(15)
+    assert "/hosts/h2/a" in world.hosts[2].files
+
+
+def test_a_canary_of_the_former_version_is_followed_by_its_reports():
+    world = group(hosts=2, canary=("old",))
+    world.client.put(host_key(Report().prefix, "old"), "{}")
+    report = resource_key(Report().prefix, "old", "app")
+    world.client.put(report, json.dumps({"state": "APPLIED", "revision": world.store.revision}))
+    world.put("/app/a", "new")
+    world.run(20)
+    assert (world.rollout().waiting, having(world, b"new")) == (("old",), [])
+    world.client.put(report, json.dumps({"state": "APPLIED", "revision": world.store.revision}))
+    world.run(20)
+    assert world.rollout().state == Phase.DONE
+
+
+def test_no_progress_until_the_deadline_is_blocked():
+    world = group(hosts=3)
+    world.hosts[2].read_keys = lambda: None
+    world.put("/app/a", "new")
+    world.run(25)
+    assert world.rollout().state == Phase.IN_PROGRESS
+    world.run(20)
+    assert (world.rollout().state, world.rollout().waiting) == (Phase.BLOCKED, ("h2",))
+    command(world, "promote")
+    assert (world.rollout().state, world.rollout().failed) == (Phase.DONE, ("h2",))
+    del world.hosts[2].read_keys
+    world.run(15)
+    assert (world.rollout().failed, world.rollout().reason) == ((), "")
+
+
+def test_few_survivors_do_not_complete_a_rollout():
+    world = group(waves=WAVES, bake_s=20.0)
+    world.put("/app/a", "new")
+    until(world, lambda: having(world, b"new"))
+    for host in [each for each in world.hosts if not each.target][1:]:
+        host.is_alive = False
+    world.run(90)
+    assert world.rollout().reason == "only 2 of 10 hosts are alive"
+
+
+@pytest.mark.parametrize("is_completed", [False, True])
+def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
+    world = group(hosts=4, waves=() if is_completed else (Wave(2, pause=True),))
+    world.put("/app/a", "new")
+    world.put("/app/added", "new")
+    world.run(30)
+    world.compact()
+    book = control.read_group(world.client, PATHS).books["app"]
+    command(world, "undo")
+    assert len(having(world, b"good")) == 4
+    assert world.rollout().reason == "undone by ann; all hosts are in the last good state"
+    world.put("/hosts/h1/a", "own")
+    world.run(20)
+    assert len(having(world, b"good")) == 4, "another key does not end the undo"
+    keys = control.keys_to_put_back(world.client, PATHS, book.progress, control.good_versions(book))
+    assert {key: value for key, (_, value) in keys.items()} == {"/app/a": b"good 1", "/app/added": None}
+    control.put_back(world.client, keys)
+    world.settle()
+    assert world.rollout().state == Phase.DONE
+    assert [each.result for each in control.history(world.client, PATHS)][-2:] == ["undone", "completed"]
+
+
+def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
+    world = group(waves=WAVES, on_failure="undo", max_failures=0, max_concurrent=1)
+    world.put("/app/a", "new")
+    until(world, lambda: world.rollout().done == 4)
+    position = next(iter(control.read_group(world.client, PATHS).books["app"].positions.values()))
+    failure = records.Failure("gone", "app", 1, position.change, "sick", rollout=world.rollout().number)
+    world.client.put(PATHS.failure("app", "gone"), dump(failure))
+    world.run(60)
+    assert len(having(world, b"good")) == 10 and world.rollout().reason.startswith("undone by on_failure")
+    control.resume_group(world.client, PATHS)
+    world.run(90)
+    assert len(having(world, b"new")) == 10
+
+
+def test_a_status_right_after_a_put_is_not_that_of_the_rollout_before():
+    world = group(hosts=2)
+    world.put("/services/a", "urgent")
+    assert world.rollout().state == Phase.DONE
+    world.put("/app/a", "new")
+    assert (world.rollout().state, world.rollout().reason) == (Phase.IN_PROGRESS, control.UNREPORTED)
+    until(world, lambda: having(world, b"new"))
+    world.hosts[0].is_alive = world.hosts[1].is_alive = False
+    world.run(15)
+    assert (world.rollout().state, world.rollout().reason) == (Phase.BLOCKED, control.UNCOORDINATED)
+
+
+def test_subjects_leave_out_urgent_keys():
+    rollout = Rollout(urgent=("/services", "/up/*/servers"))
+    resource = Resource("a", "", "/p[1]", ("/up", "/services/web", "/x,y"), (), rollout=rollout)
+    up, other = subjects_of(resource).values()
+    assert (up.top, other) == ("/p[1]/up", Subject("/p[1]/x,y"))
+    assert all(Subject.of_id(each.id) == each for each in (up, other, Subject("/a", trigger="/a/v")))
+    keys = dict.fromkeys(("/p[1]/up/a/servers/1", "/p[1]/up/a/servers2", "/p[1]/up/a", "/p[1]/up2"), 1)
+    assert list(up.select(keys)) == ["/p[1]/up/a/servers2", "/p[1]/up/a"]
+    assert not is_urgent("/up/a/b/servers", rollout.urgent)
+
+
+def test_a_version_is_named_by_keys_and_revisions():
+    assert name_of({"/a": 3, "/b": 5}) == name_of({"/b": 5, "/a": 3})
+    assert len({name_of(each) for each in ({}, {"/a": 3}, {"/a": 4}, {"/a": 3, "/b": 5})}) == 4
+    assert name_of({"a 1": 2}) != name_of({"a": 1, "1": 2})
+
+
+def test_documents_are_read_back():
+    policy = Rollout("web", canary=("a",), waves=(Wave(10, True, 0.0, True), Wave(20)))
+    for document in (
+        Position("ready", 5, "c", {"/a": Part("n", 3)}, ("/a/b",), policy=policy),
+        Order(2, 3, {"app": Turn("go", 5, bake_s=1.5)}),
+        Progress("app", 4, targets={"/a": records.Version("n", 3, 2)}),
+        Halt(By.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
+    ):
+        assert load(type(document), dump(document).encode()) == document
+
+
+FIELDS = ["by", "host", "revision", "ranges", "at", "parts", "policy", "waves", "hosts", "turns", "targets"]
+
+
+@example(b'{"revision":Infinity,"at":NaN}')
+@example(b'{"at":1' + b"0" * 400 + b"}")
 @example(b"[" * 100_000)
 @given(st.one_of(st.binary(), st.recursive(
     st.none() | st.booleans() | st.integers() | st.text() | st.floats(allow_nan=False),
-    lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(
-        ["by", "host", "resource", "revision", "change", "ranges", "error", "at", "since"]), inner),
-).map(lambda value: __import__("json").dumps(value).encode())))  # fmt: skip
-def test_any_value_can_be_read(value: bytes) -> None:
-    assert isinstance(parse_slot(value).since, float)
-    assert isinstance(parse_failure(value).revision, int)
-    halt = parse_halt(value)
-    assert halt.reason and "\n" not in halt.by
+    lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(FIELDS), inner),
+).map(lambda value: json.dumps(value).encode())))  # fmt: skip
+def test_any_value_can_be_read(value):
+    for kind in (Position, Order, Progress, records.Failure):
+        assert load(kind, dump(load(kind, value)).encode()) == load(kind, value)
+    assert load_halt(value).reason
 
 
-def test_an_unreadable_halt_counts_as_a_manual_one() -> None:
-    halt = parse_halt(b"stop!")
+def test_an_unreadable_halt_counts_as_a_manual_one():
+    halt = load_halt(b"stop!")
     assert (halt.by, halt.reason) == (By.OPERATOR, "halted by an operator: the halt key holds no document")

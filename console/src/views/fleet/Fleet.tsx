@@ -2,15 +2,8 @@
 
 import { useState } from "preact/hooks";
 import { escaped, unescaped } from "../../model/bytes";
-import {
-  documentOf,
-  groupsOf,
-  type Host,
-  isWell,
-  type Offer,
-  type Resource,
-  textOf,
-} from "../../model/fleet";
+import { documentOf, type Host, isWell, type Offer, type Resource, textOf } from "../../model/fleet";
+import { groupsOf } from "../../model/rollouts";
 import { below } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";

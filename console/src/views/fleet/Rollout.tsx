@@ -1,20 +1,74 @@
-/** One group of hosts. Halt and resume write the same keys as `etcd-py-agent rollout` (etcd_agent/fleet/gate.py). */
+/** One group of hosts. Its buttons write the same keys as `etcd-py-agent rollout` (etcd_agent/fleet/control.py). */
 
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
 import { type Bytes, fromText } from "../../model/bytes";
-import { type Group, type Incident, isWell } from "../../model/fleet";
+import { isWell } from "../../model/fleet";
+import { type Group, type Incident, type Progress, STATES, type State } from "../../model/rollouts";
 import { below, rangeOf } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { ask } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
-import { Badge, Field, Section } from "../../ui/parts";
+import { Badge, Field, Section, type Tone } from "../../ui/parts";
 
 const SHOWN_INCIDENTS = 10;
+const TONES: Record<State, Tone> = {
+  halted: "bad",
+  blocked: "bad",
+  paused: "warn",
+  "in progress": "plain",
+  done: "good",
+};
+
+function StateBadge({ state }: { state: State }) {
+  const names = {
+    halted: t("halted"),
+    blocked: t("blocked"),
+    paused: t("paused"),
+    "in progress": t("in progress"),
+    done: t("done"),
+  };
+  return <Badge tone={TONES[state]}>{names[state]}</Badge>;
+}
+
+function Course({ group, rollout }: { group: Group; rollout: Progress }) {
+  const { resource, number, state, reason, next, isUndone } = rollout;
+  const lists = [
+    [t("Keys"), rollout.keys],
+    [t("Waits for"), rollout.waiting],
+    [t("Not applied on"), rollout.failed],
+  ] as const;
+  return (
+    <div>
+      <div class="bar">
+        <strong>
+          <bdi>{resource}</bdi> #{number}
+        </strong>
+        <StateBadge state={state} />
+        <span class="grow long">{reason}</span>
+        {(state === "paused" || state === "blocked") && (
+          <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>
+        )}
+        {state !== "done" && !isUndone && (
+          <button onClick={() => askToUndo(group, rollout)}>{t("Undo")}</button>
+        )}
+      </div>
+      {lists.map(
+        ([title, names]) =>
+          names.length > 0 && (
+            <p class="long">
+              <span class="quiet">{title}</span> <bdi>{names.join(", ")}</bdi>
+            </p>
+          ),
+      )}
+      {next && <p class="literal long">{next}</p>}
+    </div>
+  );
+}
 
 export function Rollout({ group }: { group: Group }) {
-  const { hosts, slots, failures, halt } = group;
+  const { hosts, slots, failures, halt, rollouts } = group;
   const nowS = useNowS();
   const done = hosts.filter(isWell).length;
   const canaries = hosts.filter((host) => host.isCanary);
@@ -25,13 +79,14 @@ export function Rollout({ group }: { group: Group }) {
     time: duration(nowS - atS),
   });
   const isRunning = slots.length > 0 || done < hosts.length;
+  const worst = halt ? "halted" : STATES.find((state) => rollouts.some((each) => each.state === state));
+  const state = worst && worst !== "done" ? worst : isRunning ? "in progress" : undefined;
+  const isStopped = state === "halted";
   const actions = (
     <>
-      <Badge tone={halt ? "bad" : isRunning ? "plain" : "good"}>
-        {halt ? t("halted") : isRunning ? t("in progress") : t("up to date")}
-      </Badge>
-      <button onClick={() => (halt ? askToResume : askToHalt)(group)}>
-        {halt ? t("Resume") : t("Halt")}
+      {state ? <StateBadge state={state} /> : <Badge tone="good">{t("up to date")}</Badge>}
+      <button onClick={() => (isStopped ? askToResume : askToHalt)(group)}>
+        {isStopped ? t("Resume") : t("Halt")}
       </button>
     </>
   );
@@ -46,6 +101,9 @@ export function Rollout({ group }: { group: Group }) {
         />
         {t("{done} of {total} hosts", { done: count(done), total: count(hosts.length) })}
       </div>
+      {rollouts.map((rollout) => (
+        <Course key={rollout.part} group={group} rollout={rollout} />
+      ))}
       {canaries.length > 0 && (
         <div class="bar">
           <span class="quiet">{t("Canaries")}</span>
@@ -74,6 +132,31 @@ export function Rollout({ group }: { group: Group }) {
   );
 }
 
+const author = () => `${user().name || "someone"}@console`;
+
+function request(kind: string, { top }: Group, { part, number, stage }: Progress) {
+  const value = fromText(JSON.stringify({ rollout: number, stage, by: author() }));
+  return call("Put", { key: `${top}${kind}/${part}` as Bytes, value });
+}
+
+function askToPromote(group: Group, rollout: Progress) {
+  ask({
+    title: t("Promote the rollout of {name}?", { name: rollout.resource }),
+    action: t("Promote"),
+    children: <p>{t("It goes on with its next stage.")}</p>,
+    run: () => request("promote", group, rollout),
+  });
+}
+
+function askToUndo(group: Group, rollout: Progress) {
+  ask({
+    title: t("Undo the rollout of {name}?", { name: rollout.resource }),
+    action: t("Undo"),
+    children: <p>{t("All hosts return to the last good state. The keys stay as they are.")}</p>,
+    run: () => request("undo", group, rollout),
+  });
+}
+
 function askToHalt({ name, top }: Group) {
   ask({
     title: t("Halt group {name}?", { name }),
@@ -89,7 +172,7 @@ function askToHalt({ name, top }: Group) {
     run(field) {
       const halt = {
         by: "operator",
-        host: `${user().name || "someone"}@console`,
+        host: author(),
         error: field("reason"),
         at: Date.now() / 1000,
       };
@@ -98,8 +181,9 @@ function askToHalt({ name, top }: Group) {
   });
 }
 
-function askToResume({ name, top }: Group) {
+function askToResume({ name, top, rollouts }: Group) {
   const forgotten = [{ key: `${top}halt` as Bytes }, rangeOf(below(`${top}failed/` as Bytes))];
+  if (rollouts.some((each) => each.isUndone)) forgotten.push(rangeOf(below(`${top}undo/` as Bytes)));
   ask({
     title: t("Resume group {name}?", { name }),
     action: t("Resume"),

@@ -1,0 +1,213 @@
+"""Measures a rollout in a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
+
+Each host is the agent's gate, reporter and client, with their threads and connections; many share a process.
+Applying and baking take no time, so all of a rollout's time is that of the protocol. The waves are one host,
+10 %, 50 % and all, with a tenth of the hosts at once. Calls and events are those that the server counts; the
+renewals of leases are among them. One more event for each host stands for its watch of the keys.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import multiprocessing
+import re
+import resource as limits
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import requests
+
+from benchmarks.servers import BenchError, Binary, Server, places
+from etcd_agent.config.agent_file import load
+from etcd_agent.errors import AgentError
+from etcd_agent.fleet.gate import FleetGate
+from etcd_agent.fleet.last_good import entries_of, revisions_of
+from etcd_agent.fleet.records import Paths, Progress, Result
+from etcd_agent.fleet.records import load as load_record
+from etcd_agent.fleet.report import StoreReporter
+from etcd_agent.model.results import APPLIED, PassOutcome, ResourceStatus, Snapshot, Standing, State
+from etcd_agent.model.settings import AgentConfig
+from etcd_agent.store.follower import connect
+from etcd_client import Client, EtcdError, Follow, Listing
+
+HOSTS_OF_A_PROCESS = 200
+LIMIT_S = 600.0
+_AGENT = """\
+nodes = ["{url}"]
+state_dir = "{folder}/state"
+[report]
+enabled = true
+[rollout]
+group = "web"
+max_concurrent = "10%"
+waves = ["1", "10%", "50%", "100%"]
+"""
+_RESOURCE = '[resource]\nkeys = ["/app"]\n[[template]]\ncontents = ""\ndest = "{folder}/out"\n'
+_PATHS = Paths("/_agents/rollout", "web")
+
+
+class Host:
+    """Asks for a turn whenever its keys are not those of ``latest``."""
+
+    def __init__(self, config: AgentConfig, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]) -> None:
+        client = connect(config)
+        self._resource, self._pool, self._latest = config.resources[0], pool, latest
+        self._gate = FleetGate(config, client, lambda name: self.wake())
+        self._reporter = StoreReporter(config, client)
+        self._standing = Standing()
+        self._lock = threading.Lock()
+
+    def wake(self) -> None:
+        self._pool.submit(self._pass)
+
+    def _pass(self) -> None:
+        gate, resource = self._gate, self._resource
+        with self._lock:
+            snapshot = self._latest()
+            keys = revisions_of(snapshot.entries)
+            if keys == self._standing.keys:
+                return
+            try:
+                gate.observe(resource, snapshot, self._standing)
+                must_wait = gate.detour(resource) is None and gate.acquire(resource, snapshot.revision)
+            except AgentError:
+                threading.Timer(1.0, self.wake).start()
+                return
+            if not must_wait:
+                self._standing = Standing(keys, snapshot.revision)
+                gate.observe(resource, snapshot, self._standing)
+                gate.release(resource, PassOutcome(APPLIED, snapshot.revision))
+            state = State.WAITING_SLOT if must_wait else State.APPLIED
+            self._reporter.changed(ResourceStatus(resource.name, state, self._standing.revision, time.time()))
+
+
+def _serve(path: str, numbers: range) -> None:
+    """A process with these hosts. One watch of the keys serves them all."""
+    logging.disable(logging.WARNING)
+    threading.stack_size(512 << 10)
+    config = load(path)
+    client = connect(config)
+    latest = [Snapshot(0, 0, {})]
+    pool = ThreadPoolExecutor(64)
+    hosts = [Host(replace(config, host_id=f"h{number}"), pool, lambda: latest[0]) for number in numbers]
+    for item in Follow(client, "/app/"):
+        kvs = item.kvs if isinstance(item, Listing) else [event.kv for event in item.events]
+        if kvs:
+            latest[0] = Snapshot(item.cluster_id, item.revision, entries_of([kvs]))
+            for host in hosts:
+                host.wake()
+
+
+def _seconds_until(condition: Callable[[], bool], what: str) -> float:
+    began_s = time.monotonic()
+    while time.monotonic() - began_s < LIMIT_S:
+        try:
+            if condition():
+                return time.monotonic() - began_s
+        except (EtcdError, requests.RequestException):
+            pass
+        time.sleep(0.25)
+    raise BenchError(f"not within {LIMIT_S:g} s: {what}")
+
+
+def _total(url: str, name: str) -> float:
+    text = requests.get(f"{url}/metrics", timeout=60).text
+    return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)))
+
+
+def measure(binary: Binary, folder: Path, size: int) -> Iterator[tuple[str, float]]:
+    """The figures of one size."""
+    server = Server(binary, folder / "data", places(["bench"]))
+    processes = []
+    try:
+        server.start()
+        (folder / "conf.d").mkdir()
+        (folder / "conf.d/app.toml").write_text(_RESOURCE.format(folder=folder))
+        (path := folder / "agent.toml").write_text(_AGENT.format(url=server.url, folder=folder))
+        with Client(server.url, timeout_s=60) as client:
+            client.put("/app/value", "first")
+            for first in range(0, size, HOSTS_OF_A_PROCESS):
+                numbers = range(first, min(size, first + HOSTS_OF_A_PROCESS))
+                processes.append(multiprocessing.Process(target=_serve, args=(str(path), numbers)))
+                processes[-1].start()
+            yield from _figures(server, client, path, size)
+    finally:
+        for process in processes:
+            process.kill()
+            process.join()
+        server.stop()
+
+
+def _figures(server: Server, client: Client, path: Path, size: int) -> Iterator[tuple[str, float]]:
+    def count(prefix: str) -> int:
+        return client.get_prefix(prefix, count_only=True).count
+
+    def is_reported() -> bool:
+        reports = client.get_prefix("/_agents/status/").kvs
+        return sum(b'"APPLIED"' in kv.value for kv in reports) == size
+
+    def is_done(revision: int) -> bool:
+        found = client.get(_PATHS.key("state", "app"))
+        progress = load_record(Progress, found.value if found else b"")
+        return (progress.revision, progress.result, progress.done) == (revision, Result.COMPLETED, size)
+
+    def totals() -> list[float]:
+        names = ("grpc_server_started_total", "etcd_debugging_mvcc_events_total")
+        return [_total(server.url, name) for name in names]
+
+    _seconds_until(lambda: time.sleep(1) or is_reported(), "the first value")  # type: ignore[func-returns-value]
+    time.sleep(2)
+    before = totals()
+    revision = client.put("/app/value", "second").revision
+    yield "rollout, s", _seconds_until(lambda: is_done(revision), "the rollout")
+    _seconds_until(is_reported, "the reports")
+    calls, events = ((after - earlier) / size for after, earlier in zip(totals(), before, strict=True))
+    yield "calls for each host", calls
+    yield "events for each host", events + 1
+    for command in ("fleet", "rollout status"):
+        began_s = time.monotonic()
+        program = [sys.executable, "-m", "etcd_agent.cli", "--config", str(path)]
+        subprocess.run([*program, *command.split()], check=True, stdout=subprocess.DEVNULL)
+        yield f"{command}, s", time.monotonic() - began_s
+
+    def are_back() -> bool:
+        is_watched = _total(server.url, "etcd_debugging_mvcc_watcher_total") >= size
+        return is_watched and count(_PATHS.key("member", "")) == count(_PATHS.order("")) == size
+
+    server.stop()
+    server.start()
+    yield "back after a restart, s", _seconds_until(are_back, "all hosts are back")
+    revision = client.put("/app/value", "third").revision
+    yield "the next rollout, s", _seconds_until(lambda: is_done(revision), "the rollout after the restart")
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="bench-fleet", description=__doc__)
+    parser.add_argument("--hosts", type=int, nargs="+", default=[30, 300, 3000], metavar="N")
+    parser.add_argument("--server", default=str(Path(sys.executable).with_name("etcd-py")), metavar="PROGRAM")
+    parser.add_argument("--directory", default="build", metavar="DIR", help="where all data go")
+    options = parser.parse_args(arguments)
+    Path(options.directory).mkdir(parents=True, exist_ok=True)
+    most_files = limits.getrlimit(limits.RLIMIT_NOFILE)[1]
+    limits.setrlimit(limits.RLIMIT_NOFILE, (most_files, most_files))
+    try:
+        for size in options.hosts:
+            with tempfile.TemporaryDirectory(dir=options.directory, prefix="bench-fleet-") as folder:
+                for figure, value in measure(Binary.of(options.server), Path(folder).resolve(), size):
+                    print(f"{size:>5} hosts  {figure:<26} {value:>7.1f}", flush=True)
+    except BenchError as error:
+        print(f"bench-fleet: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,114 @@
+/** The rollout groups, from their keys (etcd_agent/fleet/records.py). */
+
+import type { Bytes } from "./bytes";
+import type { Pair } from "./files";
+import { documentOf, type Host, listOf, nameOf, numberOf, partOf, textOf } from "./fleet";
+
+/** A slot, a rollback or a halt. */
+export interface Incident {
+  host: string;
+  resource: string;
+  revision: number;
+  error: string;
+  atS: number;
+}
+
+export const STATES = ["halted", "blocked", "paused", "in progress", "done"] as const;
+export type State = (typeof STATES)[number];
+
+/** The latest rollout of a resource, as its coordinator has judged it. `part`: the resource in keys. */
+export interface Progress {
+  resource: string;
+  part: string;
+  number: number;
+  stage: number;
+  state: State;
+  reason: string;
+  next: string;
+  isUndone: boolean;
+  hosts: number;
+  done: number;
+  keys: string[];
+  waiting: string[];
+  failed: string[];
+}
+
+/** `top`: the beginning of the group's keys. */
+export interface Group {
+  name: string;
+  top: string;
+  hosts: Host[];
+  slots: Incident[];
+  failures: Incident[];
+  rollouts: Progress[];
+  hasCoordinator: boolean;
+  halt?: Incident;
+}
+
+function incidentOf(value: Bytes): Incident {
+  const document = documentOf(value);
+  return {
+    host: textOf(document.host),
+    resource: textOf(document.resource),
+    revision: numberOf(document.revision),
+    error: textOf(document.error),
+    atS: numberOf(document.at ?? document.since),
+  };
+}
+
+function progressOf(part: string, value: Bytes): Progress {
+  const document = documentOf(value);
+  const names = (list: unknown) => listOf(list).map(textOf);
+  return {
+    resource: nameOf(part),
+    part,
+    number: numberOf(document.number),
+    stage: numberOf(document.stage),
+    state: STATES.find((state) => state === document.state) ?? "blocked",
+    reason: textOf(document.reason),
+    next: textOf(document.next),
+    isUndone: document.is_undone === true,
+    hosts: numberOf(document.hosts),
+    done: numberOf(document.done),
+    keys: names(document.keys),
+    waiting: names(document.waiting),
+    failed: names(document.failed),
+  };
+}
+
+/** The groups that have hosts, or keys that begin with `prefix`, which ends with "/". */
+export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
+  const groups = new Map<string, Group>();
+  const group = (part: string) => {
+    const found = groups.get(part) ?? {
+      name: nameOf(part),
+      top: `${prefix}${part}/`,
+      hosts: [],
+      slots: [],
+      failures: [],
+      rollouts: [],
+      hasCoordinator: false,
+    };
+    groups.set(part, found);
+    return found;
+  };
+  for (const host of hosts) if (host.group) group(partOf(host.group)).hosts.push(host);
+  for (const { key, value } of pairs) {
+    const [part = "", kind, resource = ""] = key.slice(prefix.length).split("/");
+    if (kind === "halt") group(part).halt = incidentOf(value);
+    if (kind === "slot") group(part).slots.push(incidentOf(value));
+    if (kind === "failed") group(part).failures.push(incidentOf(value));
+    if (kind === "state") group(part).rollouts.push(progressOf(resource, value));
+    if (kind === "coordinator") group(part).hasCoordinator = true;
+  }
+  // As `rollouts_of` in etcd_agent/fleet/control.py.
+  for (const { rollouts, hasCoordinator } of groups.values())
+    for (const rollout of rollouts)
+      if (rollout.state === "in progress" && !hasCoordinator)
+        Object.assign(rollout, {
+          state: "blocked",
+          reason: "no agent coordinates the group",
+          next: "etcd-py-agent fleet",
+        });
+  return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
+}

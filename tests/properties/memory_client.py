@@ -1,0 +1,173 @@
+"""A store in memory with virtual time, and the part of `Client` that the fleet's code uses."""
+
+from __future__ import annotations
+
+import operator
+from base64 import b64decode
+from dataclasses import dataclass
+
+from etcd_client import (
+    Compacted,
+    DeleteResult,
+    Event,
+    EventKind,
+    KeyValue,
+    NotFound,
+    OutcomeUnknown,
+    PutResult,
+    RangeResult,
+    TxnResult,
+    Unreachable,
+    WatchBatch,
+    ops,
+)
+
+RESULTS = {"EQUAL": operator.eq, "NOT_EQUAL": operator.ne, "LESS": operator.lt, "GREATER": operator.gt}
+
+
+class MemoryStore:
+    def __init__(self):
+        self.now = 0.0
+        self.revision = 1
+        self.compacted = 0
+        self.keys: dict[bytes, KeyValue] = {}
+        self.log: list[WatchBatch] = [WatchBatch(0, (), 1), WatchBatch(1, (), 1)]  # by revision
+        self.leases: dict[int, float] = {}
+        self.last_lease = 0
+        self._events: list[Event] = []
+
+    def advance(self, seconds):
+        self.now += seconds
+        for lease in [lease for lease, ends in self.leases.items() if ends <= self.now]:
+            self.revoke(lease)
+
+    def revoke(self, lease):
+        del self.leases[lease]
+        for kv in [kv for kv in self.keys.values() if kv.lease == lease]:
+            self._delete(kv.key)
+        self._commit()
+
+    def txn(self, body):
+        succeeded, responses = self._run(body)
+        self._commit()
+        return TxnResult(self.revision, succeeded, responses)
+
+    def _commit(self):
+        if self._events:
+            self.revision += 1
+            self.log.append(WatchBatch(self.revision, tuple(self._events), 1))
+            self._events = []
+
+    def _run(self, body):
+        succeeded = all(map(self._holds, body["compare"]))
+        operations = body["success" if succeeded else "failure"]
+        leases = {int(each["request_put"].get("lease", 0)) for each in operations if "request_put" in each}
+        if leases - {0} - self.leases.keys():
+            raise NotFound("etcdserver: requested lease not found")
+        return succeeded, tuple(getattr(self, f"_{kind}")(each[kind]) for each in operations for kind in each)
+
+    def _holds(self, compare):
+        field = next(name for name in ("mod_revision", "create_revision", "lease") if name in compare)
+        found = getattr(self.keys.get(b64decode(compare["key"])), field, 0)
+        return RESULTS[compare["result"]](found, int(compare[field]))
+
+    def _request_txn(self, body):
+        return TxnResult(0, *self._run(body))
+
+    def _request_put(self, body):
+        key, revision = b64decode(body["key"]), self.revision + 1
+        old = self.keys.get(key)
+        value = old.value if body.get("ignore_value") else b64decode(body["value"])
+        lease = old.lease if body.get("ignore_lease") else int(body.get("lease", 0))
+        self.keys[key] = kv = KeyValue(
+            key, value, old.create_revision if old else revision, revision, 1, lease
+        )
+        self._events.append(Event(EventKind.PUT, kv))
+        return PutResult(revision, None)
+
+    def _request_delete_range(self, body):
+        kvs = self._request_range(body).kvs
+        for kv in kvs:
+            self._delete(kv.key)
+        return DeleteResult(0, len(kvs), ())
+
+    def _delete(self, key):
+        del self.keys[key]
+        self._events.append(Event(EventKind.DELETE, KeyValue(key, b"", 0, self.revision + 1, 0)))
+
+    def _request_range(self, body):
+        keys, revision = self.keys, int(body.get("revision", 0))
+        if revision:
+            if revision < self.compacted:
+                raise Compacted("etcdserver: mvcc: required revision has been compacted")
+            keys = {}
+            for event in (event for batch in self.log[: revision + 1] for event in batch.events):
+                keys[event.kv.key] = event.kv if event.kind is EventKind.PUT else None
+        start = b64decode(body["key"])
+        if "range_end" in body:
+            end = b64decode(body["range_end"])
+            kvs = [keys[key] for key in sorted(key for key in keys if start <= key < end)]
+        else:
+            kvs = [keys.get(start)]
+        return RangeResult(self.revision, tuple(filter(None, kvs)), False, 0, 1)
+
+
+class MemoryClient:
+    """`is_cut`: no call arrives. `loses_answer`: the next transaction is made, but its answer is lost."""
+
+    def __init__(self, store):
+        self.store = store
+        self.is_cut = self.loses_answer = False
+
+    def reach(self):
+        if self.is_cut:
+            raise Unreachable("cannot connect")
+
+    def txn(self, compare=(), success=(), failure=()):
+        self.reach()
+        done = self.store.txn(ops.txn_body(compare, success, failure))
+        if self.loses_answer:
+            self.loses_answer = False
+            raise OutcomeUnknown("the connection was lost")
+        return done
+
+    def range(self, start, end=None):
+        return self.txn(success=[ops.get(start, end)]).responses[0]
+
+    def get(self, key):
+        return next(iter(self.range(key).kvs), None)
+
+    def get_prefix(self, prefix):
+        return self.range(*ops.prefix_of(prefix))
+
+    def put(self, key, value, lease=0):
+        return self.txn(success=[ops.put(key, value, lease=lease)])
+
+    def delete_prefix(self, prefix):
+        return self.txn(success=[ops.delete_prefix(prefix)]).responses[0]
+
+    def lease(self, ttl_s):
+        self.reach()
+        self.store.last_lease += 1
+        self.store.leases[self.store.last_lease] = self.store.now + ttl_s
+        return MemoryLease(self, self.store.last_lease, ttl_s)
+
+
+@dataclass
+class MemoryLease:
+    client: MemoryClient
+    lease_id: int
+    ttl_s: int
+
+    def _store(self):
+        self.client.reach()
+        if self.lease_id not in self.client.store.leases:
+            raise NotFound("etcdserver: requested lease not found")
+        return self.client.store
+
+    def keep_alive_once(self):
+        store = self._store()
+        store.leases[self.lease_id] = store.now + self.ttl_s
+
+    def revoke(self):
+        self._store().revoke(self.lease_id)
