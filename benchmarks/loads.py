@@ -205,6 +205,37 @@ def get(consistency: str) -> Callable[[Measured, Scale], Sample]:
     return measure
 
 
+def put_random(server: Server, scale: Scale) -> Sample:
+    """Puts of the keys of a store that is larger than its cache, in an order that jumps about."""
+    keys = scale.keys // 2
+    filled(server, keys)
+    return measured(server, "put", replace(scale, requests=1.0, seconds=5), keys, order="random", **MANY)
+
+
+def get_beside_writer(server: Server, scale: Scale) -> Sample:
+    keys = scale.keys // 2
+    filled(server, keys)
+    with beside(server, "put", prefix="w"):
+        return measured(server, "range", scale, 200_000, keys=keys, order="random", **MANY)
+
+
+def gateway_put(server: Server, scale: Scale) -> Sample:
+    load(server, "gateway-put", total=500, prefix="w", clients=100)
+    return measured(server, "gateway-put", scale, 30_000, clients=100, order="random")
+
+
+def gateway_range(server: Server, scale: Scale) -> Sample:
+    filled(server, 10_000)
+    return measured(server, "gateway-range", scale, 6_000, keys=100, clients=100)
+
+
+def agents(server: Server, scale: Scale) -> Sample:
+    """The rate counts the agents."""
+    filled(server, 1_000)
+    sample = measured(server, "agents", replace(scale, requests=1.0, seconds=120), 2_000, keys=1_000, clients=1_000)
+    return Sample({**sample.figures, "rate": sample.figures["rate"] / 2}, sample.error)
+
+
 def with_users(measure: Callable[[Server, Scale], Sample]) -> Callable[[Server, Scale], Sample]:
     """The same measurement as a user with the permission for all keys, and before and after it without
     authentication, because the store grows meanwhile.

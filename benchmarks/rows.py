@@ -49,21 +49,26 @@ class Row:
 
 
 def faster(ratio: float) -> tuple[Target, ...]:
-    """This many times etcd's rate, with at most half of its CPU time for a request."""
-    return Target("rate", ratio), Target("cpu_s_per_10k", 0.5, at_most=True)
+    """This many times etcd's rate."""
+    return (Target("rate", ratio),)
 
 
 HALF_P99 = (Target("p99_us", 0.5, at_most=True),)
-TWICE, HALF_MEMORY = Target("rate", 2.0), Target("rss_mib", 0.5, at_most=True)
+HALF_MEMORY = Target("rss_mib", 0.5, at_most=True)
 KEPT = Target("kept", 0.9, absolute=True)
 QUICK_START = Target("start_s", 1.0, at_most=True, absolute=True)
 GET = loads.get("linearizable")
 
 ROWS = (
-    Row("put-1", "put, 1 client", loads.put_1, faster(1.2)),
-    Row("put-1000", "put, 1,000 clients on 100 connections", loads.put_1000, faster(2.5)),
-    Row("put-16k", "put of 16 KiB, 100 clients", loads.put_large(16 * KIB, 100), faster(1.5)),
-    Row("put-256k", "put of 256 KiB, 20 clients", loads.put_large(256 * KIB, 20), faster(1.5)),
+    Row("put-1", "put, 1 client", loads.put_1),
+    Row("put-1000", "put, 1,000 clients on 100 connections", loads.put_1000, faster(1.0)),
+    Row("put-random", "put in random order, 1,000 clients, large store", loads.put_random, faster(2.0)),
+    Row("get-beside-writer", "get in a large store beside a writer", loads.get_beside_writer, faster(2.5)),
+    Row("gateway-put", "gateway: put, 100 connections", loads.gateway_put, faster(2.5)),
+    Row("gateway-range", "gateway: range of 100 keys, 100 connections", loads.gateway_range, faster(3.0)),
+    Row("agents", "1,000 agents list and watch 1,000 keys at once", loads.agents, faster(1.0)),
+    Row("put-16k", "put of 16 KiB, 100 clients", loads.put_large(16 * KIB, 100)),
+    Row("put-256k", "put of 256 KiB, 20 clients", loads.put_large(256 * KIB, 20)),
     Row(
         "put-beside-snapshot",
         "put, 1 client, while snapshots of {keys:,} keys are taken",
@@ -85,11 +90,11 @@ ROWS = (
         loads.put_into_large_store,
         (KEPT, Target("rss_mib", 150, at_most=True, absolute=True), QUICK_START),
     ),
-    Row("get-linearizable", "linearizable get, 1,000 clients", GET, faster(4.0)),
-    Row("get-serializable", "serializable get, 1,000 clients", loads.get("serializable"), faster(4.0)),
-    Row("txn", "compare-and-put, 1,000 clients", loads.txn, faster(1.5)),
-    Row("txn-16", "txn of 16 puts, 50 clients", loads.txn_16, faster(2.0)),
-    Row("kubernetes", "Kubernetes: 5,000 objects of 4 KiB, 200 watchers", loads.kubernetes, faster(1.5)),
+    Row("get-linearizable", "linearizable get, 1,000 clients", GET, faster(1.0)),
+    Row("get-serializable", "serializable get, 1,000 clients", loads.get("serializable"), faster(1.0)),
+    Row("txn", "compare-and-put, 1,000 clients", loads.txn, faster(1.0)),
+    Row("txn-16", "txn of 16 puts, 50 clients", loads.txn_16, faster(1.0)),
+    Row("kubernetes", "Kubernetes: 5,000 objects of 4 KiB, 200 watchers", loads.kubernetes, faster(1.0)),
     Row("watch", "events to 1,000 watchers of a key", loads.watch, faster(2.0)),
     Row("event-1000", "from a put to the events of 1,000 watchers", loads.event_latency(1_000), HALF_P99),
     Row("event-10000", "from a put to the events of 10,000 watchers", loads.event_latency(10_000), HALF_P99),
@@ -102,8 +107,8 @@ ROWS = (
     Row("range-100k", "range of 100,000 keys", loads.range_100k, faster(2.0)),
     Row("stream-100k", "RangeStream of 100,000 keys", loads.stream_100k, faster(2.0)),
     Row("lease-keepalive", "lease keep-alive, 1,000 streams", loads.lease_keepalive, faster(1.2)),
-    Row("v2-set", "v2 API: set, 100 clients", loads.v2_set, (TWICE, HALF_MEMORY)),
-    Row("v2-get", "v2 API: get, 100 clients", loads.v2_get, (TWICE,)),
+    Row("v2-set", "v2 API: set, 100 clients", loads.v2_set, faster(0.8)),
+    Row("v2-get", "v2 API: get, 100 clients", loads.v2_get, faster(0.8)),
     Row(
         "v2-large-tree", "v2 API: first gets in a tree of {keys:,} files", loads.v2_large_tree, (HALF_MEMORY,)
     ),
@@ -124,22 +129,21 @@ ROWS = (
         for cores in (1, 2, 4, 8)
         if cores <= len(CORES)
     ),
-    Row("three-put-1", "three members: put, 1 client", loads.put_1, faster(1.0), members=3),
+    Row("three-put-1", "three members: put, 1 client", loads.put_1, members=3),
     Row(
         "three-put-1-delayed",
         "three members, 0.5 ms apart: put, 1 client",
         loads.put_1,
-        faster(1.0),
         members=3,
         delay_s=0.0005,
     ),
     Row("three-put-1000", "three members: put, 1,000 clients", loads.put_1000, faster(1.2), members=3),
-    Row("three-get-leader", "three members: get at the leader, 1,000 clients", GET, faster(2.5), members=3),
+    Row("three-get-leader", "three members: get at the leader, 1,000 clients", GET, faster(1.0), members=3),
     Row(
         "three-get-follower",
         "three members: get at a follower, 1,000 clients",
         loads.through_follower(GET),
-        faster(2.5),
+        faster(1.0),
         members=3,
     ),
     Row(

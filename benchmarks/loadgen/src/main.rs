@@ -2,6 +2,8 @@
 //! possible, so that on a small machine the server gets the rest. It measures; it judges nothing.
 
 mod driver;
+mod gateway;
+mod http1;
 mod http2;
 mod kubernetes;
 mod options;
@@ -44,6 +46,9 @@ fn run(options: &Options) -> Result<String, String> {
         "kubernetes" => kubernetes::run(options),
         "fill" => unary::fill(options),
         "watch" => streams::watch(options),
+        "gateway-put" => gateway::put(options),
+        "gateway-range" => gateway::range(options),
+        "agents" => gateway::agents(options),
         "v2-set" => v2::set(options),
         "v2-get" => v2::get(options),
         "lease-keepalive" => streams::lease_keep_alive(options),

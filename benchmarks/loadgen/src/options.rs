@@ -16,6 +16,9 @@ Workloads; each prints one line of JSON:
   watch            --watchers watchers of one key; puts of it; counts delivered events
   lease-keepalive  a lease and a keep-alive stream for each client
   kubernetes       creates and updates --keys objects by mod_revision, lists them in pages, and watches them
+  gateway-put      puts of distinct keys through the JSON gateway, on a connection for each client
+  gateway-range    reads of the first --keys keys, likewise
+  agents           each client reads these keys once, and then watches them
   v2-set           puts of distinct keys of the v2 API, on a connection for each client
   v2-get           reads of single keys that v2-set has written
   fill             puts --total keys, --txn-ops in a transaction
