@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import logging
 import multiprocessing
+import os
 import re
 import resource as limits
 import subprocess
@@ -21,6 +22,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import requests
@@ -39,7 +41,7 @@ from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
 
 HOSTS_OF_A_PROCESS = 200
-LIMIT_S = 600.0
+LIMIT_S = 120.0
 _AGENT = """\
 nodes = ["{url}"]
 state_dir = "{folder}/state"
@@ -93,6 +95,10 @@ def _serve(path: str, numbers: range) -> None:
     """A process with these hosts. One watch of the keys serves them all."""
     logging.disable(logging.WARNING)
     threading.stack_size(512 << 10)
+    # Real hosts have processors of their own. Here, thousands of threads would starve the server, and each
+    # would wake every 5 ms to ask for the interpreter lock.
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    sys.setswitchinterval(1.0)
     config = load(path)
     client = connect(config)
     latest = [Snapshot(0, 0, {})]
@@ -118,6 +124,10 @@ def _seconds_until(condition: Callable[[], bool], what: str) -> float:
     raise BenchError(f"not within {LIMIT_S:g} s: {what}")
 
 
+def _have_reported(client: Client, hosts: int) -> bool:
+    return sum(b'"APPLIED"' in kv.value for kv in client.get_prefix("/_agents/status/").kvs) == hosts
+
+
 def _total(url: str, name: str) -> float:
     text = requests.get(f"{url}/metrics", timeout=60).text
     return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)))
@@ -138,6 +148,7 @@ def measure(binary: Binary, folder: Path, size: int) -> Iterator[tuple[str, floa
                 numbers = range(first, min(size, first + HOSTS_OF_A_PROCESS))
                 processes.append(multiprocessing.Process(target=_serve, args=(str(path), numbers)))
                 processes[-1].start()
+                _seconds_until(partial(_have_reported, client, numbers.stop), "the first value")
             yield from _figures(server, client, path, size)
     finally:
         for process in processes:
@@ -150,10 +161,6 @@ def _figures(server: Server, client: Client, path: Path, size: int) -> Iterator[
     def count(prefix: str) -> int:
         return client.get_prefix(prefix, count_only=True).count
 
-    def is_reported() -> bool:
-        reports = client.get_prefix("/_agents/status/").kvs
-        return sum(b'"APPLIED"' in kv.value for kv in reports) == size
-
     def is_done(revision: int) -> bool:
         found = client.get(_PATHS.key("state", "app"))
         progress = load_record(Progress, found.value if found else b"")
@@ -163,12 +170,11 @@ def _figures(server: Server, client: Client, path: Path, size: int) -> Iterator[
         names = ("grpc_server_started_total", "etcd_debugging_mvcc_events_total")
         return [_total(server.url, name) for name in names]
 
-    _seconds_until(lambda: time.sleep(1) or is_reported(), "the first value")  # type: ignore[func-returns-value]
     time.sleep(2)
     before = totals()
     revision = client.put("/app/value", "second").revision
     yield "rollout, s", _seconds_until(lambda: is_done(revision), "the rollout")
-    _seconds_until(is_reported, "the reports")
+    _seconds_until(partial(_have_reported, client, size), "the reports")
     calls, events = ((after - earlier) / size for after, earlier in zip(totals(), before, strict=True))
     yield "calls for each host", calls
     yield "events for each host", events + 1

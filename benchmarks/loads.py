@@ -232,7 +232,9 @@ def gateway_range(server: Server, scale: Scale) -> Sample:
 def agents(server: Server, scale: Scale) -> Sample:
     """The rate counts the agents."""
     filled(server, 1_000)
-    sample = measured(server, "agents", replace(scale, requests=1.0, seconds=120), 2_000, keys=1_000, clients=1_000)
+    sample = measured(
+        server, "agents", replace(scale, requests=1.0, seconds=120), 2_000, keys=1_000, clients=1_000
+    )
     return Sample({**sample.figures, "rate": sample.figures["rate"] / 2}, sample.error)
 
 

@@ -140,7 +140,9 @@ def test_help_lists_every_command() -> None:
     for command in ("run", "once", "plan", "status", "plugins", "check-config", "render"):
         assert f"  {command} " in output
     docs = Path(__file__).resolve().parents[3] / "docs"
-    guide = "".join((docs / name).read_text() for name in ("agent.md", "fleet.md", "rollouts.md", "plugins.md"))
+    guide = "".join(
+        (docs / name).read_text() for name in ("agent.md", "fleet.md", "rollouts.md", "plugins.md")
+    )
     for name, each in cli.cli.commands.items():  # the help has imported all of them
         assert f"`{name}" in guide, name
         for parameter in each.params:
