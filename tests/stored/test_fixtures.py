@@ -128,7 +128,7 @@ def test_an_archive_is_verified_continued_and_restored(tmp_path: Path, name: str
 
 
 def with_the_fields_of(recorded: Any, found: Any) -> Any:
-    """`found` without the fields that later versions have added, and with times as exact as the recorded ones."""
+    """`found` without the fields that later versions have added; times as exact as the recorded ones."""
     if isinstance(recorded, float) and isinstance(found, float) and recorded.is_integer():
         return float(int(found))
     if isinstance(recorded, dict) and isinstance(found, dict):
