@@ -213,17 +213,6 @@ class Wire:
     def send(self, replies: list[tuple[Any, ...]]) -> None:
         """Send a batch of replies. Never blocks. A malformed tuple raises TypeError or ValueError, and
         nothing of the batch is sent."""
-    def keep_answers(self, answers: list[tuple[str, bool, str, list[tuple[str, str]], bytes]]) -> None:
-        """Let the wire answer GET requests over HTTP/1.1 itself, with the status 200.
-
-        Each item is (listener, is_tls, target, headers) of a request, and the body of its answer. From now
-        on, a request gets the body that is kept for its path, if all else in it, the query included, is as
-        in any of these requests. The wire may forget both at any time, and does after `stop_accepting`."""
-    def revise_answers(self, changed: list[str] | None, headers: list[tuple[str, str]]) -> None:
-        """Forget the kept bodies of the paths `changed`, or with None all; then set the headers of all kept
-        answers. None is given before the first call."""
-    def take_repeated(self) -> int:
-        """The number of kept answers that were given since the last call."""
     def open_link(
         self, link: int, urls: list[str], headers: list[tuple[str, str]], queue_bytes: int = 67_108_864
     ) -> None:

@@ -220,11 +220,6 @@ class Engine:
         return self._publication.is_published and self.core.leader_id != 0
 
     @property
-    def is_up_to_date(self) -> bool:
-        """Whether a read of the machine between two turns sees what a read in the next turn would."""
-        return self._delay.until_s == inf
-
-    @property
     def is_busy(self) -> bool:
         """Whether calls can be answered soon, or entries are still to be applied."""
         core = self.core

@@ -30,7 +30,6 @@ from etcd_server.machine.txn import (
 )
 from etcd_server.services.service import Calls, Handler, Parts, Service
 from etcd_server.services.turn.proposals import COMPACTION, DELETE_RANGE, PUT, TXN, Waiter
-from etcd_server.services.turn.recent_reads import RecentReads
 from etcd_server.storage.tables.limit import ReadTooLong
 
 
@@ -40,7 +39,6 @@ class KV(Service):
     def __init__(self, parts: Parts) -> None:
         super().__init__(parts)
         self._compaction_waiters: list[tuple[int, Outcome]] = []
-        self._recent = RecentReads()
         self._postponed: list[tuple[int, LongRead]] = []
         """Long reads that the next turn answers."""
 
@@ -61,21 +59,13 @@ class KV(Service):
 
     def _answer_range(self, call_id: int, request: rpc_pb2.RangeRequest) -> None:
         core, machine = self._core, self._core.machine
-        response = self._recent.find(request, machine.applied_index, core.header.term)
-        if response is not None:
-            machine.operations.ranges += 1
-        else:
-            try:
-                response = core.header(machine.revision) + machine.range(request)
-            except errors.EtcdError as error:
-                core.turn.effects.answers.append((call_id, error))
-                return
-            except ReadTooLong:
-                is_past = machine.is_committed(request.revision)
-                core.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
-                return
-            self._recent.keep(response)
-        core.turn.effects.answers.append((call_id, response))
+        try:
+            core.reply(call_id, machine.range(request))
+        except errors.EtcdError as error:
+            core.turn.effects.answers.append((call_id, error))
+        except ReadTooLong:
+            is_past = machine.is_committed(request.revision)
+            core.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
 
     def put(self, calls: Calls) -> None:
         core = self._core

@@ -30,7 +30,6 @@ use crate::http::websocket::{self, WebSocket};
 use crate::hub::command::{Command, id_of};
 use crate::hub::counters::Counters;
 use crate::hub::event::{Event, Origin};
-use crate::hub::kept::Kind;
 use crate::hub::registry::{Mailbox, Phase};
 use crate::hub::shared::SharedRef;
 use crate::net::limits::Payload;
@@ -75,8 +74,6 @@ struct State {
     /// When the current request body began to arrive, and how much of it was received.
     body_since: Instant,
     body_bytes: usize,
-    /// A kept answer was given in this turn of the task, so what it has received is no unfinished request.
-    has_repeated: bool,
     last_number: u32,
     exchange: Option<Exchange>,
     /// Of an exchange that has become a WebSocket, until the connection's task takes it.
@@ -130,16 +127,6 @@ impl ExchangeState {
         state.body_bytes = unfinished_bytes;
         drop(state);
         self.shared.shed();
-    }
-
-    /// The kept answer to a request without a body, if there is one.
-    fn repeat(&self, head: &Head) -> Option<Response<Outgoing>> {
-        let ("GET", target, header_lines) = head.fields() else { return None };
-        let (path, kind) = Kind::of(&self.origin.listener, self.origin.is_tls, target, header_lines);
-        let (headers, body) = self.shared.kept.find(path, &kind)?;
-        self.set_stage(Stage::Idle);
-        self.lock().has_repeated = true;
-        Some(respond(StatusCode::OK, headers.to_map(), Outgoing::Whole(Some(self.payload(body)))))
     }
 
     /// Emits the event for a complete request; None if all exchange numbers of the connection are used.
@@ -316,12 +303,6 @@ impl Service<Request<Incoming>> for ExchangeService {
             }
             Head::new(&parts)
         });
-        if let Ok(head) = &head
-            && incoming.is_end_stream()
-            && let Some(response) = exchanges.repeat(head)
-        {
-            return Box::pin(std::future::ready(Ok(response)));
-        }
         exchanges.set_stage(Stage::Body);
         Box::pin(async move { Ok(exchange(exchanges, head, incoming, accepted).await) })
     }
@@ -463,7 +444,6 @@ impl Http1 {
             since: now,
             body_since: now,
             body_bytes: 0,
-            has_repeated: false,
             last_number: 0,
             exchange: None,
             upgraded: None,
@@ -513,7 +493,7 @@ impl Http1 {
         }
         let received = self.pipe.take_activity(&mut self.touched).received;
         let mut state = self.exchanges.lock();
-        if !std::mem::take(&mut state.has_repeated) && received && state.stage == Stage::Idle {
+        if received && state.stage == Stage::Idle {
             state.since = Instant::now();
             state.stage = Stage::Head;
         }

@@ -5,7 +5,6 @@ pub mod counters;
 pub mod driver;
 pub mod event;
 pub mod inbox;
-pub mod kept;
 pub mod methods;
 pub mod registry;
 pub mod settings;

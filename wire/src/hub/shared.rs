@@ -8,7 +8,6 @@ use http::header::HeaderName;
 use crate::hub::command::Command;
 use crate::hub::counters::Counters;
 use crate::hub::inbox::Inbox;
-use crate::hub::kept::KeptAnswers;
 use crate::hub::methods::Methods;
 use crate::hub::registry::Registry;
 use crate::hub::settings::Settings;
@@ -22,7 +21,6 @@ pub struct Shared {
     pub methods: Methods,
     pub metadata_keys: Vec<HeaderName>,
     pub inbox: Inbox,
-    pub kept: KeptAnswers,
     pub registry: Registry,
     pub counters: Counters,
     pub peers: Peers,

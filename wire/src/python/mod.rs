@@ -4,7 +4,6 @@
 
 mod arguments;
 mod events;
-mod kept;
 mod replies;
 mod turns;
 
@@ -21,14 +20,12 @@ use tokio::task::JoinHandle;
 
 use self::arguments::{WireError, read_headers, read_keys, read_methods, read_urls, seconds};
 use self::events::{KINDS, SharedObjects};
-use self::kept::keep_answer;
-use self::replies::{Latest, LatestHeaders, OPERATIONS, Reply, parse_reply};
+use self::replies::{Latest, OPERATIONS, Reply, parse_reply};
 use self::turns::Turns;
 use crate::hub::counters::Counters;
 use crate::hub::driver::{Driver, SHUTDOWN_LIMIT};
 use crate::hub::event::{Event, Object};
 use crate::hub::inbox::Inbox;
-use crate::hub::kept::KeptAnswers;
 use crate::hub::registry::{Phase, Registry};
 use crate::hub::settings::Settings;
 use crate::hub::shared::{Shared, SharedRef};
@@ -141,7 +138,6 @@ impl Wire {
                 settings,
                 methods,
                 metadata_keys: read_keys(&metadata_keys)?,
-                kept: KeptAnswers::default(),
                 registry: Registry::default(),
                 counters: Counters::default(),
                 peers: Peers::default(),
@@ -276,19 +272,6 @@ impl Wire {
         Ok(())
     }
 
-    fn keep_answers(&self, answers: &Bound<'_, PyList>) -> PyResult<()> {
-        answers.iter().try_for_each(|answer| keep_answer(&self.shared.kept, &answer))
-    }
-
-    fn revise_answers(&self, changed: Option<Vec<String>>, headers: &Bound<'_, PyList>) -> PyResult<()> {
-        self.shared.kept.revise(changed.as_deref(), LatestHeaders::default().parse(headers)?);
-        Ok(())
-    }
-
-    fn take_repeated(&self) -> u64 {
-        self.shared.kept.take_repeated()
-    }
-
     #[pyo3(signature = (link, urls, headers, queue_bytes = 67_108_864))]
     fn open_link(
         &self,
@@ -402,7 +385,6 @@ impl Wire {
                 let _ = runtime.block_on(listener.task);
             }
         }
-        self.shared.kept.close();
         self.shared.registry.advance(Phase::Draining);
     }
 }

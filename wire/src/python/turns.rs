@@ -40,7 +40,7 @@ impl Turns {
         if taken.resume_reading {
             shared.registry.wake_all();
         }
-        // The tasks also work without events: they send large answers, files and kept answers.
+        // The tasks also work without events: they send large answers and files.
         let traffic = socket::traffic();
         let is_busy = traffic.wrapping_sub(self.traffic.swap(traffic, Ordering::Relaxed)) > FEW_BYTES as u64;
         if is_busy || taken.events.len() > FEW || begun.elapsed() > LONGEST_ABSENCE {
