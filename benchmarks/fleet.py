@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -115,11 +116,9 @@ def _serve(path: str, numbers: range) -> None:
 def _seconds_until(condition: Callable[[], bool], what: str) -> float:
     began_s = time.monotonic()
     while time.monotonic() - began_s < LIMIT_S:
-        try:
+        with suppress(EtcdError, requests.RequestException):  # the server is starting
             if condition():
                 return time.monotonic() - began_s
-        except (EtcdError, requests.RequestException):
-            pass
         time.sleep(0.25)
     raise BenchError(f"not within {LIMIT_S:g} s: {what}")
 

@@ -133,7 +133,8 @@ def test_the_server_and_the_load_run_on_different_cores(tmp_path: Path) -> None:
 
 def test_a_failed_row_has_no_result() -> None:
     results = [bench.Result("a", {}, "broken"), bench.Result("b", {"rate": 1.0}, "")]
-    assert [line[-1] for line in bench._verdicts(ROWS[0], results)] == ["-", "-"]
+    row = next(row for row in ROWS if row.targets)
+    assert [line[-1] for line in bench._verdicts(row, results)] == ["-"]
     assert "FAILED: broken" in bench._describe(ROWS[0], SCALE, results)
 
 

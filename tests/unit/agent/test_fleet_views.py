@@ -133,11 +133,11 @@ def test_a_group() -> None:
 
 
 def test_the_settings_in_the_guide_load(tmp_path: Path) -> None:
-    text = markdown.section(markdown.read("docs/fleet.md"), "A few hosts at a time")
-    (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
+    text = markdown.read("docs/rollouts.md")
+    example = next(block.text for block in markdown.blocks(text) if block.language == "toml")
     (tmp_path / "agent.toml").write_text(example)
     config = load(str(tmp_path / "agent.toml"))
-    assert (config.rollout.group, config.rollout.max_concurrent, config.report.enabled) == ("web", 2, True)
+    assert (config.rollout.group, config.rollout.spread, config.report.enabled) == ("web", "zone", True)
 
 
 def test_the_table_in_the_guide() -> None:
