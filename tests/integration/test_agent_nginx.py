@@ -364,7 +364,9 @@ def test_a_failing_reload_command_is_rolled_back(world: World) -> None:
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.two.address)
     status = world.wait_status(state="ROLLED_BACK", reload_pending=True)
     assert "exit status 7" in str(status["error"])
-    assert world.output.read_text() == good and world.answer() == "one"
+    # The new file is in place for a moment at each further attempt.
+    wait_for(lambda: world.output.read_text() == good, "the old file")
+    assert world.answer() == "one"
     flag.unlink()
     world.wait_status(reload_pending=False)
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.two.address)
