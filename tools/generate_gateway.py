@@ -13,7 +13,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from etcd_server.api.methods import METHODS
 
 TARGET = Path(__file__).resolve().parent.parent / "console/src/api/generated.ts"
-RPCS = [rpc for rpc in METHODS.values() if rpc.gateway_paths and rpc.service.startswith("etcdserverpb.")]
+PACKAGES = ("etcdserverpb.", "etcdpy.")
+RPCS = [rpc for rpc in METHODS.values() if rpc.gateway_paths and rpc.service.startswith(PACKAGES)]
 SCALARS = {
     FieldDescriptor.TYPE_BOOL: "boolean",
     FieldDescriptor.TYPE_BYTES: "Bytes",

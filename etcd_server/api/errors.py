@@ -166,6 +166,13 @@ class RequestTooLarge(InvalidRequest, text="etcdserver: request is too large"):
     pass
 
 
+MAX_NOTE_BYTES = 1000
+
+
+class NoteTooLong(InvalidRequest, text=f"etcdserver: the note is longer than {MAX_NOTE_BYTES} bytes"):
+    """Only etcd-py has notes."""
+
+
 class MemberBadURLs(InvalidRequest, text="etcdserver: given member URLs are invalid"):
     pass
 

@@ -22,18 +22,22 @@ FIRST_LEVEL: Final = 1
 """Of release 7cd90b6: keys, leases, alarms and members."""
 SECOND_LEVEL: Final = 2
 """Of release 8e58883: also users, the v2 API, downgrades and deeply nested txns."""
-LEVEL: Final = SECOND_LEVEL
+THIRD_LEVEL: Final = 3
+"""Of release 0.2.0: also the times and notes of changes."""
+LEVEL: Final = THIRD_LEVEL
 """Of this program."""
 
 INTRODUCED: Final[Mapping[str, int]] = {
     "etcdpy.Command.auth": SECOND_LEVEL,
     "etcdpy.Command.v2": SECOND_LEVEL,
     "etcdpy.ClusterVersion.downgrade_target": SECOND_LEVEL,
+    "etcdpy.Command.note": THIRD_LEVEL,
+    "etcdpy.Batch.time": THIRD_LEVEL,
 }
 """The level of each field, and of each value of an enum ("package.Enum.VALUE"), that the first level lacks.
 What a field contained from its beginning needs no line."""
 
-STATE_LEVELS: Final[Mapping[int, int]] = {5: SECOND_LEVEL}
+STATE_LEVELS: Final[Mapping[int, int]] = {5: SECOND_LEVEL, 6: THIRD_LEVEL}
 """By the version of state.db: the level of the members that can install it as a snapshot."""
 
 FIRST_LEVEL_NESTED: Final = 48

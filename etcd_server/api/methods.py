@@ -2,7 +2,7 @@
 
 Names, messages and kinds come from the descriptors of the .proto files. This module adds the paths of the
 JSON gateway, which are those of etcd v3.7 (the annotations of its .proto files). All of them use POST.
-RangeStream and the gRPC health service have none.
+RangeStream and the gRPC health service have none. The service History is etcd-py's own.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,7 +14,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from etcd_server.api.proto import election_pb2, health_pb2, lock_pb2, rpc_pb2
+from etcd_server.api.proto import election_pb2, health_pb2, history_pb2, lock_pb2, rpc_pb2
 
 
 class Kind(Enum):
@@ -110,6 +110,7 @@ _GATEWAY: dict[str, tuple[tuple[str, ...], dict[str, str]]] = {
             "RoleRevokePermission": "role/revoke",
         },
     ),
+    "etcdpy.History": (("/v3/history/",), {"Changes": "changes", "Secrets": "secrets"}),
     "v3lockpb.Lock": (("/v3/lock/",), {"Lock": "lock", "Unlock": "unlock"}),
     "v3electionpb.Election": (
         ("/v3/election/",),
@@ -145,7 +146,7 @@ def _kind(method: MethodDescriptor) -> Kind:
 
 
 def _describe() -> Iterator[Rpc]:
-    for module in (rpc_pb2, lock_pb2, election_pb2, health_pb2):
+    for module in (rpc_pb2, lock_pb2, election_pb2, health_pb2, history_pb2):
         for service in module.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
                 yield Rpc(

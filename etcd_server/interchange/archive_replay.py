@@ -113,7 +113,7 @@ def apply_entry(machine: Machine, entry: Entry, commands: int | None = None) -> 
     batch = command_pb2.Batch()
     if entry.kind is EntryKind.NORMAL:
         batch.ParseFromString(entry.data)
-    return machine.apply(entry.index, entry.term, batch.commands[:commands])
+    return machine.apply(entry.index, entry.term, batch.commands[:commands], batch.time)
 
 
 def _count_up_to(revision: int, outcomes: Sequence[Outcome]) -> int:

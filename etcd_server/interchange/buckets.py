@@ -11,6 +11,7 @@ auth               "authEnabled" -> one byte, "authRevision" -> 8 bytes
 authUsers          name -> authpb.User
 authRoles          name -> authpb.Role
 meta               index and term of the last applied entry, progress of the compaction, voters, version
+authors            only of etcd-py: see `authors.py`
 v2Events, v2Nodes  only of etcd-py: see `v2.py`
 """
 
@@ -23,6 +24,7 @@ ALARM: Final = b"alarm"
 AUTH: Final = b"auth"
 AUTH_ROLES: Final = b"authRoles"
 AUTH_USERS: Final = b"authUsers"
+AUTHORS: Final = b"authors"
 CLUSTER: Final = b"cluster"
 KEY: Final = b"key"
 LEASE: Final = b"lease"

@@ -28,6 +28,7 @@ _PARTS = {
     "v2 nodes": "SELECT parent, name, value, created, modified, expires_ns FROM v2_nodes"
     " ORDER BY parent, name",
     "v2 events": 'SELECT "index", kind, path, body FROM v2_events ORDER BY slot',
+    "authors": "SELECT revision, time, user, note FROM authors ORDER BY revision",
 }
 
 

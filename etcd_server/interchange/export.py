@@ -20,7 +20,7 @@ from typing import BinaryIO
 import apsw
 
 from etcd_server.api.proto import auth_pb2, lease_pb2, rpc_pb2
-from etcd_server.interchange import buckets, v2
+from etcd_server.interchange import authors, buckets, v2
 from etcd_server.machine.hashing import etcd_row
 from etcd_server.machine.v2.users import V2Users
 from etcd_server.storage.bolt import writer
@@ -29,6 +29,7 @@ from etcd_server.storage.encryption import DataKey, use_key
 from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import last_of
 from etcd_server.storage.tables.auth import AuthTables
+from etcd_server.storage.tables.changes import ChangeTables
 from etcd_server.storage.tables.facts import FactTables, Meta
 from etcd_server.storage.tables.keys import KeyTables
 from etcd_server.storage.tables.limit import ReadLimit
@@ -82,6 +83,8 @@ def _buckets(
     yield buckets.AUTH, _auth(auth)
     yield buckets.AUTH_ROLES, _roles(auth)
     yield buckets.AUTH_USERS, _users(auth)
+    if (changes := ChangeTables(connection)).last_author() is not None:
+        yield buckets.AUTHORS, _while_wanted(authors.items_of(changes, meta))
     yield buckets.CLUSTER, [(buckets.CLUSTER_VERSION, (meta.cluster_version or storage_version).encode())]
     yield buckets.KEY, _while_wanted(_keys(KeyTables(connection), meta))
     yield buckets.LEASE, _leases(facts)

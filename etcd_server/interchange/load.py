@@ -17,12 +17,14 @@ from google.protobuf.message import DecodeError, Message
 
 from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
 from etcd_server.interchange import buckets, v2
+from etcd_server.interchange.authors import load_authors
 from etcd_server.machine.writer import serialize, tombstone
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bulk import Change, load_keys, new_state
 from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
 from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
+from etcd_server.storage.tables.changes import ChangeTables
 from etcd_server.storage.tables.facts import FactTables, MemberRow
 from etcd_server.storage.tables.limit import ReadLimit
 from etcd_server.storage.tables.v2 import V2Tables
@@ -156,6 +158,7 @@ def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision:
             facts.insert_lease(number, ttl_s)
         users = _load_auth(source, auth)
         v2.load_tree(source.file, V2Tables(connection, ReadLimit(connection)))
+        load_authors(source.file, ChangeTables(connection), source.revision)
         for member in members:
             facts.set_member(member)
         facts.set_applied(len(members), 1, revision)

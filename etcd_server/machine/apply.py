@@ -44,6 +44,7 @@ from etcd_server.machine.writer import Operations
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError, StateRolledBack
 from etcd_server.storage.tables.auth import AuthTables
+from etcd_server.storage.tables.changes import NO_AUTHOR
 from etcd_server.storage.tables.facts import FactTables
 from etcd_server.storage.tables.keys import KeyTables
 from etcd_server.storage.tables.limit import Interrupted, ReadTooLong
@@ -140,15 +141,22 @@ class Machine:
         """The lowest revision that can be read; -1 before the first compaction."""
         return self._store.compacted_revision
 
+    @property
+    def has_authors(self) -> bool:
+        """Whether the author of any change was recorded."""
+        return self._store.writer.last_author is not None
+
     def is_committed(self, revision: int) -> bool:
         """Whether the last commit has this main revision, and no applied compaction has ended it."""
         return max(1, self._store.compacted_revision) <= revision <= self._committed_revision
 
     # --- the log ----------------------------------------------------------------------------------
 
-    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+    def apply(
+        self, index: int, term: int, commands: Sequence[command_pb2.Command], time_s: int = 0
+    ) -> list[Outcome]:
         """Apply the commands of the entry at `index`; returns their outcomes, or none
-        if it was applied before.
+        if it was applied before. time_s: of the entry; without it, no authors are recorded.
 
         Raises Internal when entries are missing before it or the kind of a command is unknown; StorageError,
         after which the transaction may have been rolled back (`reload`).
@@ -160,7 +168,7 @@ class Machine:
             self.observer.begin()
             outcomes: list[Outcome] = []
             for kind, group in _groups(commands):
-                outcomes += self._apply_group(kind, group)
+                outcomes += self._apply_group(kind, group, time_s)
             self._set_applied(index, term)
         except StatementError as error:
             raise self._failed(error) from error
@@ -221,7 +229,7 @@ class Machine:
             self.reload()
         return meaning
 
-    def _apply_group(self, kind: str, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+    def _apply_group(self, kind: str, commands: Sequence[command_pb2.Command], time_s: int) -> list[Outcome]:
         """Permit and apply each command, then write their rows together."""
         handler, writer = self._handlers[kind], self._store.writer
         requests = [getattr(command, kind) for command in commands]
@@ -231,6 +239,9 @@ class Machine:
         outcomes: list[Outcome] = []
         for command, request in zip(commands, requests, strict=True):
             refusal = self._refusal(kind, command, request) if may_refuse else None
+            if (note := command.note) and len(note.encode()) > errors.MAX_NOTE_BYTES:
+                refusal = errors.NoteTooLong()
+            writer.author = (time_s, command.user, note) if time_s else NO_AUTHOR
             try:
                 outcomes.append(refusal or handler(request))
             except errors.ClientError as error:

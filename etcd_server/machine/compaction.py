@@ -86,6 +86,7 @@ class Compaction:
             self._position = pack(compacted)
         elif rows:
             self._position = rows[-1][0] + 1
+        tables.changes.delete_authors_before(min(main_revision(self._position), compacted))
         self._save()
         return self.pending
 

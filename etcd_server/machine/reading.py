@@ -11,8 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from etcd_server.api.errors import EtcdError, MessageTooLarge
-from etcd_server.api.proto import rpc_pb2, v2_pb2
-from etcd_server.machine import range_stream, txn
+from etcd_server.api.proto import history_pb2, rpc_pb2, v2_pb2
+from etcd_server.machine import history, range_stream, txn
 from etcd_server.machine.mvcc import Outcome, Store, has_revision_filters
 from etcd_server.machine.range_stream import UNLIMITED, Part, Rest
 from etcd_server.machine.v2.store import V2Store
@@ -31,8 +31,8 @@ class PastRange:
     applied_revision: int
 
 
-KeyRead = rpc_pb2.RangeRequest | PastRange | rpc_pb2.TxnRequest | Rest
-"""A range, a txn of ranges only, or what is left of a range that is sent as a stream."""
+KeyRead = rpc_pb2.RangeRequest | PastRange | rpc_pb2.TxnRequest | Rest | history_pb2.ChangesRequest
+"""A range, a txn of ranges only, what is left of a range that is sent as a stream, or the log of changes."""
 LongRead = KeyRead | v2_pb2.V2Request
 """Also a directory of the v2 API."""
 PART_BYTES = 1 << 20
@@ -73,6 +73,8 @@ def outcome(store: Store, request: KeyRead) -> LongOutcome:
             return range_stream.next_part(store, request)
         if isinstance(request, rpc_pb2.TxnRequest):
             return store.revision, txn.read_txn(store, request)
+        if isinstance(request, history_pb2.ChangesRequest):
+            return store.revision, history.changes(store, request)
         if isinstance(request, PastRange):
             return _range(store, request.request, request.applied_revision)
         return _range(store, request, store.revision)

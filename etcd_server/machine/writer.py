@@ -11,11 +11,13 @@ Invariants: `current` answers as if all puts were in the tables; the tables them
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 
 from etcd_server.api.encoding import read_varint, varint
 from etcd_server.machine.changes import DELETE, PUT, Change, Event
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
+from etcd_server.storage.tables.changes import NO_AUTHOR, Author
 from etcd_server.storage.tables.keys import CurrentRow, KeyTables, Rows
 
 
@@ -58,7 +60,7 @@ class Operations:
 class Writer:
     """Changes keys. The changes up to the next `finish` share one main revision.
 
-    revision: the main revision of the last finished change.
+    revision: the main revision of the last finished change. author: of the request that is being applied.
     """
 
     def __init__(self, tables: KeyTables, revision: int, operations: Operations) -> None:
@@ -71,6 +73,12 @@ class Writer:
         self._known: dict[bytes, CurrentRow | None] = {}
         """The keys that were looked up or put since the last `flush`; None: not live."""
         self._rows = Rows()
+        self.author = NO_AUTHOR
+
+    @cached_property
+    def last_author(self) -> Author | None:
+        """Of the last finished change; None if no author was ever recorded."""
+        return self._tables.changes.last_author()
 
     @property
     def open_revision(self) -> int:
@@ -130,12 +138,15 @@ class Writer:
             self.revision += 1
             self._changes.append((self.revision, self._events))
             self._events = []
+            if self.author != (self.last_author or NO_AUTHOR):
+                self.last_author = self.author
+                self._rows.authors.append((self.revision, *self.author))
         return self.revision
 
     def flush(self) -> None:
         """Write the collected rows to the tables."""
         self._known.clear()
-        if self._rows.revisions:
+        if self._rows.revisions or self._rows.authors:
             rows, self._rows = self._rows, Rows()
             self._operations.keys.changed += len(rows.created) - len(rows.deleted)
             self._tables.write(rows)

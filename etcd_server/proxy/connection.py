@@ -9,12 +9,14 @@ import asyncio
 import socket
 from collections.abc import Callable
 from typing import NamedTuple, cast
+from urllib.parse import quote
 
 from etcd_common.grpc import Call, Cause, Channel, End, Failure, Status
 from etcd_server.api import errors
 from etcd_server.api.errors import Code, EtcdError
 from etcd_server.proxy.core.calls import Item, Open, status_error
 from etcd_server.proxy.endpoints import Endpoint, probe_when_idle
+from etcd_server.transport.connections import NOTE
 
 MAX_STREAMS = 256
 """Of one connection, because h2 looks at each of them for a new one."""
@@ -67,6 +69,7 @@ class Connection(asyncio.Protocol):
     def open(self, call: Open) -> None:
         metadata = [("token", call.token)] if call.token else []
         metadata += [("hasleader", "true")] if call.requires_leader else []
+        metadata += [(NOTE, quote(call.note))] if call.note else []
         self._by_number[call.number] = self._channel.open(
             call, call.path, metadata, call.request, is_last=call.is_last
         )

@@ -14,6 +14,7 @@ revisions   one row for each change, append only; removed by compaction.
 current     the live keys; `revision` names the row of `revisions` that holds each.
 history     former rows of `current`, each with the revision that superseded it in `superseded`.
             At main revision R a key is the row with revision <= R < superseded.
+authors     time, user and note of the main revisions; removed by compaction.
 leases, members, alarms, meta   small tables; `meta` has one row, which every commit updates.
 users, user_roles, roles, role_permissions, auth   who may do what; `auth` has one row.
 downgrade   one row: the version to which the cluster is being downgraded.
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 from typing import Final
 
-STATE_SCHEMA_VERSION: Final = 5
+STATE_SCHEMA_VERSION: Final = 6
 FIRST_VERSION_WITH_AUTH: Final = 3
 FIRST_VERSION_WITH_V2: Final = 5
 
@@ -127,7 +128,18 @@ CREATE TABLE v2_events (
 ) STRICT;
 """
 
-STATE_ADDITIONS: Final = {2: AUTH_SCHEMA, 3: DOWNGRADE_SCHEMA, 4: V2_SCHEMA}
+AUTHORS_SCHEMA: Final = """
+-- A row holds for the main revisions from its own up to that of the next row, so that a client's changes
+-- within a second need one row. `time`: seconds since 1970; 0: nothing is known.
+CREATE TABLE authors (
+    revision INTEGER PRIMARY KEY,
+    time INTEGER NOT NULL,
+    user TEXT NOT NULL,
+    note TEXT NOT NULL
+) STRICT;
+"""
+
+STATE_ADDITIONS: Final = {2: AUTH_SCHEMA, 3: DOWNGRADE_SCHEMA, 4: V2_SCHEMA, 5: AUTHORS_SCHEMA}
 """Version of the schema -> what the next version has in addition. Version 1 needs more:
 `directory/upgrade.py`."""
 
@@ -220,4 +232,5 @@ CREATE VIEW show_leases AS
     + AUTH_SCHEMA
     + DOWNGRADE_SCHEMA
     + V2_SCHEMA
+    + AUTHORS_SCHEMA
 )

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from urllib.parse import unquote
 
-from etcd_server.services.turn.caller import Caller, CallerKind
+from etcd_server.services.turn.caller import Caller, CallerKind, signed_note
 
 REQUIRES_LEADER = "hasleader"
 """Metadata, with the value "true": a call that a member without a leader refuses (etcd: rpctypes)."""
@@ -13,7 +14,9 @@ TOKENS = ("token", "authorization")
 """Metadata with the token of a user; the first one that is present counts (etcd: server/auth/store.go)."""
 VERSION = "client-api-version"
 """Metadata with the version of etcd's client library (etcd: rpctypes)."""
-METADATA_KEYS = (*TOKENS, REQUIRES_LEADER, VERSION)
+NOTE = "etcd-py-note"
+"""Metadata with the note of a change, percent-encoded."""
+METADATA_KEYS = (*TOKENS, REQUIRES_LEADER, VERSION, NOTE)
 
 MAX_VERSIONS = 50
 UNKNOWN_VERSION = "unknown"
@@ -95,7 +98,10 @@ class Connection:
             token = next((metadata[name] for name in TOKENS if metadata.get(name)), "")
             requires_leader = metadata.get(REQUIRES_LEADER) == "true"
             certificate_name, remote = self.caller.certificate_name, self.caller.remote
-            self.latest = Caller(kind, certificate_name, remote, token, requires_leader)
+            note = unquote(metadata.get(NOTE, ""))
+            self.latest = Caller(
+                kind, certificate_name, remote, token, requires_leader, signature=signed_note(note), note=note
+            )
             self.latest_metadata = metadata
             self.requests = self._versions.count_of(metadata.get(VERSION))
         return self.latest

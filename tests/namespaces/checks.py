@@ -133,7 +133,7 @@ def replayed(machine: StateMachine, entries: Sequence[Entry], ended_s: float) ->
         outcomes: Sequence[Any] = ()
         if entry.kind is EntryKind.NORMAL:
             batch = command_pb2.Batch.FromString(entry.data)
-            outcomes = machine.apply(entry.index, entry.term, batch.commands)
+            outcomes = machine.apply(entry.index, entry.term, batch.commands, batch.time)
         elif entry.kind is EntryKind.CONF_CHANGE:
             change = command_pb2.ConfChange.FromString(entry.data)
             outcomes = [machine.apply_conf_change(entry.index, entry.term, change)]

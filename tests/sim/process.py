@@ -112,9 +112,11 @@ class ObservedMachine(Machine):
         self.invariants = invariants
         super().__init__(database)
 
-    def apply(self, index: int, term: int, commands: Sequence[command_pb2.Command]) -> list[Outcome]:
+    def apply(
+        self, index: int, term: int, commands: Sequence[command_pb2.Command], time_s: int = 0
+    ) -> list[Outcome]:
         is_new = index > self.applied_index
-        outcomes = super().apply(index, term, commands)
+        outcomes = super().apply(index, term, commands, time_s)
         if is_new:
             self.invariants.applied(self.host, index, outcomes, self.revision)
         return outcomes

@@ -181,7 +181,7 @@ def check_states(model: Model, hosts: Sequence[Host]) -> None:
         machine.v2.write_events()  # The tables are compared as the next commit leaves them.
         dump = {table: _rows(host, table) for table in TABLES}
         if not machine.compaction_pending:
-            dump |= {table: _rows(host, table) for table in ("revisions", "history")}
+            dump |= {table: _rows(host, table) for table in ("revisions", "history", "authors")}
         if dump["alarms"]:
             raise Violation("alarms", f"{host.name} has {dump['alarms']}, but the data are intact")
         other = dumps.setdefault(machine.applied_index, (host.name, dump))

@@ -38,6 +38,9 @@ export interface AuthUserRevokeRoleRequest { name: string; role: string; }
 export interface AuthUserRevokeRoleResponse { header: ResponseHeader; }
 export interface AuthenticateRequest { name: string; password: string; }
 export interface AuthenticateResponse { header: ResponseHeader; token: string; }
+export interface Change { revision: bigint; time: bigint; user: string; note: string; events: Event[]; }
+export interface ChangesRequest { ranges: KeyRange[]; min_revision: bigint; max_revision: bigint; limit: bigint; keys_only: boolean; position: bigint; }
+export interface ChangesResponse { header: ResponseHeader; changes: Change[]; next: bigint; compact_revision: bigint; }
 export interface CompactionRequest { revision: bigint; physical: boolean; }
 export interface CompactionResponse { header: ResponseHeader; }
 export interface Compare { result: ("EQUAL" | "GREATER" | "LESS" | "NOT_EQUAL"); target: ("VERSION" | "CREATE" | "MOD" | "VALUE" | "LEASE"); key: Bytes; version?: bigint; create_revision?: bigint; mod_revision?: bigint; value?: Bytes; lease?: bigint; range_end: Bytes; }
@@ -53,6 +56,7 @@ export interface HashKVRequest { revision: bigint; }
 export interface HashKVResponse { header: ResponseHeader; hash: number; compact_revision: bigint; hash_revision: bigint; }
 export interface HashRequest { }
 export interface HashResponse { header: ResponseHeader; hash: number; }
+export interface KeyRange { key: Bytes; range_end: Bytes; }
 export interface KeyValue { key: Bytes; create_revision: bigint; mod_revision: bigint; version: bigint; value: Bytes; lease: bigint; }
 export interface LeaseGrantRequest { TTL: bigint; ID: bigint; }
 export interface LeaseGrantResponse { header: ResponseHeader; ID: bigint; TTL: bigint; error: string; }
@@ -86,6 +90,7 @@ export interface RangeResponse { header: ResponseHeader; kvs: KeyValue[]; more: 
 export interface RequestOp { request_range?: RangeRequest; request_put?: PutRequest; request_delete_range?: DeleteRangeRequest; request_txn?: TxnRequest; }
 export interface ResponseHeader { cluster_id: bigint; member_id: bigint; revision: bigint; raft_term: bigint; }
 export interface ResponseOp { response_range?: RangeResponse; response_put?: PutResponse; response_delete_range?: DeleteRangeResponse; response_txn?: TxnResponse; }
+export interface SecretsRequest { }
 export interface SnapshotRequest { }
 export interface SnapshotResponse { header: ResponseHeader; remaining_bytes: bigint; blob: Bytes; version: string; }
 export interface StatusRequest { }
@@ -137,6 +142,9 @@ export const MESSAGES: Record<string, Record<string, [string, string]>> = {
   AuthUserRevokeRoleResponse: {"header": ["single", "ResponseHeader"]},
   AuthenticateRequest: {"name": ["single", "string"], "password": ["single", "string"]},
   AuthenticateResponse: {"header": ["single", "ResponseHeader"], "token": ["single", "string"]},
+  Change: {"revision": ["single", "bigint"], "time": ["single", "bigint"], "user": ["single", "string"], "note": ["single", "string"], "events": ["repeated", "Event"]},
+  ChangesRequest: {"ranges": ["repeated", "KeyRange"], "min_revision": ["single", "bigint"], "max_revision": ["single", "bigint"], "limit": ["single", "bigint"], "keys_only": ["single", "boolean"], "position": ["single", "bigint"]},
+  ChangesResponse: {"header": ["single", "ResponseHeader"], "changes": ["repeated", "Change"], "next": ["single", "bigint"], "compact_revision": ["single", "bigint"]},
   CompactionRequest: {"revision": ["single", "bigint"], "physical": ["single", "boolean"]},
   CompactionResponse: {"header": ["single", "ResponseHeader"]},
   Compare: {"result": ["single", "=EQUAL"], "target": ["single", "=VERSION"], "key": ["single", "Bytes"], "version": ["oneof", "bigint"], "create_revision": ["oneof", "bigint"], "mod_revision": ["oneof", "bigint"], "value": ["oneof", "Bytes"], "lease": ["oneof", "bigint"], "range_end": ["single", "Bytes"]},
@@ -152,6 +160,7 @@ export const MESSAGES: Record<string, Record<string, [string, string]>> = {
   HashKVResponse: {"header": ["single", "ResponseHeader"], "hash": ["single", "number"], "compact_revision": ["single", "bigint"], "hash_revision": ["single", "bigint"]},
   HashRequest: {},
   HashResponse: {"header": ["single", "ResponseHeader"], "hash": ["single", "number"]},
+  KeyRange: {"key": ["single", "Bytes"], "range_end": ["single", "Bytes"]},
   KeyValue: {"key": ["single", "Bytes"], "create_revision": ["single", "bigint"], "mod_revision": ["single", "bigint"], "version": ["single", "bigint"], "value": ["single", "Bytes"], "lease": ["single", "bigint"]},
   LeaseGrantRequest: {"TTL": ["single", "bigint"], "ID": ["single", "bigint"]},
   LeaseGrantResponse: {"header": ["single", "ResponseHeader"], "ID": ["single", "bigint"], "TTL": ["single", "bigint"], "error": ["single", "string"]},
@@ -185,6 +194,7 @@ export const MESSAGES: Record<string, Record<string, [string, string]>> = {
   RequestOp: {"request_range": ["oneof", "RangeRequest"], "request_put": ["oneof", "PutRequest"], "request_delete_range": ["oneof", "DeleteRangeRequest"], "request_txn": ["oneof", "TxnRequest"]},
   ResponseHeader: {"cluster_id": ["single", "bigint"], "member_id": ["single", "bigint"], "revision": ["single", "bigint"], "raft_term": ["single", "bigint"]},
   ResponseOp: {"response_range": ["oneof", "RangeResponse"], "response_put": ["oneof", "PutResponse"], "response_delete_range": ["oneof", "DeleteRangeResponse"], "response_txn": ["oneof", "TxnResponse"]},
+  SecretsRequest: {},
   SnapshotRequest: {},
   SnapshotResponse: {"header": ["single", "ResponseHeader"], "remaining_bytes": ["single", "bigint"], "blob": ["single", "Bytes"], "version": ["single", "string"]},
   StatusRequest: {},
@@ -241,6 +251,8 @@ export interface Rpcs {
   RoleDelete: [AuthRoleDeleteRequest, AuthRoleDeleteResponse];
   RoleGrantPermission: [AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse];
   RoleRevokePermission: [AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse];
+  Changes: [ChangesRequest, ChangesResponse];
+  Secrets: [SecretsRequest, RangeResponse];
 }
 
 export const RPCS = {
@@ -285,4 +297,6 @@ export const RPCS = {
   RoleDelete: ["/v3/auth/role/delete", "AuthRoleDeleteRequest", "AuthRoleDeleteResponse"],
   RoleGrantPermission: ["/v3/auth/role/grant", "AuthRoleGrantPermissionRequest", "AuthRoleGrantPermissionResponse"],
   RoleRevokePermission: ["/v3/auth/role/revoke", "AuthRoleRevokePermissionRequest", "AuthRoleRevokePermissionResponse"],
+  Changes: ["/v3/history/changes", "ChangesRequest", "ChangesResponse"],
+  Secrets: ["/v3/history/secrets", "SecretsRequest", "RangeResponse"],
 } as const;

@@ -42,6 +42,7 @@ class Command(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     AUTH_REVISION_FIELD_NUMBER: _builtins.int
     BY_MEMBER_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """While authentication is on: the user who sent the request, and the revision of the auth store at which the
     user was authenticated. The permission is checked again when the command is applied.
@@ -49,6 +50,8 @@ class Command(_message.Message):
     auth_revision: _builtins.int
     by_member: _builtins.bool
     """Proposed by a member itself (an expired lease, an automatic compaction), so no permission is needed."""
+    note: _builtins.str
+    """Why the client makes the change."""
     @_builtins.property
     def put(self) -> _rpc_pb2.PutRequest: ...
     @_builtins.property
@@ -88,10 +91,11 @@ class Command(_message.Message):
         user: _builtins.str = ...,
         auth_revision: _builtins.int = ...,
         by_member: _builtins.bool = ...,
+        note: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "kind", b"kind", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "put", b"put", "txn", b"txn", "v2", b"v2"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "auth_revision", b"auth_revision", "by_member", b"by_member", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "kind", b"kind", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "put", b"put", "txn", b"txn", "user", b"user", "v2", b"v2"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "auth", b"auth", "auth_revision", b"auth_revision", "by_member", b"by_member", "cluster_version", b"cluster_version", "compaction", b"compaction", "delete_range", b"delete_range", "kind", b"kind", "lease_grant", b"lease_grant", "lease_revoke", b"lease_revoke", "member_attributes", b"member_attributes", "note", b"note", "put", b"put", "txn", b"txn", "user", b"user", "v2", b"v2"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "alarm", "member_attributes", "cluster_version", "auth", "v2"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
@@ -204,8 +208,11 @@ class Batch(_message.Message):
 
     PROPOSAL_ID_FIELD_NUMBER: _builtins.int
     COMMANDS_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
     proposal_id: _builtins.int
     """Unique for the member that has proposed it; 0 if no request waits for the results."""
+    time: _builtins.int
+    """Seconds since 1970 at the member that has proposed it. 0: the authors of its changes are not recorded."""
     @_builtins.property
     def commands(self) -> _containers.RepeatedCompositeFieldContainer[Global___Command]: ...
     def __init__(
@@ -213,10 +220,11 @@ class Batch(_message.Message):
         *,
         proposal_id: _builtins.int = ...,
         commands: _abc.Iterable[Global___Command] | None = ...,
+        time: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "proposal_id", b"proposal_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "proposal_id", b"proposal_id", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from etcd_server.api import errors
-from etcd_server.api.errors import HTTP_STATUS, Code, EtcdError
+from etcd_server.api.errors import HTTP_STATUS, MAX_NOTE_BYTES, Code, EtcdError
 from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.events import Turn
 
@@ -33,6 +33,7 @@ class Open(NamedTuple):
     requires_leader: bool
     request: bytes
     is_last: bool
+    note: str = ""
 
 
 class Send(NamedTuple):
@@ -92,7 +93,11 @@ class Calls:
         number, data = next(self._numbers), request.SerializeToString()
         refusal = self._refusal(caller.token, len(data))
         if refusal is None:
-            self.commands.append(Open(number, path, caller.token, caller.requires_leader, data, is_last))
+            # A member refuses a note of this length. A longer one could close the shared connection.
+            note = caller.note.encode()[: MAX_NOTE_BYTES + 4].decode(errors="ignore")
+            self.commands.append(
+                Open(number, path, caller.token, caller.requires_leader, data, is_last, note)
+            )
         else:
             self._refused.append((number, refusal))
         self._open[number] = (receiver, len(data))

@@ -13,14 +13,16 @@ from google.protobuf.message import Message
 
 from etcd_server.api.keys import FROM_KEY, prefix_end
 
-_RANGES = frozenset({"RangeRequest", "DeleteRangeRequest", "Compare", "WatchCreateRequest"})
+_RANGES = frozenset({"RangeRequest", "DeleteRangeRequest", "Compare", "WatchCreateRequest", "KeyRange"})
 _KEYS = {
     **dict.fromkeys((*_RANGES, "PutRequest", "KeyValue", "UnlockRequest", "LockResponse"), ("key",)),
     **dict.fromkeys(("LockRequest", "CampaignRequest", "LeaderRequest"), ("name",)),
     "LeaderKey": ("name", "key"),
 }
 """The fields with keys, by the name of their message. Permissions of roles are absolute, as in etcd."""
-_NEVER_EMPTY = frozenset({"RangeRequest", "DeleteRangeRequest", "Compare", "PutRequest", "UnlockRequest"})
+_NEVER_EMPTY = frozenset(
+    {"RangeRequest", "DeleteRangeRequest", "Compare", "PutRequest", "UnlockRequest", "KeyRange"}
+)
 """A member refuses these for an empty key, and still must."""
 
 

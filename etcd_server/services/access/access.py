@@ -22,7 +22,7 @@ from etcd_server.api.encoding import bytes_field, integer_field
 from etcd_server.api.keys import Interval
 from etcd_server.services.access.requirements import REQUIREMENTS, User
 from etcd_server.services.access.tokens import Known, SignedTokens, SimpleTokens
-from etcd_server.services.turn.caller import Call, Caller, CallerKind, CallGroup
+from etcd_server.services.turn.caller import Call, Caller, CallerKind, CallGroup, signed_note
 from etcd_server.services.turn.events import Answer
 from etcd_server.services.turn.reads import Reads
 from etcd_server.services.turn.state import MemberState
@@ -116,7 +116,8 @@ class Access:
         if revision < permissions.valid_from:
             raise errors.InvalidAuthToken if self._is_simple(caller) else errors.AuthRevisionOld
         is_outdated = bool(caller.token) and not self._is_simple(caller) and revision < auth.revision
-        copy = replace(caller, user=name, auth_revision=revision, signature=signature(name, revision))
+        signed = signed_note(caller.note) + signature(name, revision)
+        copy = replace(caller, user=name, auth_revision=revision, signature=signed)
         return Identified(caller, copy, User(name, permissions, is_outdated))
 
     def _authenticate(self, caller: Caller) -> Known | None:

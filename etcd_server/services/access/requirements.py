@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from etcd_server.api import errors
-from etcd_server.api.proto import rpc_pb2, v2_pb2
+from etcd_server.api.proto import history_pb2, rpc_pb2, v2_pb2
 from etcd_server.machine import txn
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.auth import permissions
@@ -98,6 +98,11 @@ def _range(user: User, request: rpc_pb2.RangeRequest, machine: Machine) -> None:
     # The condition is a shortcut for the usual request.
     if range_end or request.key not in granted.readable:
         granted.check_read(request.key, range_end)
+
+
+def _changes(user: User, request: history_pb2.ChangesRequest, machine: Machine) -> None:
+    for each in request.ranges:
+        user.permissions.check_read(each.key, each.range_end)
 
 
 def _watch(user: User, request: rpc_pb2.WatchCreateRequest, machine: Machine) -> None:
@@ -243,6 +248,8 @@ REQUIREMENTS: Mapping[str, Requirement] = {
     "/etcdserverpb.Auth/RoleDelete": ROOT,
     "/etcdserverpb.Auth/RoleGrantPermission": ROOT,
     "/etcdserverpb.Auth/RoleRevokePermission": ROOT,
+    "/etcdpy.History/Changes": Requirement("reading the ranges", _changes, is_of_keys=True, is_read=_always),
+    "/etcdpy.History/Secrets": Requirement("a user", _any_user, is_read=_always),
     "/grpc.health.v1.Health/Check": NOTHING,
     "/grpc.health.v1.Health/List": NOTHING,
     "/grpc.health.v1.Health/Watch": NOTHING,

@@ -85,8 +85,9 @@ class Applier:
         if isinstance(content, command_pb2.ConfChange):
             outcome = machine.apply_conf_change(entry.index, entry.term, content)
             return () if outcome is None else (outcome,)
-        commands = () if content is None else content.commands
-        return machine.apply(entry.index, entry.term, commands)
+        if content is None:
+            return machine.apply(entry.index, entry.term, ())
+        return machine.apply(entry.index, entry.term, content.commands, content.time)
 
     def _answer(self, proposal_id: int, outcomes: Sequence[Outcome]) -> None:
         core = self._core

@@ -58,6 +58,7 @@ from etcd_server.services.rpc.concurrency.lock import Lock
 from etcd_server.services.rpc.downgrade import Downgrade
 from etcd_server.services.rpc.hashes import Hashes
 from etcd_server.services.rpc.health import Health
+from etcd_server.services.rpc.history import History
 from etcd_server.services.rpc.kv import KV
 from etcd_server.services.rpc.lease import Lease
 from etcd_server.services.rpc.maintenance import Maintenance
@@ -91,6 +92,7 @@ SERVICES: tuple[type[Service], ...] = (
     Lock,
     Election,
     Health,
+    History,
     V2Keys,
     V2Auth,
 )
@@ -527,7 +529,7 @@ class Engine:
         accepted anything."""
         self.forwarding.send()
         proposals, now = self.core.proposals, self.core.turn.now
-        for waiter, error in proposals.seal(now, self.core.gate):
+        for waiter, error in proposals.seal(now, self.core.gate, self.core.turn.unix_time_s):
             self._fail((waiter,), error)
         proposed = False
         while (sealed := proposals.next_sealed()) is not None:

@@ -12,6 +12,8 @@ from enum import Enum, auto
 from operator import itemgetter
 from typing import Any
 
+from etcd_server.api.encoding import bytes_field
+
 
 class CallerKind(Enum):
     """How a request has reached this member."""
@@ -38,7 +40,7 @@ class Caller:
     Unix socket. requires_leader: the call is refused while the member knows no leader.
     user, auth_revision: the authenticated user, and the revision of the auth store at its authentication; set
     by `access/access.py` while authentication is enabled. signature: what a command of this caller has in
-    addition to its request (`command.proto`).
+    addition to its request (`command.proto`). note: why it makes its changes.
     """
 
     kind: CallerKind
@@ -49,6 +51,12 @@ class Caller:
     user: str = ""
     auth_revision: int = 0
     signature: bytes = b""
+    note: str = ""
+
+
+def signed_note(note: str) -> bytes:
+    """The field `note` of an etcdpy.Command."""
+    return bytes_field(16, note.encode()) if note else b""
 
 
 BY_MEMBER = b"\x78\x01"

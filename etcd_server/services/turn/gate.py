@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from etcd_server.api import errors
-from etcd_server.api.levels import FIRST_LEVEL, SECOND_LEVEL, Release
+from etcd_server.api.levels import FIRST_LEVEL, SECOND_LEVEL, THIRD_LEVEL, Release
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.v2.store import FIRST_INDEX
 from etcd_server.services.turn.entries import needed_level
@@ -81,6 +81,8 @@ class Gate:
     def level_in_use(self) -> int:
         """The level that a member needs to have the state of this one."""
         machine = self._machine
+        if machine.has_authors:
+            return THIRD_LEVEL
         is_second = machine.auth.revision > 1 or machine.v2.index > FIRST_INDEX or machine.downgrade_target
         return SECOND_LEVEL if is_second else FIRST_LEVEL
 

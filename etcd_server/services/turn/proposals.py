@@ -27,7 +27,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from etcd_server.api import errors
-from etcd_server.api.encoding import SHORT_VARINTS, read_varint, varint
+from etcd_server.api.encoding import SHORT_VARINTS, integer_field, read_varint, varint
+from etcd_server.api.levels import THIRD_LEVEL
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.services.turn.caller import BY_MEMBER
 from etcd_server.services.turn.entries import Entries, needed_level
@@ -104,6 +105,7 @@ class Proposals:
         self._refused: Refused = []
         self._at_gate: list[Gathered] = []
         self._gate_is_due = False
+        self._unix_time_s = 0.0
         self._pending: OrderedDict[int, Pending] = OrderedDict()
         self.entries = Entries()
 
@@ -144,10 +146,10 @@ class Proposals:
         self._pending[proposal_id] = Pending((waiter,), now + self.timeout_s, term=term)
         return proposal_id, b"\x08" + varint(proposal_id) + change
 
-    def seal(self, now: float, gate: Gate) -> Refused:
+    def seal(self, now: float, gate: Gate, unix_time_s: float = 0.0) -> Refused:
         """Make entries of the turn's commands. Returns those that were left out, because they cannot be
         parsed as part of an entry, or because the gate refuses them."""
-        self._refused = []
+        self._refused, self._unix_time_s = [], unix_time_s
         if self._gate_is_due:
             at_gate, self._at_gate, self._gate_is_due = self._at_gate, [], False
             for gathered in at_gate:
@@ -166,6 +168,8 @@ class Proposals:
     def _seal(self, gathered: Gathered, now: float, gate: Gate) -> None:
         proposal_id = self._next_id
         start = b"\x08" + varint(proposal_id)
+        if gate.permits(THIRD_LEVEL):
+            start += integer_field(3, int(self._unix_time_s))
         data = b"".join((start, *gathered.parts))
         is_readable = self.entries.is_readable(data)
         if not is_readable or gate.stops(data):

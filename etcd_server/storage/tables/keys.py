@@ -20,6 +20,7 @@ import apsw
 
 from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.schema import SUB_REVISION_BITS, last_of, pack
+from etcd_server.storage.tables.changes import AuthorRow, ChangeTables
 from etcd_server.storage.tables.insert import Insert
 from etcd_server.storage.tables.limit import ReadLimit, ReadTooLong
 
@@ -54,6 +55,7 @@ class Rows:
     updated: list[tuple[int, int, int, bytes]] = field(default_factory=list)
     deleted: list[tuple[bytes]] = field(default_factory=list)
     superseded: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
+    authors: list[AuthorRow] = field(default_factory=list)
 
 
 _LARGEST_MAIN_REVISION = (1 << 39) - 2
@@ -225,6 +227,7 @@ class KeyTables:
         self._connection = connection
         self.limit = ReadLimit(connection)
         """The limit of the reads; there is none until it is set."""
+        self.changes = ChangeTables(connection)
         self._execute: Execute = connection.cursor().execute
         self._writer = connection.cursor()
         self._executemany = self._writer.executemany
@@ -404,7 +407,10 @@ class KeyTables:
 
     def write(self, rows: Rows) -> None:
         """Write changes. A key may be created, then updated, then deleted, but not in another order."""
-        self.insert_revisions(rows.revisions)
+        if rows.revisions:
+            self.insert_revisions(rows.revisions)
+        if rows.authors:
+            self.changes.insert_authors(rows.authors)
         if rows.created:
             self.insert_current(rows.created)
         if rows.updated:
