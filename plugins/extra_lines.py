@@ -55,7 +55,7 @@ class Extra:
         allowed = settings.get("extra_from_keys") is True
         if allowed and not view.resource.covers(TOP):
             reader.fail(TOP, f"is not watched; with extra_from_keys the resource's keys must have {TOP!r}")
-        for key in view.keys():  # noqa: SIM118 - a View is not a mapping
+        for key in view.keys(TOP):
             if key != TOP and not key.startswith(f"{TOP}/"):
                 continue
             if not allowed:

@@ -101,7 +101,7 @@ def _stored_v2(job: Job) -> None:
 
 def _words(line: str, job: Job) -> list[str]:
     noted = json.loads(Path("words.json").read_text()) if Path("words.json").exists() else {}
-    return shlex.split(line.format(top=_top(job), url=job.url, **noted))
+    return [word.format(top=_top(job), url=job.url, **noted) for word in shlex.split(line)]
 
 
 def _ctl(line: str, job: Job, api: str = "3") -> None:
@@ -129,9 +129,7 @@ def _ctl_rows() -> Iterator[Row]:
         yield row(f"get {form}", f"get --prefix {{top}}/ -w {form}", _stored)
     yield row("get hex", "get --prefix {top}/ --hex", _stored)
     yield row("put", "put {top}", _value_as_input, dimensions=_VALUES)
-    yield row(
-        "set", "set {top} {value}", lambda job: _note(value=shlex.quote(job.text())), dimensions=_VALUES
-    )
+    yield row("set", "set {top} {value}", lambda job: _note(value=job.text()), dimensions=_VALUES)
     yield row("edit", "edit {top}", _versions, dimensions=_VALUES)
     yield row("del", "del --prefix --prev-kv {top}/", _stored)
     yield row("txn", "txn", _txn_as_input)

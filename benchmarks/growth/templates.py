@@ -23,25 +23,25 @@ NOT_MEASURED = {
     "lookupSRV": "waits for a name server",
 }
 
-# The arguments of functions that are called for each key. `text` is its value, `folder` is above it, `name`
+# The arguments of functions that are called for each key. `value` is its value, `folder` is above it, `name`
 # is the folder's, `at` counts the keys, and `ip` is an address.
 _FOR_EACH_KEY = {
     "": "datetime hostname scratchpad",
-    "text": """base base64Encode base64URLEncode camelcase dir empty env fileExists getenv html isIP isIPv4
+    "value": """base base64Encode base64URLEncode camelcase dir empty env fileExists getenv html isIP isIPv4
         isIPv6 isNetwork js kebabcase len md5sum nospace print println quote regexQuoteMeta sha1sum sha256sum
         sha512sum snakecase squote text toLower toTitle toUpper urlquery""",
-    "text, name": "coalesce contains default hmacSHA256 isIn joinHostPort list trimPrefix trimSuffix",
-    "name, text": "dict map",
-    "text, ' '": "split splitTrimmed",
-    "text, ' ', '_'": "replace",
-    "text, name, at": "ternary",
-    "text, 1": "index slice",
-    "2, text": "indent indentLines nindent repeat",
-    "'%s %q', text, text": "printf",
-    "'[0-9]+', text": "regexFind regexFindAll regexGroups regexMatch regexSplit",
-    "'([0-9]+)', text, '<$1>'": "regexReplaceAll",
-    "base64Encode(text)": "base64Decode",
-    "base64URLEncode(text)": "base64URLDecode",
+    "value, name": "coalesce contains default hmacSHA256 isIn joinHostPort list trimPrefix trimSuffix",
+    "name, value": "dict map",
+    "value, ' '": "split splitTrimmed",
+    "value, ' ', '_'": "replace",
+    "value, name, at": "ternary",
+    "value, 1": "index slice",
+    "2, value": "indent indentLines nindent repeat",
+    "'%s %q', value, value": "printf",
+    "'[0-9]+', value": "regexFind regexFindAll regexGroups regexMatch regexSplit",
+    "'([0-9]+)', value, '<$1>'": "regexReplaceAll",
+    "base64Encode(value)": "base64Decode",
+    "base64URLEncode(value)": "base64URLDecode",
     "at, 7": "add div mod mul sub",
     "at|string": "atoi parseFloat",
     "'true'": "parseBool",
@@ -85,7 +85,7 @@ _SEARCHES = (
 _RESOURCE = Resource("growth", "growth.toml", "", ("/",), (), interval_s=60)
 _LOOP = (
     "{% set table, texts, ips, rows = given() %}"
-    "{% for at, name, folder, key, text, ip in ROWS %}{{ CALL }}\n{% endfor %}"
+    "{% for at, name, folder, key, value, ip in ROWS %}{{ CALL }}\n{% endfor %}"
 )
 
 
@@ -186,7 +186,7 @@ def _write_plugin(
         job,
         f'[resource]\nkeys = ["/"]\n[[template]]\nsrc = "{source}"\ndest = "{job.folder}/{name}"\n'
         + f'for_each = "{for_each}"\n' * bool(for_each)
-        + "sensitive = true\n" * (plugin == "database")
+        + 'sensitive = true\nmode = "0600"\n' * (plugin == "database")
         + f"[plugins.{plugin}]\n"
         + 'unit = "app.service"\n' * (plugin == "systemd")
         + "extra_from_keys = true\n" * any(key.startswith("/extra/") for key in keys),
@@ -200,7 +200,7 @@ def _render_plugin(job: Job) -> None:
 def _dimensions(arguments: str) -> list[str]:
     """Those in which the input of a call grows."""
     words = set(re.findall(r"\w+", arguments))
-    if "text" in words:
+    if "value" in words:
         return ["bytes", "lines"]
     return ["keys"] if words & {"at", "ip", "ips", "lo", "true"} else list(DIMENSIONS)
 

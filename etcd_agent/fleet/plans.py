@@ -21,7 +21,8 @@ from typing import Any
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.plan import diff
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
-from etcd_agent.fleet.report import MAX_ERROR, SENSITIVE, host_key, parse
+from etcd_agent.fleet.records import MAX_ERROR
+from etcd_agent.fleet.report import SENSITIVE, host_key, parse
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, read_resource, with_remedy

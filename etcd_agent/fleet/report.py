@@ -26,6 +26,7 @@ from importlib import metadata
 from typing import Any
 
 from etcd_agent.errors import ConfigError
+from etcd_agent.fleet.records import MAX_ERROR
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.results import Reporter, ResourceStatus
 from etcd_agent.model.settings import AgentConfig, Retry
@@ -37,7 +38,6 @@ logger = logging.getLogger(__name__)
 
 SETTLE_S = 0.2
 REVISION_S = 60.0
-MAX_ERROR = 500
 SENSITIVE = "see the agent's log on the host: this resource is sensitive"
 _OPERATIONS = 100
 _MOST_WARNINGS = 5

@@ -15,7 +15,7 @@ import threading
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Protocol
 
 from etcd_agent.errors import ConfigError, StoreError
@@ -41,7 +41,7 @@ from etcd_client import (
     ops,
 )
 from etcd_client.v2.keys import NotPermitted
-from etcd_common.textfiles import TextError, read_password
+from etcd_common.textfiles import TextError, doubt_about, read_password
 
 if TYPE_CHECKING:
     from etcd_agent.store.tree_v2 import Tree
@@ -81,9 +81,17 @@ def _srv(config: AgentConfig) -> Srv:
 def _password(path: str) -> str:
     """Read for each token, so that a changed password needs no restart. Raises ValueError."""
     try:
-        return read_password(path)
+        password = read_password(path)
     except (OSError, TextError) as error:
         raise ValueError(f"password_file {path}: cannot be read: {error}") from error
+    if doubt := doubt_about(password):
+        _warn_once(f"password_file {path}: {doubt}")
+    return password
+
+
+@cache
+def _warn_once(text: str) -> None:
+    logger.warning("%s", text)
 
 
 def _has_mark(path: str) -> bool:

@@ -52,6 +52,13 @@ def read_password(path: str | os.PathLike[str]) -> str:
     return read_text(path).rstrip("\n")
 
 
+def doubt_about(password: str) -> str | None:
+    """What an editor may have added to a password, and is taken as a part of it."""
+    if password != password.strip() or "\n" in password or is_in_curly_quotes(password):
+        return "the password has several lines, or spaces or curly quotes around it; they are a part of it"
+    return None
+
+
 def password_of(line: str) -> str:
     """The password in a line of standard input, which has other bytes as surrogates. Raises TextError."""
     return text_of(line.encode("utf-8", "surrogateescape")).rstrip("\n")
@@ -137,8 +144,15 @@ def look_alike(text: str) -> str | None:
     return None
 
 
+def refuse_fence(text: str) -> None:
+    """Raises TextError for a text that was copied with the fence of a Markdown block."""
+    if (start := text.lstrip()).startswith("```"):
+        raise error_at(text, len(text) - len(start), "``` is a fence of Markdown: remove both of its lines")
+
+
 def parse_json(text: str, **options: Any) -> Any:
     """`json.loads` with these options. Raises TextError."""
+    refuse_fence(text)
     try:
         return json.loads(text, **options)
     except json.JSONDecodeError as error:

@@ -12,7 +12,7 @@ import tomllib
 from collections.abc import Callable
 from typing import Any
 
-from etcd_common.textfiles import CURLY_QUOTES, STRAIGHT_QUOTES, TextError, error_at, look_alike
+from etcd_common.textfiles import CURLY_QUOTES, STRAIGHT_QUOTES, TextError, error_at, look_alike, refuse_fence
 
 _TOKEN = re.compile(
     r"""
@@ -39,6 +39,7 @@ _CURES = {
 
 def parse_toml(text: str, warn: Callable[[TextError], object] | None = None) -> dict[str, Any]:
     """Raises TextError. With `warn`, a text that is not TOML 1.0 is accepted if its meaning is clear."""
+    refuse_fence(text)
     try:
         return tomllib.loads(text)
     except RecursionError:

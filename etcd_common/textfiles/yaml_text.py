@@ -20,6 +20,7 @@ from etcd_common.textfiles import (
     is_in_curly_quotes,
     is_invisible,
     look_alike,
+    refuse_fence,
 )
 
 TAG = "tag:yaml.org,2002:"
@@ -94,6 +95,7 @@ def _doubt(event: Any, text: str) -> tuple[str, bool] | None:
 
 def compose_yaml(text: str) -> Document:
     """The nodes of the only document, whose values are still text. Raises TextError."""
+    refuse_fence(text)
     with _errors_of(text):
         loader = _Loader(text)
         root = loader.get_single_node()

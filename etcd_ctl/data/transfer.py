@@ -96,6 +96,9 @@ def apply(
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
         raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
+    for file, keys in files.items():
+        if not keys:
+            echo(f"Warning: {file}: has no keys", err=True)
     with settings.client() as client:
         with waiting("comparing the keys"):
             wanted = _wanted(client, files, to_bytes(prefix), kind)

@@ -10,7 +10,7 @@ from etcd_client.admin.access import Access, Change, User, parse
 from etcd_client.admin.permissions import AccessError
 from etcd_client.admin.users import Users
 from etcd_common.display.streams import ask_password, echo
-from etcd_common.textfiles import TextError, is_in_curly_quotes, read_password, read_text
+from etcd_common.textfiles import TextError, doubt_about, read_password, read_text
 
 
 def present(users: Users) -> Access:
@@ -66,7 +66,6 @@ def _read(path: Path, name: str) -> str:
         raise AccessError(f"users.{name}: password_file {path}: cannot be read: {error}") from None
     if not password:
         raise AccessError(f"users.{name}: password_file {path}: expected a password in the file")
-    if password != password.strip() or "\n" in password or is_in_curly_quotes(password):
-        doubt = "the password has several lines, or spaces or curly quotes around it; they are a part of it"
+    if doubt := doubt_about(password):
         echo(f"Warning: users.{name}: password_file {path}: {doubt}", err=True)
     return password

@@ -15,7 +15,7 @@ from typing import Any
 
 from etcd_agent import Applied, Problem, Resource, Staged, attached, hookimpl, syntax, templates_beside
 
-from .. import extra_lines, service, units
+from .. import service, units
 from . import model
 
 AGENT_API = ">=1,<2"
@@ -87,7 +87,7 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
         register("zones_zone", model.zone)
         register("zones_dnsmasq", model.for_dnsmasq)
         register("zones_file", lambda view, name: f"{_folder(resource)}/db.{name}")
-        register("zones_extra", lambda view: extra_lines.Extra(view, NAME, model.LEVELS).at)
+        register("zones_extra", lambda view: model.extra(view).at)
 
 
 @hookimpl

@@ -6,6 +6,7 @@ import json
 import re
 import zlib
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import dns.exception
@@ -55,6 +56,12 @@ def names(view: View) -> list[str]:
     return view.ls("/zones")
 
 
+@lru_cache(maxsize=1)
+def extra(view: View) -> Extra:
+    """The lines of all zones, read once for a rendering: each zone has a file that asks."""
+    return Extra(view, PLUGIN, LEVELS)
+
+
 def zone(view: View, name: str) -> list[Record]:
     """The records of a zone, the SOA first. RenderError names the first wrong key."""
     reader, top = _Reader(view), f"/zones/{name}"
@@ -74,9 +81,7 @@ def zone(view: View, name: str) -> list[Record]:
         servers = ["localhost."]
         records.insert(0, _record(origin, fields["ttl"], "NS", servers[0], origin))
     # A revision of the keys would not do: it does not grow when a key is deleted.
-    serial = fields.get("serial") or zlib.crc32(
-        repr((fields, records, Extra(view, PLUGIN, LEVELS).at(top))).encode()
-    )
+    serial = fields.get("serial") or zlib.crc32(repr((fields, records, extra(view).at(top))).encode())
     soa = " ".join(map(str, (servers[0], fields["contact"], serial, *(fields[time] for time in _TIMES))))
     return [_record(origin, fields["ttl"], "SOA", soa, origin), *records]
 

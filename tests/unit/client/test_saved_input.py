@@ -8,8 +8,12 @@ import bcrypt
 import pytest
 from click.testing import CliRunner
 
+from etcd_agent.store import follower
 from etcd_client.certificates import CertificateError, pem
 from etcd_client.connection.tls import Tls
+from etcd_common.textfiles import TextError, parse_json
+from etcd_common.textfiles.toml_text import parse_toml
+from etcd_common.textfiles.yaml_text import compose_yaml
 from etcd_server.config.settings import ConfigError
 from etcd_server.runtime.tls.certificates import TlsUse
 from etcd_server.startup.token_keys import signed_tokens
@@ -65,3 +69,21 @@ def test_pem_in_utf_16_is_named(codec: str, tmp_path: Path) -> None:
             (CertificateError, ConfigError, ValueError), match=r"wide.pem: the file is UTF-16"
         ):
             read()
+
+
+@pytest.mark.parametrize("parse", [parse_json, parse_toml, compose_yaml])
+def test_a_fence_of_markdown_is_named(parse) -> None:
+    with pytest.raises(TextError, match=r"line 2: .* fence of Markdown"):
+        parse("\n```text\n{}\n```\n")
+
+
+def test_an_empty_file_of_keys_is_named(tmp_path: Path) -> None:
+    (tmp_path / "app.yaml").touch()
+    assert "app.yaml: has no keys" in run_ctl(NO_SERVER, "apply", str(tmp_path)).stderr
+
+
+@pytest.mark.parametrize(("text", "warnings"), [("secret\n", 0), ("secret \n", 1), ("secret\n  \n", 1)])
+def test_the_agent_names_spaces_in_its_password(text: str, warnings: int, tmp_path: Path, caplog) -> None:
+    (path := tmp_path / "password").write_text(text)
+    assert {follower._password(str(path)) for _ in range(2)} == {text.rstrip("\n")}
+    assert caplog.text.count("they are a part of it") == warnings
