@@ -123,7 +123,7 @@ class ClusterMember:
             random=random.Random(seed + 500),
         )
         for number, release in self.known.items():
-            self.engine.core.gate.learn(number, release)
+            self.engine.state.gate.learn(number, release)
         self.is_running = True
         self.inbox.clear()
         self.connected.clear()
@@ -137,7 +137,7 @@ class ClusterMember:
     def crash(self) -> None:
         """Crash as by SIGKILL: the open transaction of the state is lost, the log is kept."""
         self.is_running = False
-        self.known = dict(self.engine.core.gate.known)
+        self.known = dict(self.engine.state.gate.known)
         self.database.rollback()
         self.close()
         self.cluster.links_changed()
@@ -148,7 +148,7 @@ class ClusterMember:
 
     @property
     def is_leader(self) -> bool:
-        return self.is_running and self.engine.core.is_leader
+        return self.is_running and self.engine.state.is_leader
 
     @property
     def has_news(self) -> bool:
@@ -390,7 +390,7 @@ class Cluster:
         others = [member for member in self.running if member not in besides]
 
         def is_agreed() -> bool:
-            leaders = {member.engine.core.leader_id for member in others}
+            leaders = {member.engine.state.leader_id for member in others}
             return len(leaders) == 1 and any(member.is_leader for member in others)
 
         self.wait(is_agreed, "a leader")

@@ -39,7 +39,7 @@ from etcd_server.config.flags import FLAGS
 from etcd_server.config.settings import ConfigError, UsageError
 from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.member.engine import SERVED
-from etcd_server.transport.metrics.pages import FIELDS
+from etcd_server.transport.metrics.exposition import FIELDS
 from tests import markdown, servers
 from tests.markdown import ROOT, code, read, rows, section
 

@@ -13,11 +13,12 @@ from google.protobuf.message_factory import GetMessageClass
 
 from etcd_client.admin.gateway import Message
 from etcd_client.types import Json
-from etcd_server.api.proto import rpc_pb2
+from etcd_server.api.proto import history_pb2, rpc_pb2
 
 _METHODS = {
     method.name: method
-    for service in rpc_pb2.DESCRIPTOR.services_by_name.values()
+    for module in (rpc_pb2, history_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
 _OUT_OF_RANGE = re.compile(r"(\w+) field: Value out of range: (-?\d+)")

@@ -9,7 +9,7 @@ of the protocol. The classes are grouped by how a client should react:
     │   │                     DuplicateKey, InvalidClientAPIVersion, InvalidSortOption, RequestTooLarge,
     │   │                     MemberBadURLs, UserNameEmpty, RoleNameEmpty, AuthenticationFailed,
     │   │                     PermissionNotGiven, InvalidAuthManagement, AuthRevisionOld,
-    │   │                     WrongDowngradeVersionFormat, InvalidDowngradeTargetVersion
+    │   │                     WrongDowngradeVersionFormat, InvalidDowngradeTargetVersion, NoteTooLong
     │   ├── Compacted, FutureRevision, LeaseTTLTooLarge                                      (out of range)
     │   ├── LeaseNotFound, MemberNotFound, UnknownService                                       (not found)
     │   ├── LeaseExists, MemberExists, PeerURLExists, MemberNotLearner, TooManyLearners, ClusterIDMismatch,

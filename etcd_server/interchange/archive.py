@@ -139,7 +139,7 @@ class _Search:
                     is_whole = machine.applied_index == searched.index
                 if not is_whole:
                     self._miss("the last change of this key can be among changes that are lost", replay)
-                found = rpc_pb2.RangeResponse.FromString(machine.range(rpc_pb2.RangeRequest(key=key)))
+                found = rpc_pb2.RangeResponse.FromString(machine.reader.range(rpc_pb2.RangeRequest(key=key)))
             revisions += [kv.mod_revision for kv in found.kvs]
             if revisions:
                 break

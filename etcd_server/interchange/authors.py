@@ -14,7 +14,7 @@ from etcd_server.interchange.own_rows import items_of_rows, row_of
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.errors import DamagedFile
 from etcd_server.storage.tables.changes import NO_AUTHOR, ChangeTables
-from etcd_server.storage.tables.facts import Meta
+from etcd_server.storage.tables.small import Meta
 
 
 def items_of(tables: ChangeTables, meta: Meta) -> Iterator[tuple[bytes, bytes]]:

@@ -30,9 +30,9 @@ from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import last_of
 from etcd_server.storage.tables.auth import AuthTables
 from etcd_server.storage.tables.changes import ChangeTables
-from etcd_server.storage.tables.facts import FactTables, Meta
 from etcd_server.storage.tables.keys import KeyTables
 from etcd_server.storage.tables.limit import ReadLimit
+from etcd_server.storage.tables.small import Meta, SmallTables
 from etcd_server.storage.tables.v2 import V2Tables
 
 Item = tuple[bytes, bytes]
@@ -77,9 +77,9 @@ def _buckets(
     connection: apsw.Connection, storage_version: str, for_client: bool
 ) -> Iterator[tuple[bytes, writer.Items]]:
     """All buckets, in the order of their names."""
-    facts, auth = FactTables(connection), AuthTables(connection)
-    meta = facts.meta()
-    yield buckets.ALARM, _alarms(facts)
+    small, auth = SmallTables(connection), AuthTables(connection)
+    meta = small.meta()
+    yield buckets.ALARM, _alarms(small)
     yield buckets.AUTH, _auth(auth)
     yield buckets.AUTH_ROLES, _roles(auth)
     yield buckets.AUTH_USERS, _users(auth)
@@ -87,13 +87,13 @@ def _buckets(
         yield buckets.AUTHORS, _while_wanted(authors.items_of(changes, meta))
     yield buckets.CLUSTER, [(buckets.CLUSTER_VERSION, (meta.cluster_version or storage_version).encode())]
     yield buckets.KEY, _while_wanted(_keys(KeyTables(connection), meta))
-    yield buckets.LEASE, _leases(facts)
-    yield buckets.MEMBERS, _members(facts)
+    yield buckets.LEASE, _leases(small)
+    yield buckets.MEMBERS, _members(small)
     yield (
         buckets.MEMBERS_REMOVED,
-        sorted((_hexadecimal(each), b"removed") for each in facts.removed_members()),
+        sorted((_hexadecimal(each), b"removed") for each in small.removed_members()),
     )
-    yield buckets.META, _meta(facts, meta, storage_version)
+    yield buckets.META, _meta(small, meta, storage_version)
     tree = V2Tables(connection, ReadLimit(connection))
     if for_client and V2Users(tree).enabled and not auth.meta().enabled:
         print(
@@ -122,18 +122,18 @@ def _keys(tables: KeyTables, meta: Meta) -> Iterator[Item]:
         position = rows[-1][0] + 1
 
 
-def _leases(facts: FactTables) -> list[Item]:
+def _leases(small: SmallTables) -> list[Item]:
     # The keys are unsigned numbers.
     return sorted(
         (buckets.NUMBER.pack(number % (1 << 64)), lease_pb2.Lease(ID=number, TTL=ttl_s).SerializeToString())
-        for number, ttl_s in facts.leases()
+        for number, ttl_s in small.leases()
     )
 
 
-def _alarms(facts: FactTables) -> list[Item]:
+def _alarms(small: SmallTables) -> list[Item]:
     raised = (
         rpc_pb2.AlarmMember(memberID=member_id, alarm=alarm)  # type: ignore[arg-type]
-        for alarm, member_id in facts.alarms()
+        for alarm, member_id in small.alarms()
     )
     return sorted((alarm.SerializeToString(deterministic=True), b"") for alarm in raised)
 
@@ -142,9 +142,9 @@ def _hexadecimal(member_id: int) -> bytes:
     return f"{member_id:x}".encode()
 
 
-def _members(facts: FactTables) -> list[Item]:
+def _members(small: SmallTables) -> list[Item]:
     found = []
-    for member in facts.members():
+    for member in small.members():
         fields: dict[str, object] = {"id": member.member_id, "peerURLs": member.peer_urls}
         if member.is_learner:
             fields["isLearner"] = True
@@ -191,8 +191,8 @@ def _users(auth: AuthTables) -> Iterator[Item]:
         yield name.encode(), user.SerializeToString(deterministic=True)
 
 
-def _meta(facts: FactTables, meta: Meta, storage_version: str) -> list[Item]:
-    members = facts.members()
+def _meta(small: SmallTables, meta: Meta, storage_version: str) -> list[Item]:
+    members = small.members()
     conf_state: dict[str, object] = {"voters": [each.member_id for each in members if not each.is_learner]}
     learners = [each.member_id for each in members if each.is_learner]
     if learners:

@@ -25,7 +25,7 @@ def hash_kv(file: BoltFile, revision: int = 0) -> tuple[int, int, int]:
         load(Source(file), path, ())
         database = StateDatabase.open(path, STATE_SCHEMA, STATE_SCHEMA_VERSION)
         try:
-            found = Machine(database).whole_hash(revision)
+            found = Machine(database).hasher.whole_hash(revision)
         finally:
             database.close()
     return found.value, found.revision, found.compacted_revision

@@ -25,8 +25,8 @@ from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
 from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
 from etcd_server.storage.tables.changes import ChangeTables
-from etcd_server.storage.tables.facts import FactTables, MemberRow
 from etcd_server.storage.tables.limit import ReadLimit
+from etcd_server.storage.tables.small import MemberRow, SmallTables
 from etcd_server.storage.tables.v2 import V2Tables
 
 _Message = TypeVar("_Message", bound=Message)
@@ -140,7 +140,7 @@ def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision:
     log, whose term is 1. Raises StorageError; then there may be a part of the file.
     """
     with new_state(path) as connection, _unique(source):
-        facts, auth = FactTables(connection), AuthTables(connection)
+        small, auth = SmallTables(connection), AuthTables(connection)
         compacted = source.compacted_revision
         # With a bump, all revisions are compacted at the end of the file, which is not known yet.
         load_keys(connection, source.changes(), _EVERYTHING if bump_revision else compacted)
@@ -155,14 +155,14 @@ def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision:
             )
         leases = source.leases()
         for number, ttl_s in leases:
-            facts.insert_lease(number, ttl_s)
+            small.insert_lease(number, ttl_s)
         users = _load_auth(source, auth)
         v2.load_tree(source.file, V2Tables(connection, ReadLimit(connection)))
         load_authors(source.file, ChangeTables(connection), source.revision)
         for member in members:
-            facts.set_member(member)
-        facts.set_applied(len(members), 1, revision)
-        facts.set_compaction(compacted, compacted, pack(max(compacted, 0)))
+            small.set_member(member)
+        small.set_applied(len(members), 1, revision)
+        small.set_compaction(compacted, compacted, pack(max(compacted, 0)))
         keys = connection.execute("SELECT count(*) FROM current").get
     return Loaded(revision, compacted, keys, len(leases), users)
 

@@ -15,7 +15,7 @@ from etcd_server.api.encoding import repeated_field
 from etcd_server.api.proto import rpc_pb2, v2_pb2
 from etcd_server.machine.txn import contains_put
 from etcd_server.machine.v2.store import GROWING
-from etcd_server.storage.tables.facts import FactTables
+from etcd_server.storage.tables.small import SmallTables
 
 _KINDS = frozenset(rpc_pb2.AlarmType.values())
 _GROWS = frozenset(("put", "lease_grant"))
@@ -41,9 +41,9 @@ def check_alarm(request: rpc_pb2.AlarmRequest) -> None:
 class Alarms:
     """The active alarms."""
 
-    def __init__(self, facts: FactTables) -> None:
-        self._facts = facts
-        self._raised = facts.alarms()
+    def __init__(self, small: SmallTables) -> None:
+        self._small = small
+        self._raised = small.alarms()
 
     @property
     def no_space(self) -> bool:
@@ -73,12 +73,12 @@ class Alarms:
                 return _body(self.all(request.alarm))
             case rpc_pb2.AlarmRequest.ACTIVATE if request.alarm != rpc_pb2.NONE:
                 if wanted not in self._raised:
-                    self._facts.insert_alarm(*wanted)
+                    self._small.insert_alarm(*wanted)
             case rpc_pb2.AlarmRequest.DEACTIVATE if wanted in self._raised:
-                self._facts.delete_alarm(*wanted)
+                self._small.delete_alarm(*wanted)
             case _:
                 return b""
-        self._raised = self._facts.alarms()
+        self._raised = self._small.alarms()
         return _body([rpc_pb2.AlarmMember(memberID=request.memberID, alarm=request.alarm)])
 
     def refusal(self, kind: str, request: object) -> errors.EtcdError | None:

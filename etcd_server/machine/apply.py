@@ -17,53 +17,40 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import groupby
-from math import inf
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import integer_field
-from etcd_server.api.proto import command_pb2, rpc_pb2, v2_pb2
-from etcd_server.machine import range_stream, reading, txn
+from etcd_server.api.proto import command_pb2, rpc_pb2
+from etcd_server.machine import txn
 from etcd_server.machine.alarms import Alarms
 from etcd_server.machine.auth.permissions import requirement_of
 from etcd_server.machine.auth.store import AuthStore
 from etcd_server.machine.changes import Change, Event
 from etcd_server.machine.compaction import Compaction
-from etcd_server.machine.hashing import KeySpaceHash, facts_hash
+from etcd_server.machine.hasher import Hasher
+from etcd_server.machine.hashing import small_tables_hash
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
 from etcd_server.machine.mvcc import Outcome, Store
 from etcd_server.machine.observer import Observer
-from etcd_server.machine.range_stream import Part, Rest
-from etcd_server.machine.reading import LongOutcome, LongRead
+from etcd_server.machine.reader import Reader
 from etcd_server.machine.v2.store import V2Store
 from etcd_server.machine.writer import Operations
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StatementError, StateRolledBack
 from etcd_server.storage.tables.auth import AuthTables
 from etcd_server.storage.tables.changes import NO_AUTHOR
-from etcd_server.storage.tables.facts import FactTables
 from etcd_server.storage.tables.keys import KeyTables
-from etcd_server.storage.tables.limit import Interrupted, ReadTooLong
+from etcd_server.storage.tables.small import SmallTables
 from etcd_server.storage.tables.v2 import V2Tables
-
-_HASHED_ROWS, _HASHED_BYTES = 10_000, 16 * 1024 * 1024
-# In the units of storage/tables/limit.py: about 2 ms for one read, and 10 ms for all reads of a turn.
-LONGEST_READ = 10
-LONGEST_READS = 50
-SHORT_ATTEMPT = 1
-"""The limit for a read while other threads answer long ones, because it is probably long too. Also for a
-range of a committed revision, which they can answer without a commit."""
-VALUES_BYTES = 8 * 1024 * 1024
-"""The limit for reads of single keys in a turn: a client can request thousands of large values at once."""
 
 _GROUPED = frozenset(("put", "txn", "v2"))
 """Kinds of commands that come in large numbers. None of them changes an alarm or a permission."""
-
-T = TypeVar("T")
 
 
 class Machine:
@@ -73,6 +60,7 @@ class Machine:
     applied_index, applied_term: of the last applied entry.
     downgrade_target: the version to which the cluster is being downgraded; empty: none.
     v2: the tree of the v2 API.
+    reader, hasher: answer reads and compute hashes of the applied state.
     """
 
     def __init__(self, database: StateDatabase) -> None:
@@ -94,9 +82,7 @@ class Machine:
         self._v2_counts = Counter[str]()
         self.observer = Observer()
         """Replaced by the runtime, to measure durations."""
-        self._longest_read = LONGEST_READ
-        self._left_for_reads: float = inf
-        self._left_for_values: float = inf
+        self.reader = Reader(self.is_committed)
         self.reopen()
 
     def reopen(self) -> None:
@@ -105,7 +91,7 @@ class Machine:
         Drops changes that `take_changes` has not returned yet: watchers continue from history.
         """
         self._keys = KeyTables(self.database.connection)
-        self._facts = FactTables(self.database.connection)
+        self._small = SmallTables(self.database.connection)
         self._v2_tables = V2Tables(self.database.connection, self._keys.limit)
         self.operations.keys = KeyCount()
         self.reload()
@@ -116,20 +102,26 @@ class Machine:
         applied_index is then that of the last commit, and the entries after it must be applied again. Drops
         changes that `take_changes` has not returned yet: they are made again.
         """
-        meta = self._facts.meta()
+        meta = self._small.meta()
         self.operations.keys.rolled_back()
         self.applied_index = meta.applied_index
         self.applied_term = meta.applied_term
         self._committed_revision = meta.revision
         self.cluster_version = meta.cluster_version
-        self.downgrade_target = self._facts.downgrade_target()
+        self.downgrade_target = self._small.downgrade_target()
         self._store = Store(self._keys, meta.revision, meta.compacted_revision, self.operations)
-        self._compaction = Compaction(self._store, self._facts, meta)
-        self.leases = Leases(self._facts, self._store)
-        self.alarms = Alarms(self._facts)
-        self.members = Members(self._facts)
+        self._compaction = Compaction(self._store, self._small, meta)
+        self.leases = Leases(self._small, self._store)
+        self.alarms = Alarms(self._small)
+        self.members = Members(self._small)
         self.auth = AuthStore(AuthTables(self.database.connection))
         self.v2 = V2Store(self._v2_tables, self._v2_counts)
+        self.reader.use(self._store, self.v2)
+        self.hasher = Hasher(
+            self._store,
+            self._compaction,
+            partial(small_tables_hash, self.leases, self.alarms, self.members, self.auth, self.v2),
+        )
 
     @property
     def revision(self) -> int:
@@ -201,7 +193,7 @@ class Machine:
         try:
             if self.database.in_transaction:
                 self.v2.write_events()
-                self._facts.set_applied(self.applied_index, self.applied_term, self._store.revision)
+                self._small.set_applied(self.applied_index, self.applied_term, self._store.revision)
             self.database.commit()
         except StatementError as error:
             raise self._failed(error) from error
@@ -290,83 +282,12 @@ class Machine:
         """While a downgrade is enabled, only its target can become the cluster version: the leader may have
         proposed another one before."""
         if request.HasField("downgrade_target"):
-            self._facts.set_downgrade_target(request.downgrade_target)
+            self._small.set_downgrade_target(request.downgrade_target)
             self.downgrade_target = request.downgrade_target
         elif self.downgrade_target in ("", request.version):
-            self._facts.set_cluster_version(request.version)
+            self._small.set_cluster_version(request.version)
             self.cluster_version = request.version
         return self.revision, b""
-
-    # --- reads of the applied state ---------------------------------------------------------------
-
-    def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:
-        """Set the limits for the reads until the next call.
-
-        A range raises ReadTooLong if it takes more work than LONGEST_READ, or all of them more than
-        `most`; so do reads of single keys after VALUES_BYTES. `reading.answer` then answers them. inf, the
-        initial value: no limit. beside_others: other threads are answering long reads.
-        """
-        self._longest_read = SHORT_ATTEMPT if beside_others else LONGEST_READ
-        self._left_for_reads = most
-        self._left_for_values = inf if most == inf else VALUES_BYTES
-
-    def range(self, request: rpc_pb2.RangeRequest) -> bytes:
-        """The response to a range, serialised, without its header.
-
-        Raises FutureRevision, Compacted, ReadTooLong.
-        """
-        if request.range_end:
-            longest = SHORT_ATTEMPT if self.is_committed(request.revision) else inf
-            return self._limited(lambda: self._store.range(request), longest)
-        if self._left_for_values <= 0:
-            raise ReadTooLong
-        answer = self._store.range(request)
-        self._left_for_values -= len(answer)
-        return answer
-
-    def read_txn(self, request: rpc_pb2.TxnRequest) -> bytes:
-        """The response to a txn that contains only ranges, serialised, without its header.
-
-        Raises FutureRevision, Compacted, ReadTooLong.
-        """
-        return self._limited(lambda: txn.read_txn(self._store, request))
-
-    def next_part(self, rest: Rest) -> Part:
-        """The next message of a range that is sent as a stream.
-
-        Raises FutureRevision, Compacted, ReadTooLong.
-        """
-        return self._limited(lambda: range_stream.next_part(self._store, rest))
-
-    def read_v2(self, request: v2_pb2.V2Request) -> tuple[int, bytes]:
-        """The outcome of a GET of the v2 API. Raises ReadTooLong."""
-        if self._left_for_values <= 0:
-            raise ReadTooLong
-        outcome = self.v2.read_file(request) or self._limited(lambda: self.v2.read(request))
-        self._left_for_values -= len(outcome[1])
-        return outcome
-
-    def read_at_once(self, request: LongRead) -> LongOutcome:
-        """The outcome of a read that may take long, if no other thread can answer it."""
-        if isinstance(request, v2_pb2.V2Request):
-            return self.v2.read(request)
-        return reading.outcome(self._store, request)
-
-    def _limited(self, read: Callable[[], T], longest: float = inf) -> T:
-        if self._left_for_reads == inf:
-            return read()
-        if self._left_for_reads <= 0:
-            raise ReadTooLong
-        limit = self._keys.limit
-        begun = limit.done
-        limit.set(begun + min(longest, self._longest_read, self._left_for_reads))
-        try:
-            return read()
-        except Interrupted:
-            raise ReadTooLong from None
-        finally:
-            limit.set(inf)
-            self._left_for_reads -= limit.done - begun
 
     # --- for watchers and the lease clock ---------------------------------------------------------
 
@@ -387,33 +308,6 @@ class Machine:
     def kv_at(self, packed_revision: int) -> bytes | None:
         """The serialised KeyValue of one packed revision; None for 0 and for what has been compacted."""
         return self._store.kv_at(packed_revision)
-
-    # --- hashes -----------------------------------------------------------------------------------
-
-    def begin_hash(self, revision: int, *, with_facts: bool = False, as_before: bool = False) -> KeySpaceHash:
-        """Start a hash of the key space at `revision` (0: the current one); `hash_step` computes it.
-
-        with_facts: includes the current leases, alarms and members. as_before: at the compacted revision,
-        the hash from before the compaction, if it is known. Raises Compacted, FutureRevision.
-        """
-        seed = facts_hash(self.leases, self.alarms, self.members, self.auth, self.v2) if with_facts else 0
-        return KeySpaceHash(self._store, revision, seed, self._compaction.before if as_before else None)
-
-    def can_continue(self, unfinished: KeySpaceHash) -> bool:
-        """Whether the rows that a hash needs are still there."""
-        return unfinished.can_continue(self._store, self._compaction.before)
-
-    def hash_step(self, unfinished: KeySpaceHash, limit_rows: int, limit_bytes: int) -> bool:
-        """Continue a hash; returns whether there is more to do. Unless `can_continue`,
-        start a new one instead."""
-        return unfinished.step(self._store, limit_rows, limit_bytes)
-
-    def whole_hash(self, revision: int = 0) -> KeySpaceHash:
-        """As `begin_hash`, but complete; the member answers no requests meanwhile."""
-        found = self.begin_hash(revision)
-        while self.hash_step(found, _HASHED_ROWS, _HASHED_BYTES):
-            continue
-        return found
 
     # --- compaction -------------------------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from etcd_server.machine.hashing import BeforeCompaction
 from etcd_server.machine.mvcc import Store
 from etcd_server.machine.writer import key_of
 from etcd_server.storage.schema import last_of, main_revision, pack
-from etcd_server.storage.tables.facts import FactTables, Meta
+from etcd_server.storage.tables.small import Meta, SmallTables
 
 HASHED_ROW_BYTES = 64 * 1024
 """A step has fewer rows if they are larger than this on average."""
@@ -30,9 +30,9 @@ HASHED_ROW_BYTES = 64 * 1024
 class Compaction:
     """The compaction of one store, and its progress."""
 
-    def __init__(self, store: Store, facts: FactTables, meta: Meta) -> None:
+    def __init__(self, store: Store, small: SmallTables, meta: Meta) -> None:
         self._store = store
-        self._facts = facts
+        self._small = small
         self._finished = meta.finished_compaction
         self._position = meta.compaction_position
         self.before: BeforeCompaction | None = None
@@ -91,4 +91,4 @@ class Compaction:
         return self.pending
 
     def _save(self) -> None:
-        self._facts.set_compaction(self._store.compacted_revision, self._finished, self._position)
+        self._small.set_compaction(self._store.compacted_revision, self._finished, self._position)

@@ -183,7 +183,7 @@ def etcd_row(packed: int, is_tombstone: bool, kv: bytes) -> tuple[bytes, bytes]:
     return revision, kv_pb2.KeyValue.FromString(kv).SerializeToString(deterministic=True)
 
 
-def facts_hash(leases: Leases, alarms: Alarms, members: Members, auth: AuthStore, v2: V2Store) -> int:
+def small_tables_hash(leases: Leases, alarms: Alarms, members: Members, auth: AuthStore, v2: V2Store) -> int:
     """The CRC-32C of the leases, alarms and members, in the order of their IDs, of users and roles, and of
     the index of the v2 API with the number of its nodes."""
     granted = (rpc_pb2.LeaseGrantRequest(ID=number, TTL=ttl_s) for number, ttl_s in leases.all())

@@ -12,7 +12,7 @@ from __future__ import annotations
 from etcd_server.api import errors
 from etcd_server.machine.mvcc import Store
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION
-from etcd_server.storage.tables.facts import FactTables
+from etcd_server.storage.tables.small import SmallTables
 
 MAX_TTL_S = 9_000_000_000
 
@@ -20,17 +20,17 @@ MAX_TTL_S = 9_000_000_000
 class Leases:
     """All leases of the cluster."""
 
-    def __init__(self, facts: FactTables, store: Store) -> None:
-        self._facts = facts
+    def __init__(self, small: SmallTables, store: Store) -> None:
+        self._small = small
         self._store = store
         self._changes: list[tuple[int, int | None]] = []
 
     def exists(self, lease_id: int) -> bool:
-        return self._facts.lease_ttl(lease_id) is not None
+        return self._small.lease_ttl(lease_id) is not None
 
     def ttl(self, lease_id: int) -> int | None:
         """The granted TTL in seconds; None if the lease does not exist."""
-        return self._facts.lease_ttl(lease_id)
+        return self._small.lease_ttl(lease_id)
 
     def keys(self, lease_id: int) -> list[bytes]:
         """The keys attached to a lease, sorted."""
@@ -38,7 +38,7 @@ class Leases:
 
     def all(self) -> list[tuple[int, int]]:
         """(id, TTL in seconds) of every lease, by id."""
-        return self._facts.leases()
+        return self._small.leases()
 
     def grant(self, lease_id: int, ttl_s: int) -> None:
         """Create a lease. Raises LeaseNotFound for id 0 (as etcd), LeaseTTLTooLarge, LeaseExists."""
@@ -48,7 +48,7 @@ class Leases:
             raise errors.LeaseTTLTooLarge
         if self.exists(lease_id):
             raise errors.LeaseExists
-        self._facts.insert_lease(lease_id, ttl_s)
+        self._small.insert_lease(lease_id, ttl_s)
         self._changes.append((lease_id, ttl_s))
 
     def revoke(self, lease_id: int) -> None:
@@ -63,7 +63,7 @@ class Leases:
             raise errors.TooManyOperations
         self._store.writer.delete(sorted(live.items()))
         self._store.writer.finish()
-        self._facts.delete_lease(lease_id)
+        self._small.delete_lease(lease_id)
         self._changes.append((lease_id, None))
 
     def take_changes(self) -> list[tuple[int, int | None]]:

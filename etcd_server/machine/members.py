@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from etcd_server.api import errors
 from etcd_server.api.proto import command_pb2, rpc_pb2
-from etcd_server.storage.tables.facts import FactTables, MemberRow
+from etcd_server.storage.tables.small import MemberRow, SmallTables
 
 MAX_LEARNERS = 1
 """The limit for changes that do not contain one: etcd's default of --max-learners."""
@@ -41,10 +41,10 @@ def cluster_id(member_ids: Iterable[int]) -> int:
 class Members:
     """The members as of the last applied entry."""
 
-    def __init__(self, facts: FactTables) -> None:
-        self._facts = facts
-        self._members = {member.member_id: member for member in facts.members()}
-        self._removed = set(facts.removed_members())
+    def __init__(self, small: SmallTables) -> None:
+        self._small = small
+        self._members = {member.member_id: member for member in small.members()}
+        self._removed = set(small.removed_members())
 
     def all(self) -> list[rpc_pb2.Member]:
         """Every member, by id."""
@@ -92,7 +92,7 @@ class Members:
             case kinds.REMOVE:
                 if not self._existing(number).is_learner and self._voters == 1:
                     raise errors.MemberNotEnoughStarted  # raft keeps the last voter, too
-                self._facts.remove_member(number)
+                self._small.remove_member(number)
                 del self._members[number]
                 self._removed.add(number)
             case _:
@@ -126,7 +126,7 @@ class Members:
             raise errors.PeerURLExists
 
     def _set(self, member: MemberRow) -> None:
-        self._facts.set_member(member)
+        self._small.set_member(member)
         self._members[member.member_id] = member
 
 

@@ -1,6 +1,6 @@
 """Long reads, answered by other threads from the committed state.
 
-The machine ends a range that would block the loop for too long (`Machine.limit_reads`). The engine then
+The machine ends a range that would block the loop for too long (`Reader.limit_reads`). The engine then
 commits the state, and another thread answers the same request here, with the same code. So the response
 covers everything that had been applied when the read was started, and has the revision that it was read at.
 A read of a revision that is committed already needs no commit.

@@ -27,18 +27,19 @@ from etcd_server.proxy.core.calls import News
 from etcd_server.proxy.core.relay import MEMBER_LIST, Relay, Settings
 from etcd_server.proxy.endpoints import CONNECT_LIMIT_S, Endpoint
 from etcd_server.proxy.flags import Values
-from etcd_server.proxy.pages import Pages
+from etcd_server.proxy.http_routes import Pages
 from etcd_server.proxy.pool import Pool
-from etcd_server.runtime.loop import tune_interpreter
+from etcd_server.runtime.interpreter import tune_interpreter
 from etcd_server.runtime.reports import Failed
 from etcd_server.runtime.systemd import Systemd
 from etcd_server.runtime.tls.certificates import CLIENT_TLS, Certificates
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.events import STREAM_OPEN, Batch
-from etcd_server.transport.grpc import CLIENT, MESSAGE_OVERHEAD_BYTES, Transport, WireError
+from etcd_server.transport.grpc import MESSAGE_OVERHEAD_BYTES, Transport, WireError
 from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.front import Front, rpc_routes
+from etcd_server.transport.port import CLIENT
 
 log = logging.getLogger("etcd_server")
 

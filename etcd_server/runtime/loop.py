@@ -11,26 +11,19 @@ member that starts on a full disk serves reads.
 
 from __future__ import annotations
 
-import gc
 import logging
-import resource
 import signal
-import sys
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from types import FrameType
 
-from google._upb import _message
-
-from etcd_server.config.settings import ConfigError
-from etcd_server.runtime.allocator import keep_some_memory
 from etcd_server.runtime.audit.trail import AuditTrail
-from etcd_server.runtime.chronicle import Chronicle
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
+from etcd_server.runtime.event_log import EventLog
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.passwords import PasswordDone, Passwords
-from etcd_server.runtime.readers import STACK_BYTES, Done, LongReadDone, Readers
+from etcd_server.runtime.readers import Done, LongReadDone, Readers
 from etcd_server.runtime.releases import KeptReleases
 from etcd_server.runtime.reports import DiskState, Durable, Failed, Persisted
 from etcd_server.runtime.snapshots.backups import BackupRead
@@ -107,7 +100,7 @@ class Loop:
         self._on_ready = on_ready
         self._on_removed = on_removed
         self._on_reload = on_reload
-        self._chronicle = Chronicle(engine, lambda: links.reached)
+        self._event_log = EventLog(engine, lambda: links.reached)
         self._systemd = Systemd()
         self._full: set[str] = set()
         self._signals: list[int] = []
@@ -141,8 +134,8 @@ class Loop:
             batch, now = self._gather(min(until_tick_s, self._again_within_s, MAX_WAIT_S))
             effects = engine.handle(batch, now)
             self._perform(effects, alone=self._is_alone(effects))
-            if engine.core.state_full != ("state" in self._full):
-                self._take_disk_state("state", engine.core.state_full)
+            if engine.state.state_full != ("state" in self._full):
+                self._take_disk_state("state", engine.state.state_full)
             if self._signals and not self._handle_signal(self._signals.pop(0)):
                 return self._stop()
             if not transport.is_serving and (engine.is_ready or "log" in self._full):
@@ -168,10 +161,10 @@ class Loop:
         if not effects.persist:
             return False
         engine = self._engine
-        patient_calls = engine.hub.stream_count + len(engine.core.reading) + self._exchange.running_backups
+        patient_calls = engine.hub.stream_count + len(engine.state.reading) + self._exchange.running_backups
         open_calls = self._transport.open_calls - patient_calls
         if open_calls > 0:
-            return open_calls == 1 or open_calls == len(engine.core.proposals)
+            return open_calls == 1 or open_calls == len(engine.state.proposals)
         return _is_short(effects)
 
     def _gather(self, wait_s: float) -> tuple[Batch, float]:
@@ -194,7 +187,7 @@ class Loop:
 
     def _observe(self, now: float) -> None:
         """At each tick: log changes, inform systemd, and record the round trips to other members."""
-        self._chronicle.look(now)
+        self._event_log.look(now)
         self._releases.look()
         self._systemd.ping(now)
         self._systemd.status(self._describe())
@@ -253,7 +246,7 @@ class Loop:
 
     def _perform(self, effects: Effects, *, alone: bool = False) -> None:
         self._audit.responses(effects)
-        self._transport.send_to_members(effects)
+        self._transport.peers.send(effects)
         for message, reason in effects.protocol_violations:
             self._links.distrust(message, reason)
         self._again_within_s = 0.0 if effects.more_work else effects.again_within_s
@@ -314,16 +307,16 @@ class Loop:
         return True
 
     def _describe(self) -> str:
-        core, machine = self._engine.core, self._engine.machine
+        state, machine = self._engine.state, self._engine.machine
         if self._full:
             return f"disk full: writes are refused, reads are served (revision {machine.revision})"
-        if not core.leader_id:
+        if not state.leader_id:
             reached, size = self._links.reached + 1, self._links.size + 1
             return "waiting for a leader" if size == 1 else f"waiting for quorum {reached}/{size}"
         if not self._is_ready:
             return "starting: catching up with the leader"
-        role = "leader" if core.is_leader else "learner" if core.is_learner else "follower"
-        return f"{role} of term {core.header.term}, revision {machine.revision}"
+        role = "leader" if state.is_leader else "learner" if state.is_learner else "follower"
+        return f"{role} of term {state.header.term}, revision {machine.revision}"
 
     def _stop(self) -> int:
         """Refuse new calls, transfer the leadership, finish the running calls, write everything to disk."""
@@ -358,13 +351,13 @@ class Loop:
         own_id = engine.settings.member_id
         deadline_s = time.monotonic() + engine.settings.election_timeout_s
         wait_s = 0.0
-        while engine.core.leader_id in (0, own_id) and time.monotonic() < deadline_s:
+        while engine.state.leader_id in (0, own_id) and time.monotonic() < deadline_s:
             self._finish_calls(wait_s)
             wait_s = self._tick_s
-        if engine.core.leader_id in (0, own_id):
+        if engine.state.leader_id in (0, own_id):
             log.warning("could not hand the leadership over in time")
         else:
-            log.info("handed the leadership over", extra={"leader-id": f"{engine.core.leader_id:x}"})
+            log.info("handed the leadership over", extra={"leader-id": f"{engine.state.leader_id:x}"})
 
     def _finish_calls(self, wait_s: float) -> None:
         """A turn that continues the running calls and refuses new ones."""
@@ -379,36 +372,3 @@ def _is_short(effects: Effects) -> bool:
         for entry in ready.entries:
             size_bytes += len(entry.data)
     return size_bytes <= SINGLE_CLIENT_BYTES
-
-
-def allow_deep_messages() -> None:
-    """Let protobuf parse txns that are nested as deeply as etcd allows. Raises ConfigError.
-
-    By default it parses at most 100 nested messages, which are 49 nested txns. The only other limit that it
-    offers is 65,535. Parsing uses the stack, so the main thread first gets a stack that is large enough for
-    requests of this depth. Each member requires this, because all members must be able to parse the same
-    entries.
-    """
-    soft_bytes, hard_bytes = resource.getrlimit(resource.RLIMIT_STACK)
-    if hard_bytes != resource.RLIM_INFINITY and hard_bytes < STACK_BYTES:
-        raise ConfigError(
-            f"the hard limit of the stack (ulimit -Hs, LimitSTACK=) is {hard_bytes} bytes: "
-            f"expected at least {STACK_BYTES}"
-        )
-    if soft_bytes != resource.RLIM_INFINITY and soft_bytes < STACK_BYTES:
-        resource.setrlimit(resource.RLIMIT_STACK, (STACK_BYTES, hard_bytes))
-    _message.SetAllowOversizeProtos(True)
-
-
-def tune_interpreter() -> None:
-    """Set garbage collection, thread switches and the allocator for low latency.
-
-    Reference cycles are rare, so the collector runs rarely, and it skips the objects that exist at the start.
-    Threads release the interpreter lock sooner than by default, because each put waits for the log writer,
-    which needs the lock only for microseconds.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(50_000, 50, 100)
-    sys.setswitchinterval(0.0005)
-    keep_some_memory()

@@ -74,7 +74,7 @@ class StreamHandler:
 class Parts(NamedTuple):
     """What the services of one member share."""
 
-    core: MemberState
+    state: MemberState
     reads: Reads
     forwarding: Forwarding
     node: Node
@@ -94,7 +94,7 @@ class Service:
     """By gRPC path."""
 
     def __init__(self, parts: Parts) -> None:
-        self._core = parts.core
+        self._state = parts.state
         self._reads = parts.reads
         self._forwarding = parts.forwarding
         self._node = parts.node

@@ -12,7 +12,7 @@ from etcd_server.services.member.engine import Engine
 from etcd_server.storage.archive.claim import CLAIM_FILE
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.raftlog import RaftLog
-from etcd_server.transport.metrics.tables import ArchiveMetrics
+from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
 
 CLOSE_LIMIT_S = 5.0
 
@@ -29,14 +29,14 @@ def open_archive(
     if not config.archive_dir:
         nothing = ArchiveMetrics(archive_complete_s=0, archive_gaps=0, archive_failures=0)
         return lambda: nothing
-    machine, core = engine.machine, engine.core
+    machine, state = engine.machine, engine.state
     archiver = Archiver(
         config.archive_dir,
         directory.raft_log_path,
         str(directory.path / CLAIM_FILE),
         Times(raft_log.last_index(), int(directory.log_written_s * 1000)),
         lambda: machine.applied_index,
-        lambda: core.leader_id != 0,
+        lambda: state.leader_id != 0,
         snapshot_worker,
         snapshot_worker.post,
     )

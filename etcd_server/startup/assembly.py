@@ -24,9 +24,10 @@ from etcd_server.machine.apply import Machine
 from etcd_server.raft.node import Node
 from etcd_server.raft.state import Config as RaftConfig
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
+from etcd_server.runtime.interpreter import allow_deep_messages, tune_interpreter
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
-from etcd_server.runtime.loop import Loop, allow_deep_messages, tune_interpreter
+from etcd_server.runtime.loop import Loop
 from etcd_server.runtime.passwords import Passwords
 from etcd_server.runtime.readers import Readers
 from etcd_server.runtime.releases import KeptReleases
@@ -57,10 +58,10 @@ from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.revision_times import RevisionTimes
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.snapshots.install import Installation, recover
-from etcd_server.transport.grpc import CLIENT, CLIENT_HTTP, MESSAGE_OVERHEAD_BYTES, PEER, Transport
+from etcd_server.transport.grpc import MESSAGE_OVERHEAD_BYTES, Transport
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.console.pages import Console
+from etcd_server.transport.http.console.handlers import Console
 from etcd_server.transport.http.front import HttpFront
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.v2.auth import AuthV2
@@ -72,6 +73,7 @@ from etcd_server.transport.metrics.measurements import Measurements
 from etcd_server.transport.peer.links import Handshake, Links
 from etcd_server.transport.peer.origins import Origins
 from etcd_server.transport.peer.snapshots import SnapshotFiles
+from etcd_server.transport.port import CLIENT, CLIENT_HTTP, PEER
 from etcd_server.version import CLUSTER_VERSION, ETCD_VERSION, VERSION
 
 log = logging.getLogger("etcd_server")
@@ -171,7 +173,7 @@ def run(config: Config) -> int:
         audit = open_audit(config, engine, transport.post, stack)
         archive_metrics = open_archive(config, engine, directory, raft_log, snapshot_worker, stack)
         readers = Readers(
-            directory.state_path, transport.post, engine.core.reading, transport.guard, observer.read
+            directory.state_path, transport.post, engine.state.reading, transport.guard, observer.read
         )
         collector = build_collector(
             config, engine, transport, measured, links, files, audit.metrics, archive_metrics, certificates
@@ -203,7 +205,7 @@ def run(config: Config) -> int:
             readers=readers,
             passwords=Passwords(transport.post),
             audit=audit.trail,
-            releases=KeptReleases(engine.core.gate, directory.path),
+            releases=KeptReleases(engine.state.gate, directory.path),
             on_serving=lambda: tell_listeners(addresses, for_clients=True),
             on_ready=lambda: announce(config, engine, readers),
             on_removed=lambda: tell_removed(config, identity),
@@ -469,8 +471,8 @@ def build_links(
 ) -> Links:
     """The links to the other members, and from them to here."""
     origins = Origins(engine.settings.member_name, engine.machine, directory.path)
-    links = Links(transport, own_handshake(engine), engine.machine, remotes, origins)
-    transport.links = links
+    links = Links(transport.peers, own_handshake(engine), engine.machine, remotes, origins)
+    transport.peers.links = links
     return links
 
 
@@ -479,8 +481,8 @@ def build_files(
 ) -> SnapshotFiles:
     """The snapshots from and to the other members."""
     own, is_encrypted = own_handshake(engine), directory.key is not None
-    files = SnapshotFiles(transport, worker, engine, own, links.check, encrypted_only=is_encrypted)
-    transport.files = files
+    files = SnapshotFiles(transport.peers, worker, engine, own, links.check, encrypted_only=is_encrypted)
+    transport.peers.files = files
     return files
 
 
@@ -511,7 +513,7 @@ def tell_removed(config: Config, identity: Identity) -> None:
 
 def import_metrics() -> Callable[[], None]:
     """For `Readers.run`: the first page of metrics need not wait for it."""
-    importlib.import_module("etcd_server.transport.metrics.pages")
+    importlib.import_module("etcd_server.transport.metrics.exposition")
     return lambda: None
 
 

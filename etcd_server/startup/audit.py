@@ -12,7 +12,7 @@ from etcd_server.runtime.audit.trail import AuditTrail, Level, log_refusals
 from etcd_server.runtime.audit.writer import AuditWriter, open_output
 from etcd_server.runtime.reports import Post
 from etcd_server.services.member.engine import Engine
-from etcd_server.transport.metrics.tables import AuditMetrics
+from etcd_server.transport.metrics.tables.storage import AuditMetrics
 
 log = logging.getLogger("etcd_server")
 

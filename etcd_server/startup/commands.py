@@ -134,7 +134,7 @@ def _tell(loaded: Loaded) -> None:
 
 def _run(loaded: Loaded) -> int:
     # Imported here, so that --help and --version are fast.
-    from etcd_server.runtime.chronicle import tell_start
+    from etcd_server.runtime.event_log import tell_start
     from etcd_server.startup import assembly
     from etcd_server.storage.errors import StorageError
     from etcd_server.transport.grpc import WireError

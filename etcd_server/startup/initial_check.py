@@ -41,7 +41,7 @@ Fetch = Callable[[str, int], KeysHash]
 
 def own_hash(machine: Machine) -> KeysHash:
     """The hash of the current keys."""
-    found = machine.whole_hash()
+    found = machine.hasher.whole_hash()
     return KeysHash(found.revision, found.compacted_revision, found.value)
 
 

@@ -13,7 +13,7 @@ from etcd_server.transport.grpc import Transport
 from etcd_server.transport.metrics.collect import Collector
 from etcd_server.transport.metrics.histograms import timed
 from etcd_server.transport.metrics.measurements import Measurements
-from etcd_server.transport.metrics.tables import ArchiveMetrics, AuditMetrics
+from etcd_server.transport.metrics.tables.storage import ArchiveMetrics, AuditMetrics
 from etcd_server.transport.peer.links import Links
 from etcd_server.transport.peer.snapshots import SnapshotFiles
 

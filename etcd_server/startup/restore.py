@@ -39,7 +39,7 @@ from etcd_server.storage.directory.origin import Origin, write_origin
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.snapshots import snapshot
 from etcd_server.storage.snapshots.install import Installation, Plan
-from etcd_server.storage.tables.facts import MemberRow
+from etcd_server.storage.tables.small import MemberRow
 from etcd_server.version import CLUSTER_VERSION
 
 

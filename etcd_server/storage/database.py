@@ -164,8 +164,8 @@ class StateDatabase:
     @property
     def charged_bytes(self) -> int:
         """What counts against the quota. Each table and index has a page even when it is empty, so a new
-        database has 23 pages where that of etcd has 5. Without them, a small quota has room as in etcd."""
-        return self.size_bytes - (23 - 5) * PAGE_SIZE_BYTES
+        database has 24 pages where that of etcd has 5. Without them, a small quota has room as in etcd."""
+        return self.size_bytes - (24 - 5) * PAGE_SIZE_BYTES
 
     @property
     def size_in_use_bytes(self) -> int:

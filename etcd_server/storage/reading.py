@@ -10,8 +10,8 @@ import apsw
 from etcd_server.storage.directory.files import connect
 from etcd_server.storage.errors import translated
 from etcd_server.storage.extensions.rows import yield_while_reading
-from etcd_server.storage.tables.facts import FactTables, Meta
 from etcd_server.storage.tables.keys import KeyTables
+from etcd_server.storage.tables.small import Meta, SmallTables
 from etcd_server.storage.tables.v2 import V2Tables
 
 _CACHE_SIZE_BYTES = 2 << 20
@@ -24,7 +24,7 @@ class StateReader:
         self.path = path
         self._connection = connection
         self._keys = KeyTables(connection)
-        self._facts = FactTables(connection)
+        self._facts = SmallTables(connection)
         self.v2 = V2Tables(connection, self._keys.limit)
 
     @classmethod

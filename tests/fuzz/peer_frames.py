@@ -145,7 +145,7 @@ class PeerFrames:
     def _receiver(self) -> Receiver:
         engine = self._member.engine
         raft, log = engine.node._raft, engine.node._raft.log
-        waiting = (*engine.forwarding._outgoing, *engine.core.proposals._pending, *engine.reads._requested)
+        waiting = (*engine.forwarding._outgoing, *engine.state.proposals._pending, *engine.reads._requested)
         return Receiver(
             member_id=1,
             members=raft.peers or (2, 3),

@@ -11,7 +11,8 @@ import requests
 
 from etcd_server.services.member.engine import SERVED
 from etcd_server.startup.joining import PROBE_HEADER, FetchFailed, fetch_members, is_probe
-from etcd_server.transport.grpc import CLIENT, PEER, Transport
+from etcd_server.transport.grpc import Transport
+from etcd_server.transport.port import CLIENT, PEER
 from tests.servers import free_ports
 
 LIMIT_S = 60.0

@@ -13,8 +13,9 @@ import hpack
 import pytest
 
 from etcd_server.transport import _wire
-from etcd_server.transport.grpc import CLIENT, Transport
+from etcd_server.transport.grpc import Transport
 from etcd_server.transport.guard import LINES_PER_MINUTE
+from etcd_server.transport.port import CLIENT
 from tests.integration.wire_support import (
     CHAT,
     ECHO,

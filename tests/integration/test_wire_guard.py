@@ -13,7 +13,8 @@ import requests
 
 from etcd_server.services.member.engine import SERVED
 from etcd_server.services.turn.events import Effects
-from etcd_server.transport.grpc import CLIENT, Transport
+from etcd_server.transport.grpc import Transport
+from etcd_server.transport.port import CLIENT
 
 RANGE = "/etcdserverpb.KV/Range"
 LIMIT_S = 60.0

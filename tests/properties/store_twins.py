@@ -113,7 +113,7 @@ class Twins(RuleBasedStateMachine):
     def read(self, request: rpc_pb2.RangeRequest) -> None:
         self.looking_back(request)
         self.both(
-            lambda: rpc_pb2.RangeResponse.FromString(self.lab.machine.range(request)),
+            lambda: rpc_pb2.RangeResponse.FromString(self.lab.machine.reader.range(request)),
             lambda: self.model.range(request),
         )
 

@@ -87,7 +87,7 @@ class Transactions(Twins):
         )
 
         def real() -> rpc_pb2.TxnResponse:
-            response = rpc_pb2.TxnResponse.FromString(self.lab.machine.read_txn(request))
+            response = rpc_pb2.TxnResponse.FromString(self.lab.machine.reader.read_txn(request))
             response.header.revision = self.lab.machine.revision
             return response
 

@@ -35,7 +35,7 @@ class Scene(NamedTuple):
 
     def leaders(self) -> list[Host]:
         """The hosts whose member considers itself the leader."""
-        return [host for host in self.hosts if host.process and host.process.engine.core.is_leader]
+        return [host for host in self.hosts if host.process and host.process.engine.state.is_leader]
 
     def some_host(self) -> Host | None:
         up = self.up()

@@ -46,7 +46,7 @@ from etcd_server.storage.errors import SyncFailed
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import last_of, pack
 from etcd_server.storage.snapshots.install import Installation, Plan
-from etcd_server.storage.tables.facts import FactTables
+from etcd_server.storage.tables.small import SmallTables
 
 Plant = Callable[[], Any]
 
@@ -124,13 +124,13 @@ def snapshot_without_a_plan() -> Iterator[None]:
 
 @contextmanager
 def revision_from_surviving_rows() -> Iterator[None]:
-    original = FactTables.meta
+    original = SmallTables.meta
 
-    def meta(facts: FactTables) -> Any:
+    def meta(facts: SmallTables) -> Any:
         latest = facts._execute("SELECT max(revision) FROM current").get or pack(1)
         return replace(original(facts), revision=latest >> 24)
 
-    with patch.object(FactTables, "meta", meta):
+    with patch.object(SmallTables, "meta", meta):
         yield
 
 
@@ -256,11 +256,11 @@ def old_leader_revokes() -> Iterator[None]:
     original = Lease.tick
 
     def tick(lease: Lease) -> None:
-        core = lease._core
-        was, core.is_leader = core.is_leader, True
+        state = lease._state
+        was, state.is_leader = state.is_leader, True
         with patch.object(MemberState, "propose_as_leader", partialmethod(MemberState.propose, caller=SELF)):
             original(lease)
-        core.is_leader = was
+        state.is_leader = was
 
     with patch.object(Lessor, "demote", lambda lessor: None), patch.object(Lease, "tick", tick):
         yield
@@ -269,7 +269,7 @@ def old_leader_revokes() -> Iterator[None]:
 @contextmanager
 def keepalive_from_memory() -> Iterator[None]:
     def renew(lease: Lease, lease_id: int) -> bytes:
-        lease._lessor.renew(lease_id, 5, lease._core.turn.now)
+        lease._lessor.renew(lease_id, 5, lease._state.turn.now)
         return b"\x10" + varint(lease_id & 0xFFFF_FFFF_FFFF_FFFF) + b"\x18" + varint(5)
 
     with patch.object(Lease, "_renew", renew):
@@ -424,7 +424,7 @@ def v2_watches_skip_a_snapshot() -> Iterator[None]:
     original = V2Keys._follow
 
     def follow(keys: V2Keys, events: Any) -> None:
-        keys._seen_index = max(keys._seen_index, keys._core.machine.v2.index - len(events))
+        keys._seen_index = max(keys._seen_index, keys._state.machine.v2.index - len(events))
         original(keys, events)
 
     with patch.object(V2Keys, "_follow", follow):
@@ -445,8 +445,8 @@ def v2_swap_ignores_the_index() -> Iterator[None]:
 @contextmanager
 def canary() -> Iterator[None]:
     def answer_range(kv: KV, call_id: int, request: Any) -> None:
-        core = kv._core
-        core.turn.effects.answers.append((call_id, core.header(core.machine.revision)))
+        state = kv._state
+        state.turn.effects.answers.append((call_id, state.header(state.machine.revision)))
 
     with patch.object(KV, "_answer_range", answer_range):
         yield

@@ -21,8 +21,9 @@ from google.protobuf.message import Message as Request
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine import reading
-from etcd_server.machine.apply import LONGEST_READS, Machine
+from etcd_server.machine.apply import Machine
 from etcd_server.machine.mvcc import Outcome
+from etcd_server.machine.reader import LONGEST_READS, Reader
 from etcd_server.machine.reading import LongRead
 from etcd_server.raft.log import LogStorage
 from etcd_server.raft.messages import Entry, EntryKind, HardState, Message, Ready, Snapshot
@@ -104,6 +105,13 @@ class ObservedNode(Node):
         self.invariants.read_asked(self.host, context)
 
 
+class ImpatientReader(Reader):
+    """Treats every range as a long read."""
+
+    def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:
+        super().limit_reads(inf if most == inf else 0, beside_others=beside_others)
+
+
 class ObservedMachine(Machine):
     """The real machine; each outcome is compared with those of other members and of earlier incarnations."""
 
@@ -111,6 +119,9 @@ class ObservedMachine(Machine):
         self.host = host
         self.invariants = invariants
         super().__init__(database)
+        if host.world.plan.seed % 8 == 6:
+            self.reader = ImpatientReader(self.is_committed)
+            self.reader.use(self._store, self.v2)
 
     def apply(
         self, index: int, term: int, commands: Sequence[command_pb2.Command], time_s: int = 0
@@ -126,11 +137,6 @@ class ObservedMachine(Machine):
         if outcome is not None:
             self.invariants.applied(self.host, index, [outcome], self.revision)
         return outcome
-
-    def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:
-        """In one run of eight, treat every range as a long read."""
-        reads_beside = self.host.world.plan.seed % 8 == 6
-        super().limit_reads(0 if reads_beside and most != inf else most, beside_others=beside_others)
 
 
 class Process:

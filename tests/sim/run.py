@@ -82,10 +82,10 @@ class Simulation:
         world, plan = self.world, self.plan
         world.trace("world", "everything heals")
         draw = world.source("healing")
-        core = list(self.hosts)
+        state = list(self.hosts)
         # If the membership changes, the next change may need any of the members.
         if not plan.membership_interval_s and draw.random() < 0.4:
-            core = sorted(
+            state = sorted(
                 draw.sample(self.hosts, draw.randint(majority(len(self.hosts)), len(self.hosts))),
                 key=lambda host: host.member_id,
             )
@@ -94,7 +94,7 @@ class Simulation:
             free_disk(host)
             host.disk.sync_fails_at = None
             host.slow_until_s = 0.0
-            if host not in core:
+            if host not in state:
                 host.kill(1e9)
                 host.has_power = False
                 self.hosts.remove(host)
@@ -118,7 +118,7 @@ class Simulation:
             if host.process is None:
                 raise Violation("liveness", f"{host.name} has ended, though nothing is wrong")
             engine = host.process.engine
-            if len(engine.core.proposals) or engine.reads._requested or engine.reads._confirmed:
+            if len(engine.state.proposals) or engine.reads._requested or engine.reads._confirmed:
                 raise Violation("bounds", f"{host.name} still has pending requests")
 
     def _wait(self, what: str, limit_s: float, holds: Callable[[], bool]) -> None:
@@ -140,7 +140,7 @@ class Simulation:
                 self.cluster.add_host(member.ID).start()
 
     def _have_leader(self) -> bool:
-        leaders = {host.process.engine.core.leader_id if host.process else 0 for host in self.hosts}
+        leaders = {host.process.engine.state.leader_id if host.process else 0 for host in self.hosts}
         return len(leaders) == 1 and 0 not in leaders
 
     def _is_quiet(self) -> bool:
@@ -149,7 +149,7 @@ class Simulation:
             process = host.process
             if process is None or process.machine.applied_index != len(ledger):
                 return False
-            if process.engine.core.is_leader and process.log.last_index() != len(ledger):
+            if process.engine.state.is_leader and process.log.last_index() != len(ledger):
                 return False
             machine = process.machine
             if any(member.ID not in self.cluster.all_hosts for member in machine.members.all()):
@@ -157,7 +157,7 @@ class Simulation:
             if machine.compaction_pending or machine.leases.all() or machine.v2.next_expiry_ns:
                 return False
             engine = process.engine
-            if len(engine.core.proposals) or engine.reads._requested or engine.reads._confirmed:
+            if len(engine.state.proposals) or engine.reads._requested or engine.reads._confirmed:
                 return False
             hub = process.engine.hub
             if hub._groups.lagging or any(stream.paused for stream in hub._streams.values()):
@@ -174,7 +174,7 @@ class Simulation:
                 parts.append(
                     f"{host.name} {status.role.value} term {status.term} leader {status.leader_id} "
                     f"last {status.last_index} commit {status.commit_index} applied {status.applied_index} "
-                    f"waiting {len(engine.core.proposals)}+{len(engine.reads._requested)}"
+                    f"waiting {len(engine.state.proposals)}+{len(engine.reads._requested)}"
                 )
         clients = "quiet" if self.clients.are_quiet else "waiting"
         return f"{'; '.join(parts)}; ledger {len(self.invariants.ledger)}, clients {clients}"

@@ -91,8 +91,8 @@ class V2Ledger:
         everything = V2Request(recursive=True)
         for host in hosts:
             assert host.process is not None
-            host.process.machine.limit_reads(inf)
-            index, fields = host.process.machine.read_v2(everything)
+            host.process.machine.reader.limit_reads(inf)
+            index, fields = host.process.machine.reader.read_v2(everything)
             if index != self.model.index:
                 raise Violation("v2 state", f"{host.name} is at {index}, the log at {self.model.index}")
             self._check_read(everything, index, V2Response.FromString(fields))

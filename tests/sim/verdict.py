@@ -226,8 +226,8 @@ def _rows(host: Host, table: str) -> list[Any]:
 def _check_against_model(host: Host, model: Model) -> None:
     assert host.process is not None
     machine = host.process.machine
-    machine.limit_reads(inf)
-    body = machine.range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
+    machine.reader.limit_reads(inf)
+    body = machine.reader.range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
     found = list(rpc_pb2.RangeResponse.FromString(body).kvs)
     if found != matching(model.now, b"\0", b"\0") or machine.revision != model.revision:
         raise Violation(

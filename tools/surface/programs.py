@@ -179,7 +179,7 @@ def _routes(checkout: Path) -> Iterator[str]:
 
 
 def _metrics() -> Iterator[str]:
-    fields = find("etcd_server.transport.metrics.pages:FIELDS")
+    fields = find("etcd_server.transport.metrics.exposition:FIELDS")
     kinds = [kind for *_, kind in fields] if fields else find("etcd_server.transport.metrics:KINDS").values()
     for kind in kinds:
         yield f"metric {kind.name} {kind.type}"

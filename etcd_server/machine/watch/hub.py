@@ -135,7 +135,7 @@ class WatchHub:
             for watcher in stream.watchers.values():
                 self._groups.end(watcher)
             # Break the reference cycle between stream and watchers: the garbage collector runs rarely
-            # (`runtime.loop.tune_interpreter`).
+            # (`runtime.interpreter.tune_interpreter`).
             stream.watchers.clear()
             stream.progress_watchers.clear()
 

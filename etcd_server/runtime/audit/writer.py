@@ -17,7 +17,7 @@ from typing import Protocol
 
 from etcd_server.runtime.audit.records import Record, line
 from etcd_server.runtime.reports import Post, start_thread
-from etcd_server.transport.metrics.tables import AuditMetrics
+from etcd_server.transport.metrics.tables.storage import AuditMetrics
 
 MAX_WAITING = 50_000
 JOURNAL = "journal"

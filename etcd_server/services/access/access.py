@@ -56,16 +56,16 @@ class Access:
 
     def __init__(
         self,
-        core: MemberState,
+        state: MemberState,
         reads: Reads,
         signed_tokens: SignedTokens | None,
         handle: Callable[[str, list[Call]], None],
     ) -> None:
-        self._core = core
+        self._state = state
         self._reads = reads
         self._handle = handle
         self.signed_tokens = signed_tokens
-        self.tokens = SimpleTokens(core.settings.auth_token_ttl_s + FRESH_S)
+        self.tokens = SimpleTokens(state.settings.auth_token_ttl_s + FRESH_S)
         self._identified: dict[int, Identified] = {}
         """By the id of the caller."""
         self._identified_stamp = -1
@@ -74,7 +74,7 @@ class Access:
         """By id: reads that are not answered yet."""
         self._doubtful: dict[int, CallGroup] = {}
         """By id: reads that arrived before the latest change of users and roles and are not answered yet."""
-        self._settled_stamp = core.machine.auth.stamp
+        self._settled_stamp = state.machine.auth.stamp
 
     # --- authentication -----------------------------------------------------------------------------------
 
@@ -93,7 +93,7 @@ class Access:
 
     def _known_callers(self) -> dict[int, Identified]:
         """The cache. It is emptied after every change of users and roles, and once in FRESH_S."""
-        stamp, now = self._core.machine.auth.stamp, self._core.turn.now
+        stamp, now = self._state.machine.auth.stamp, self._state.turn.now
         if (
             stamp != self._identified_stamp
             or now >= self._fresh_until_s
@@ -105,7 +105,7 @@ class Access:
         return self._identified
 
     def _identify(self, caller: Caller) -> Identified:
-        auth = self._core.machine.auth
+        auth = self._state.machine.auth
         known = self._authenticate(caller)
         if known is None:
             raise errors.UserNameEmpty
@@ -123,27 +123,27 @@ class Access:
     def _authenticate(self, caller: Caller) -> Known | None:
         """The user of a caller and the revision at which it was authenticated; None if the caller has neither
         token nor certificate. Raises InvalidAuthToken."""
-        core = self._core
+        state = self._state
         if caller.kind in (CallerKind.MEMBER, CallerKind.BASIC):
             return (caller.user, caller.auth_revision) if caller.user else None
         if caller.token:
             token = caller.token.removeprefix(BEARER)
             if self.signed_tokens is None:
-                known = self.tokens.find(token, core.turn.now)
+                known = self.tokens.find(token, state.turn.now)
             else:
-                known = self.signed_tokens.find(token, int(core.turn.unix_time_s))
+                known = self.signed_tokens.find(token, int(state.turn.unix_time_s))
             if known is None:
                 raise errors.InvalidAuthToken
             return known
-        if caller.kind is CallerKind.CLIENT and core.settings.client_cert_auth and caller.certificate_name:
-            return caller.certificate_name, core.machine.auth.revision
+        if caller.kind is CallerKind.CLIENT and state.settings.client_cert_auth and caller.certificate_name:
+            return caller.certificate_name, state.machine.auth.revision
         return None
 
     def user_of(self, caller: Caller) -> str:
         """The name of a caller's user; "" if authentication is disabled or the caller is not known."""
         if caller.kind is CallerKind.V2:
             return caller.user
-        if not self._core.machine.auth.enabled:
+        if not self._state.machine.auth.enabled:
             return ""
         try:
             return self.identify(caller).user.name
@@ -186,7 +186,7 @@ class Access:
             raise (errors.PermissionDenied if requirement.is_of_keys else errors.UserNotFound) from None
         if found.user.is_outdated and requirement.is_of_keys:
             raise errors.AuthRevisionOld
-        requirement.check(found.user, request, self._core.machine)
+        requirement.check(found.user, request, self._state.machine)
         return found.copy
 
     def refusal(self, path: str, call: Call) -> errors.EtcdError | None:
@@ -200,7 +200,7 @@ class Access:
     def admit(self, path: str, calls: Sequence[Call]) -> list[Call]:
         """Check calls of the method `path`. Returns the permitted ones, with their users, and refuses the
         others."""
-        machine, requirement = self._core.machine, REQUIREMENTS[path]
+        machine, requirement = self._state.machine, REQUIREMENTS[path]
         check = requirement.check
         known = {} if check is None else self._known_callers()
         admitted = []
@@ -232,11 +232,11 @@ class Access:
     def _check_again(self, call_id: int, refused: tuple[str, Call]) -> None:
         """Repeat the check, now that all that was committed at the call's arrival is applied."""
         path, call = refused
-        error = self.refusal(path, call) if self._core.machine.auth.enabled else None
+        error = self.refusal(path, call) if self._state.machine.auth.enabled else None
         if error is not None:
             self._answer(path, call, error)
         else:
-            self._core.turn.effects.more_work = True
+            self._state.turn.effects.more_work = True
             self._handle(path, [call])
 
     def _answer(self, path: str, call: Call, error: errors.EtcdError) -> None:
@@ -244,19 +244,19 @@ class Access:
         in etcd."""
         requirement = REQUIREMENTS[path]
         if requirement.validate is not None:
-            is_large = call[1].ByteSize() > self._core.settings.max_request_bytes
+            is_large = call[1].ByteSize() > self._state.settings.max_request_bytes
             if is_large and not requirement.reads_of([call]):
                 error = errors.RequestTooLarge()
             try:
                 requirement.validate(call[1])
             except errors.EtcdError as fault:
                 error = fault
-        self._core.answer(call[0], error)
+        self._state.answer(call[0], error)
 
     def may_read(self, caller: Caller, span: Interval) -> errors.EtcdError | None:
         """The error if a caller returned by `check` has lost the permission to read these keys, or None. Its
         token may have become invalid: by time, by a new password, or because authentication was disabled."""
-        auth = self._core.machine.auth
+        auth = self._state.machine.auth
         if not auth.enabled:
             return None
         try:
@@ -270,7 +270,7 @@ class Access:
     def after_change(self, caller: Caller) -> Caller:
         """The caller of a stream after a change of users and roles. It gets its user when authentication is
         enabled. It loses a user that was deleted, so that it cannot become a later one of that name."""
-        auth = self._core.machine.auth
+        auth = self._state.machine.auth
         if caller.user:
             return replace(caller, user="") if auth.permissions(caller.user) is None else caller
         try:
@@ -282,7 +282,7 @@ class Access:
 
     def recheck_reads(self, answers: list[Answer]) -> None:
         """At the end of a turn: replace the answers to reads that are no longer permitted."""
-        stamp = self._core.machine.auth.stamp
+        stamp = self._state.machine.auth.stamp
         if stamp != self._settled_stamp:
             self._settled_stamp = stamp
             self._doubtful.update(self._reading)

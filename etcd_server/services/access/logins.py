@@ -56,8 +56,8 @@ class _Queue:
 class Logins:
     """The passwords that are being hashed or checked."""
 
-    def __init__(self, core: MemberState) -> None:
-        self._core = core
+    def __init__(self, state: MemberState) -> None:
+        self._state = state
         self._failures = FailedLogins()
         self._next_work = 0
         self._working: dict[int, Callable[[PasswordResult], None]] = {}
@@ -92,12 +92,12 @@ class Logins:
 
         account: for which failures are counted. password_hash: empty if there is no such user.
         """
-        core, address = self._core, caller.remote.rpartition(":")[0]
-        password_hash = password_hash or unknown_user_hash(core.settings.bcrypt_cost)
+        state, address = self._state, caller.remote.rpartition(":")[0]
+        password_hash = password_hash or unknown_user_hash(state.settings.bcrypt_cost)
         attempt = attempt_of(account, address, password, password_hash)
         queue = self._queues.get(address) or _Queue()
-        if queue.size_bytes >= MOST_WAITING_BYTES or self._failures.is_refused(attempt, core.turn.now):
-            core.answer(call_id, errors.TooManyRequests())
+        if queue.size_bytes >= MOST_WAITING_BYTES or self._failures.is_refused(attempt, state.turn.now):
+            state.answer(call_id, errors.TooManyRequests())
             return
         if self._failures.is_repeated(attempt):
             self._fail(call_id)
@@ -118,10 +118,10 @@ class Logins:
         queue = self._queues[address]
         while queue.waiting and len(queue.running) < MOST_CHECKS:
             check = queue.waiting.pop(next(iter(queue.waiting)))
-            if self._failures.is_refused(check.attempt, self._core.turn.now):
+            if self._failures.is_refused(check.attempt, self._state.turn.now):
                 for call_id in list(check.calls):
                     self._leave(call_id)
-                    self._core.answer(call_id, errors.TooManyRequests())
+                    self._state.answer(call_id, errors.TooManyRequests())
             else:
                 queue.running[check.attempt] = check
                 self._work(check.password, check.password_hash, partial(self._checked, check))
@@ -132,7 +132,7 @@ class Logins:
         if result is True:
             self._failures.succeeded(check.attempt)
         else:
-            self._failures.failed(check.attempt, self._core.turn.now)
+            self._failures.failed(check.attempt, self._state.turn.now)
         for call_id, then in list(check.calls.items()):
             self._leave(call_id)
             if result is True:
@@ -144,7 +144,7 @@ class Logins:
 
     def _fail(self, call_id: int) -> None:
         self.failed_total += 1
-        self._core.answer(call_id, errors.AuthenticationFailed())
+        self._state.answer(call_id, errors.AuthenticationFailed())
 
     def _leave(self, call_id: int) -> None:
         """A call waits no longer. A check that has not begun is dropped with its last call."""
@@ -164,8 +164,8 @@ class Logins:
     def _work(self, password: bytes, password_hash: str, then: Callable[[PasswordResult], None]) -> None:
         self._next_work += 1
         self._working[self._next_work] = then
-        work = PasswordWork(self._next_work, password, password_hash, self._core.settings.bcrypt_cost)
-        self._core.turn.effects.passwords += (work,)
+        work = PasswordWork(self._next_work, password, password_hash, self._state.settings.bcrypt_cost)
+        self._state.turn.effects.passwords += (work,)
 
     def take_results(self, results: Sequence[tuple[int, PasswordResult]]) -> None:
         """Handle the results of `Effects.passwords`."""
@@ -177,6 +177,6 @@ class Logins:
     def stop(self) -> None:
         """Answer the calls that wait with Stopped."""
         for call_id in (*sorted(self._hashing), *self._check_of):
-            self._core.answer(call_id, errors.Stopped())
+            self._state.answer(call_id, errors.Stopped())
         for each in (self._working, self._hashing, self._queues, self._check_of):
             each.clear()

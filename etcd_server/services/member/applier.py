@@ -43,9 +43,9 @@ class Applier:
     """Applies committed entries for one member."""
 
     def __init__(
-        self, core: MemberState, node: Node, log_storage: LogStorage, services: Sequence[Service]
+        self, state: MemberState, node: Node, log_storage: LogStorage, services: Sequence[Service]
     ) -> None:
-        self._core = core
+        self._state = state
         self._node = node
         self._log_storage = log_storage
         self._applied = overriding(services, "applied")
@@ -63,7 +63,7 @@ class Applier:
             is_refused = outcomes and isinstance(outcomes[0], errors.EtcdError)
             kind = ChangeKind.NOTHING if is_refused else RAFT_CHANGES[content.kind]
             self._node.apply_conf_change(ConfChange(kind, content.member.ID))
-            self._core.members_changed()
+            self._state.members_changed()
             self._answer(content.proposal_id, outcomes)
         elif content is not None:
             self._answer(content.proposal_id, outcomes)
@@ -74,14 +74,14 @@ class Applier:
 
     def _content(self, entry: Entry) -> Content:
         if entry.kind == EntryKind.NORMAL:
-            return self._core.entries.take(entry.data)
+            return self._state.entries.take(entry.data)
         if entry.kind == EntryKind.CONF_CHANGE:
             return command_pb2.ConfChange.FromString(entry.data)
         return None
 
     def _change_state(self, entry: Entry, content: Content) -> Sequence[Outcome]:
         """The outcome of each command; empty if the entry was applied before."""
-        machine = self._core.machine
+        machine = self._state.machine
         if isinstance(content, command_pb2.ConfChange):
             outcome = machine.apply_conf_change(entry.index, entry.term, content)
             return () if outcome is None else (outcome,)
@@ -90,14 +90,14 @@ class Applier:
         return machine.apply(entry.index, entry.term, content.commands, content.time)
 
     def _answer(self, proposal_id: int, outcomes: Sequence[Outcome]) -> None:
-        core = self._core
-        header, answers = core.header, core.turn.effects.answers
-        for waiter, outcome in zip(core.proposals.pop(proposal_id), outcomes, strict=False):
+        state = self._state
+        header, answers = state.header, state.turn.effects.answers
+        for waiter, outcome in zip(state.proposals.pop(proposal_id), outcomes, strict=False):
             # The common case, a successful call, does not use `core.answer`: each put passes here.
             if type(waiter) is int and type(outcome) is tuple:
                 answers.append((waiter, header(outcome[0]) + outcome[1]))
             else:
-                core.answer(waiter, outcome)
+                state.answer(waiter, outcome)
 
     def replay(self, up_to_index: int) -> None:
         """Apply the entries after the last commit again, from the log, up to this index.
@@ -105,8 +105,8 @@ class Applier:
         Does not commit, because the disk is full, and sends no responses. A second failure is not caught: it
         ends the process, and the next start replays the log.
         """
-        self._core.state_full = True
-        machine = self._core.machine
+        self._state.state_full = True
+        machine = self._state.machine
         while machine.applied_index < up_to_index:
             for entry in self._log_storage.entries(machine.applied_index + 1, up_to_index + 1, REPLAY_BYTES):
                 self._change_state(entry, self._content(entry))
@@ -119,12 +119,12 @@ class Applier:
 
         Returns False if the disk has no space for it; the caller must try again later.
         """
-        machine = self._core.machine
+        machine = self._state.machine
         applied_index = machine.applied_index
         try:
             machine.commit()
         except StateRolledBack:
             self.replay(applied_index)
             return False
-        self._core.state_full = False
+        self._state.state_full = False
         return True

@@ -88,21 +88,21 @@ class Corruption(Service):
 
     def leadership_changed(self) -> None:
         self._end()
-        now, settings = self._core.turn.now, self._core.settings
+        now, settings = self._state.turn.now, self._state.settings
         self._current_s = now + settings.corrupt_check_interval_s
         self._compacted_s = now + settings.compact_hash_check_interval_s
 
     def tick(self) -> None:
-        core = self._core
-        if not core.is_leader:
+        state = self._state
+        if not state.is_leader:
             return
-        self._check = self._check or self._due(core.turn.now)
+        self._check = self._check or self._due(state.turn.now)
         if self._check is not None:
             self._continue(self._check)
 
     def _due(self, now: float) -> Check | None:
         """The check that is due."""
-        settings, machine = self._core.settings, self._core.machine
+        settings, machine = self._state.settings, self._state.machine
         if settings.corrupt_check_interval_s and now >= self._current_s:
             self._current_s = now + settings.corrupt_check_interval_s
             return Check(machine.revision, False, now)
@@ -114,8 +114,8 @@ class Corruption(Service):
 
     def _continue(self, check: Check) -> None:
         """Ask the members whose hash is missing or cannot be compared yet; decide when there is none."""
-        core, now = self._core, self._core.turn.now
-        members = [member.ID for member in core.machine.members.all()]
+        state, now = self._state, self._state.turn.now
+        members = [member.ID for member in state.machine.members.all()]
         values = comparable(check.hashes)
         missing = [number for number in members if number not in values and self._can_answer(number)]
         if check.is_over or not missing or now - check.begun_s >= LONGEST_CHECK_S:
@@ -132,8 +132,8 @@ class Corruption(Service):
                 self._forwarding.ask(member, HASH_KV, request, partial(self._take, check, member))
 
     def _can_answer(self, member: int) -> bool:
-        release = self._core.gate.release_of(member)
-        return self._core.peers.is_connected(member) and (release is None or release.level > FIRST_LEVEL)
+        release = self._state.gate.release_of(member)
+        return self._state.peers.is_connected(member) and (release is None or release.level > FIRST_LEVEL)
 
     def _take(self, check: Check, member: int, answer: Message | EtcdError) -> None:
         if isinstance(answer, rpc_pb2.HashKVResponse):
@@ -149,10 +149,10 @@ class Corruption(Service):
         self._forwarding.forget_asked()
 
     def _raise(self, members: list[int]) -> None:
-        known = {alarm.memberID for alarm in self._core.machine.alarms.all(rpc_pb2.CORRUPT)}
+        known = {alarm.memberID for alarm in self._state.machine.alarms.all(rpc_pb2.CORRUPT)}
         for member in members:
             if member not in known:
                 alarm = rpc_pb2.AlarmRequest(
                     action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member, alarm=rpc_pb2.CORRUPT
                 )
-                self._core.propose_as_leader(ALARM, alarm, None)
+                self._state.propose_as_leader(ALARM, alarm, None)

@@ -12,7 +12,7 @@ A turn has five steps:
 3. The services check the requests. The changes become one entry, which is proposed.
 4. Raft's messages and new entries become effects. Committed entries are applied and answered (`applier.py`),
    and reads whose index has been applied are answered. A follower may apply later (`apply_delay.py`).
-5. Background work does a bounded step (`upkeep.py`), and streams send their messages.
+5. Background work does a bounded step (`background.py`), and streams send their messages.
 
 The engine names no RPC: it loops over SERVICES, each of which has a table of its RPCs
 (`services/service.py`).
@@ -42,6 +42,7 @@ from etcd_server.services.access.logins import Logins
 from etcd_server.services.access.tokens import SignedTokens
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.apply_delay import ApplyDelay
+from etcd_server.services.member.background import BackgroundWork
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.probes import Probes
@@ -49,7 +50,6 @@ from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
 from etcd_server.services.member.snapshots import Snapshots
 from etcd_server.services.member.streams import Streams
-from etcd_server.services.member.upkeep import Upkeep
 from etcd_server.services.rpc.auth import Auth
 from etcd_server.services.rpc.backups import Backups
 from etcd_server.services.rpc.cluster import Cluster
@@ -153,20 +153,20 @@ class Engine:
         self.machine = machine
         self.counters = Counters()
         proposals = Proposals(first_id, settings.request_timeout_s)
-        self.core = MemberState(settings, machine, proposals, guard or NoGuard())
+        self.state = MemberState(settings, machine, proposals, guard or NoGuard())
         self.reads = Reads(node, first_id, settings.request_timeout_s)
-        self.forwarding = Forwarding(self.core, first_id)
+        self.forwarding = Forwarding(self.state, first_id)
         self.hub = WatchHub(
             machine,
-            self.core.header,
+            self.state.header,
             max_request_bytes=settings.max_request_bytes,
             progress_interval_s=settings.progress_notify_interval_s,
         )
-        self.access = Access(self.core, self.reads, signed_tokens, self._handle_calls)
-        self.logins = Logins(self.core)
-        self.coroutines = Coroutines(self.core)
+        self.access = Access(self.state, self.reads, signed_tokens, self._handle_calls)
+        self.logins = Logins(self.state)
+        self.coroutines = Coroutines(self.state)
         parts = Parts(
-            self.core,
+            self.state,
             self.reads,
             self.forwarding,
             node,
@@ -192,25 +192,25 @@ class Engine:
         self.kv, self.lease, self.cluster = self._service(KV), self._service(Lease), self._service(Cluster)
         self.backups, self.v2_keys = self._service(Backups), self._service(V2Keys)
         self._was_auth_enabled = machine.auth.enabled
-        self.applier = Applier(self.core, node, log_storage, self.services)
-        node.check_data_with(self.core.entries.find_fault)
+        self.applier = Applier(self.state, node, log_storage, self.services)
+        node.check_data_with(self.state.entries.find_fault)
         self._is_stopped = False
-        self._streams = Streams(self.core, self.services, self.access, self.reads)
+        self._streams = Streams(self.state, self.services, self.access, self.reads)
         self.coroutines.handle = self._handle_calls
         self.coroutines.take_events = self._streams.take
         self.coroutines.close_stream = self._streams.close
-        self._leader_duties = LeaderDuties(self.core)
-        self._publication = Publication(self.core)
-        self.root_password = RootPassword(self.core)
+        self._leader_duties = LeaderDuties(self.state)
+        self._publication = Publication(self.state)
+        self.root_password = RootPassword(self.state)
         self._seen_term = machine.applied_term
         self._initial_ticks = settings.initial_ticks
         self._started_s = inf
-        self.snapshots = Snapshots(self.core, node, self.applier, self.hub)
-        self._upkeep = Upkeep(self.core, self.applier, self.hub, self.kv, self.snapshots)
+        self.snapshots = Snapshots(self.state, node, self.applier, self.hub)
+        self._background = BackgroundWork(self.state, self.applier, self.hub, self.kv, self.snapshots)
         self._owes_commit_since_s: float | None = None
         self._serve_spares_s = -inf
         self._delay = ApplyDelay()
-        self.core.members_changed()
+        self.state.members_changed()
 
     def _service(self, kind: type[S]) -> S:
         """The member's instance of one class of SERVICES."""
@@ -219,38 +219,38 @@ class Engine:
     @property
     def is_ready(self) -> bool:
         """Whether the member can serve: it knows a leader, and its own name and client URLs are applied."""
-        return self._publication.is_published and self.core.leader_id != 0
+        return self._publication.is_published and self.state.leader_id != 0
 
     @property
     def is_busy(self) -> bool:
         """Whether calls can be answered soon, or entries are still to be applied."""
-        core = self.core
-        is_waiting = bool(len(core.proposals) or core.reading or self.coroutines.is_busy)
+        state = self.state
+        is_waiting = bool(len(state.proposals) or state.reading or self.coroutines.is_busy)
         is_waiting |= self._delay.until_s < inf
-        return is_waiting or (core.leader_id != 0 and (self.reads.is_waiting or self.forwarding.is_waiting))
+        return is_waiting or (state.leader_id != 0 and (self.reads.is_waiting or self.forwarding.is_waiting))
 
     # --- a turn -------------------------------------------------------------------------------------------
 
     def handle(self, batch: Batch, now: float) -> Effects:
         """Handle one batch and return its effects. `now`: seconds of a monotonic clock."""
-        core = self.core
+        state = self.state
         effects = Effects()
-        core.turn = Turn(now, batch.unix_time_s or core.turn.unix_time_s, effects)
+        state.turn = Turn(now, batch.unix_time_s or state.turn.unix_time_s, effects)
         if batch.disk_full is not None:
-            core.disk_full = batch.disk_full
+            state.disk_full = batch.disk_full
         if batch.log_full is not None:
-            core.log_full = batch.log_full
+            state.log_full = batch.log_full
         if batch.restored:
             self.snapshots.restored()
-            self._upkeep.restored()
-        self.machine.limit_reads(beside_others=bool(core.reading))
+            self._background.restored()
+        self.machine.reader.limit_reads(beside_others=bool(state.reading))
         if batch.long_reads:
             self.kv.answer_long_reads(batch.long_reads)
         if batch.passwords:
             self.logins.take_results(batch.passwords)
         if batch.backup_parts:
             self.backups.take(batch.backup_parts)
-        if not core.is_leader and self._delay.allows(batch, now) and self._only_follows:
+        if not state.is_leader and self._delay.allows(batch, now) and self._only_follows:
             if self._replicate(batch):
                 return effects
         else:
@@ -264,17 +264,17 @@ class Engine:
         self._take_requests(batch)
         if not self.coroutines.is_idle:
             self.coroutines.send(batch.calls)
-        if core.alarm_waiters:
+        if state.alarm_waiters:
             self._publication.raise_alarm()
         self._propose()
         self._drain()
-        if not self._publication.is_published and core.leader_id:
+        if not self._publication.is_published and state.leader_id:
             self._propose_own_changes()
             if self._propose():
                 self._drain()
         if self.snapshots.is_offering:
             self.snapshots.refuse_unused()
-        self._upkeep.step(batch.durable_index)
+        self._background.step(batch.durable_index)
         self._finish_turn()
         return effects
 
@@ -286,10 +286,10 @@ class Engine:
     def _replicate(self, batch: Batch) -> bool:
         """The turn of a follower that only appends and confirms entries (`apply_delay.py`). Returns False if
         the turn needs the other steps, too, because the leader has changed."""
-        core = self.core
-        leader_id, term = core.leader_id, core.header.term
+        state = self.state
+        leader_id, term = state.leader_id, state.header.term
         self._step_raft(batch)
-        if (leader_id, term) != (core.leader_id, core.header.term):
+        if (leader_id, term) != (state.leader_id, state.header.term):
             self._delay.end()
             return False
         self._drain_writes()
@@ -297,7 +297,7 @@ class Engine:
 
     def _drain_writes(self) -> None:
         """Process a follower's Ready without its committed entries."""
-        effects, now = self.core.turn.effects, self.core.turn.now
+        effects, now = self.state.turn.effects, self.state.turn.now
         ready = self.node.ready(apply=False)
         if ready is not None:
             if ready.must_persist:
@@ -311,20 +311,20 @@ class Engine:
         As `handle` with this number alone, but without the steps that then have nothing to do, because a
         client that waits for each put has such a turn for each.
         """
-        core, node = self.core, self.node
+        state, node = self.state, self.node
         if self._delay.until_s < inf:
-            core.turn = Turn(now, core.turn.unix_time_s, Effects())
+            state.turn = Turn(now, state.turn.unix_time_s, Effects())
             node.advance(number)
             self._drain_writes()
-            return core.turn.effects
+            return state.turn.effects
         is_common = self._publication.is_published and self.coroutines.is_idle
         if not is_common or self.machine.auth.enabled or self.snapshots.is_offering:
             return self.handle(Batch(persisted=number), now)
         effects = Effects(more_work=former.more_work)
-        core.turn = Turn(now, core.turn.unix_time_s, effects)
-        self.machine.limit_reads(beside_others=bool(core.reading))
+        state.turn = Turn(now, state.turn.unix_time_s, effects)
+        self.machine.reader.limit_reads(beside_others=bool(state.reading))
         node.advance(number)
-        if node.leader_id != core.leader_id or node.term != core.header.term:
+        if node.leader_id != state.leader_id or node.term != state.header.term:
             self._update_leader()
             effects.more_work = True
         applied_total = self.applier.applied_total
@@ -333,7 +333,7 @@ class Engine:
             return effects  # Only raft had something to do, because the entries are not committed yet.
         effects.more_work |= self.machine.compaction_pending
         if effects.long_reads:
-            self._upkeep.step(0)
+            self._background.step(0)
         self._finish_turn()
         return effects
 
@@ -342,22 +342,22 @@ class Engine:
         for step in self._steps:
             step()
         if self.machine.auth.enabled:
-            self.access.recheck_reads(self.core.turn.effects.answers)
+            self.access.recheck_reads(self.state.turn.effects.answers)
         self.forwarding.collect()
         if not self.coroutines.is_idle:
-            self.coroutines.receive(self.core.turn.effects)
-        for stream_id, _ in self.core.turn.effects.ended:
+            self.coroutines.receive(self.state.turn.effects)
+        for stream_id, _ in self.state.turn.effects.ended:
             self._streams.close(stream_id)
 
     def _step_raft(self, batch: Batch) -> None:
         """Pass ticks, messages and persisted entries to raft, then update the leader."""
-        core, node, now = self.core, self.node, self.core.turn.now
+        state, node, now = self.state, self.node, self.state.turn.now
         for member_id, version in batch.versions:
-            core.peers.set_version(member_id, version)
+            state.peers.set_version(member_id, version)
         for member_id, release in batch.releases:
-            core.gate.learn(member_id, release)
+            state.gate.learn(member_id, release)
         for member_id, is_up in batch.connected:
-            core.peers.set_connected(member_id, is_up=is_up, now=now)
+            state.peers.set_connected(member_id, is_up=is_up, now=now)
             if not is_up:
                 node.report_unreachable(member_id)
         if batch.snapshots_sent:
@@ -376,60 +376,60 @@ class Engine:
                 try:
                     node.step(message)
                 except Implausible as error:
-                    core.turn.effects.protocol_violations += ((message, str(error)),)
+                    state.turn.effects.protocol_violations += ((message, str(error)),)
         if batch.persisted:
             node.advance(batch.persisted)
         if batch.snapshots_received or self.snapshots.is_offering:
             self.snapshots.receive(batch.snapshots_received)
-        if node.leader_id != core.leader_id or node.term != core.header.term:
+        if node.leader_id != state.leader_id or node.term != state.header.term:
             self._update_leader()
 
     def _shorten_first_election(self) -> None:
         """Once after the start, if other members are connected but no leader is known: advance raft's clock
         by most of the election time-out (etcd: server/etcdserver/server.go adjustTicks)."""
-        core = self.core
-        if core.leader_id or core.turn.now - self._started_s > SHORT_ELECTION_LIMIT_S:
+        state = self.state
+        if state.leader_id or state.turn.now - self._started_s > SHORT_ELECTION_LIMIT_S:
             self._initial_ticks = 0
             return
         own_id = self.settings.member_id
         others = [member.ID for member in self.machine.members.all() if own_id != member.ID]
-        present = sum(core.peers.is_connected(number) for number in others)
+        present = sum(state.peers.is_connected(number) for number in others)
         if present > 1 or 0 < present == len(others):
             ticks, self._initial_ticks = self._initial_ticks, 0
             for _ in range(ticks):
                 self.node.tick()
 
     def _update_leader(self) -> None:
-        core, leader_id, term = self.core, self.node.leader_id, self.node.term
-        led = core.is_leader and (leader_id != core.leader_id or term != core.header.term)
+        state, leader_id, term = self.state, self.node.leader_id, self.node.term
+        led = state.is_leader and (leader_id != state.leader_id or term != state.header.term)
         if led:
             self._set_leadership(is_leader=False)
             self._leader_duties.reset()
-        core.header.set_term(term)
+        state.header.set_term(term)
         if not leader_id:
-            core.leaderless_since_s = core.turn.now
-        elif leader_id != core.leader_id:
+            state.leaderless_since_s = state.turn.now
+        elif leader_id != state.leader_id:
             self.counters.leader_changes_total += 1
-            core.elected_s = core.turn.now
-            self.reads.repeat(core.turn.now, after_s=0.0)
-        core.leader_id = leader_id
+            state.elected_s = state.turn.now
+            self.reads.repeat(state.turn.now, after_s=0.0)
+        state.leader_id = leader_id
         self.forwarding.leader_changed()
-        core.proposals.retry()
+        state.proposals.retry()
         if leader_id == self.settings.member_id:
             self._set_leadership(is_leader=True)
 
     def _set_leadership(self, *, is_leader: bool) -> None:
-        self.core.is_leader = is_leader
+        self.state.is_leader = is_leader
         for service in self.services:
             service.leadership_changed()
 
     def _tick(self) -> None:
-        core, now = self.core, self.core.turn.now
-        core.quota_exceeded = 0 < self.settings.quota_bytes <= self.machine.database.charged_bytes
-        for begun_s, waiter in core.proposals.expired(now):
+        state, now = self.state, self.state.turn.now
+        state.quota_exceeded = 0 < self.settings.quota_bytes <= self.machine.database.charged_bytes
+        for begun_s, waiter in state.proposals.expired(now):
             self.counters.proposals_failed_total += 1
-            core.answer(waiter, core.timeout_error(begun_s))
-        core.proposals.retry()
+            state.answer(waiter, state.timeout_error(begun_s))
+        state.proposals.retry()
         self.reads.repeat(now)
         for _, call_id, _ in self.reads.expired(now):
             self.counters.reads_failed_total += 1
@@ -439,27 +439,27 @@ class Engine:
             service.tick()
         self.snapshots.tick()
         self._streams.tick()
-        if core.leader_id:
+        if state.leader_id:
             self._propose_own_changes()
 
     def _propose_own_changes(self) -> None:
         """Propose the member's name and URLs, a new password of root, and a leader's changes."""
-        if self.core.is_leader:
+        if self.state.is_leader:
             self._leader_duties.propose()
         self._publication.propose()
         self.root_password.propose()
 
     def _refuse(self, call_id: int, error: errors.EtcdError) -> None:
-        effects = self.core.turn.effects
+        effects = self.state.turn.effects
         if call_id in self._streams:
             effects.ended.append((call_id, error))
         else:
             effects.answers.append((call_id, error))
 
     def _take_requests(self, batch: Batch) -> None:
-        if self.core.is_learner:
+        if self.state.is_learner:
             self._refuse_at_learner(batch)
-        if not self.core.leader_id:
+        if not self.state.leader_id:
             self._refuse_calls(batch, errors.NoLeader(), lambda _, call: call[2].requires_leader)
         self.reads.calls = batch.calls
         for path, calls in batch.calls.items():
@@ -488,13 +488,13 @@ class Engine:
                 handler(coming)
                 return
             except Exception as error:
-                self.core.guard.caught(path, error)
+                self.state.guard.caught(path, error)
                 still_left = length_hint(coming)
                 if still_left == left:
                     failed, left = calls[-left:], 0
                 else:
                     failed, left = [calls[-still_left - 1]], still_left
-                self.core.turn.effects.answers += [(call[0], errors.Internal()) for call in failed]
+                self.state.turn.effects.answers += [(call[0], errors.Internal()) for call in failed]
 
     def _refuse_at_learner(self, batch: Batch) -> None:
         """Refuse the requests of clients that a learner does not serve (etcd: isRPCSupportedForLearner)."""
@@ -511,7 +511,7 @@ class Engine:
             if kind == STREAM_OPEN and not STREAM_HANDLERS[payload[0]].for_learners  # type: ignore[index]
         }
         if opened:
-            self.core.turn.effects.ended += [(stream_id, refusal) for stream_id in sorted(opened)]
+            self.state.turn.effects.ended += [(stream_id, refusal) for stream_id in sorted(opened)]
             batch.streams = [event for event in batch.streams if event[1] not in opened]
 
     def _refuse_calls(
@@ -519,7 +519,9 @@ class Engine:
     ) -> None:
         """Answer some calls of the batch with an error, and remove them from it."""
         for path, calls in batch.calls.items():
-            self.core.turn.effects.answers += [(call[0], refusal) for call in calls if is_refused(path, call)]
+            self.state.turn.effects.answers += [
+                (call[0], refusal) for call in calls if is_refused(path, call)
+            ]
             batch.calls[path] = [call for call in calls if not is_refused(path, call)]
 
     # --- raft ---------------------------------------------------------------------------------------------
@@ -528,12 +530,12 @@ class Engine:
         """Propose the turn's changes, request a read index, and forward calls. Returns whether raft has
         accepted anything."""
         self.forwarding.send()
-        proposals, now = self.core.proposals, self.core.turn.now
-        for waiter, error in proposals.seal(now, self.core.gate, self.core.turn.unix_time_s):
+        proposals, now = self.state.proposals, self.state.turn.now
+        for waiter, error in proposals.seal(now, self.state.gate, self.state.turn.unix_time_s):
             self._fail((waiter,), error)
         proposed = False
         while (sealed := proposals.next_sealed()) is not None:
-            if sealed.is_own and not self.core.is_leader:
+            if sealed.is_own and not self.state.is_leader:
                 self._fail(proposals.drop_next(), errors.NotLeader())
                 continue
             try:
@@ -552,12 +554,12 @@ class Engine:
     def _fail(self, waiters: Iterable[Waiter], error: errors.EtcdError) -> None:
         for waiter in waiters:
             self.counters.proposals_failed_total += 1
-            self.core.answer(waiter, error)
+            self.state.answer(waiter, error)
 
     def _drain(self) -> None:
         """Process all Readys of raft."""
         node, since_s = self.node, self._owes_commit_since_s
-        effects, now = self.core.turn.effects, self.core.turn.now
+        effects, now = self.state.turn.effects, self.state.turn.now
         tell_commit = since_s is not None and now - since_s >= COMMIT_DELAY_S
         serve_spares = now >= self._serve_spares_s
         if serve_spares and node.owes_entries:
@@ -590,7 +592,7 @@ class Engine:
         effects.acknowledgements_can_wait = bool(effects.answers) and not node.awaits_acknowledgements
         if self.machine.applied_term != self._seen_term:
             self._seen_term = self.machine.applied_term
-            self._fail(self.core.proposals.lost(self._seen_term), errors.LeaderChanged())
+            self._fail(self.state.proposals.lost(self._seen_term), errors.LeaderChanged())
         if self.machine.auth.enabled != self._was_auth_enabled:
             self._follow_auth()
         if self.reads.has_confirmed:
@@ -605,12 +607,12 @@ class Engine:
             return
         for call_id, error in self.reads.review(self.access.refusal):
             self._refuse(call_id, error)
-        for call_id in self.core.reading:
+        for call_id in self.state.reading:
             self._refuse(call_id, errors.UserNameEmpty())
-        self.core.reading.clear()
+        self.state.reading.clear()
 
     def _read_failed(self, call_id: int, error: Exception) -> None:
-        self.core.guard.caught("read", error)
+        self.state.guard.caught("read", error)
         self._refuse(call_id, errors.Internal())
 
     # --- stopping -----------------------------------------------------------------------------------------
@@ -618,9 +620,9 @@ class Engine:
     def transfer_leadership(self) -> bool:
         """If this member is the leader, begin to transfer the leadership to the voter with the most entries.
         Returns whether a transfer was begun; it is complete when `core.is_leader` is False."""
-        if not self.core.is_leader:
+        if not self.state.is_leader:
             return False
-        status, peers = self.node.status, self.core.peers
+        status, peers = self.node.status, self.state.peers
         reached = [
             peer
             for peer in status.peers
@@ -650,15 +652,15 @@ class Engine:
 
     def stop(self) -> Effects:
         """Stop the member: answer all waiting calls with Stopped, and end the streams."""
-        core = self.core
+        state = self.state
         self._is_stopped = True
         effects = Effects()
-        core.turn = Turn(core.turn.now, core.turn.unix_time_s, effects)
-        for waiter in core.proposals.drop_all():
-            core.answer(waiter, errors.Stopped())
+        state.turn = Turn(state.turn.now, state.turn.unix_time_s, effects)
+        for waiter in state.proposals.drop_all():
+            state.answer(waiter, errors.Stopped())
         for _, call_id, _ in self.reads.drop_all():
             if call_id not in self._streams:
-                core.answer(call_id, errors.Stopped())
+                state.answer(call_id, errors.Stopped())
         for service in self.services:
             service.stop()
         self.forwarding.drop_all()

@@ -22,9 +22,9 @@ VERSION_EXCHANGE_S = 4.0
 class LeaderDuties:
     """The proposals of a member while it is the leader."""
 
-    def __init__(self, core: MemberState) -> None:
-        self._core = core
-        settings = core.settings
+    def __init__(self, state: MemberState) -> None:
+        self._state = state
+        settings = state.settings
         self._compactor = Compactor(settings.auto_compaction_mode, settings.auto_compaction_retention)
         self._own_version = parse_version(settings.cluster_version) or LOWEST_CLUSTER_VERSION
         self._is_proposed = False
@@ -35,23 +35,23 @@ class LeaderDuties:
 
     def propose(self) -> None:
         """Propose what is due; called at each tick."""
-        core, machine = self._core, self._core.machine
-        if machine.applied_term == core.header.term and not self._is_proposed:
+        state, machine = self._state, self._state.machine
+        if machine.applied_term == state.header.term and not self._is_proposed:
             self._update_cluster_version()
-        revision = self._compactor.due(machine.revision, core.turn.now)
+        revision = self._compactor.due(machine.revision, state.turn.now)
         if revision and revision > machine.compacted_revision:
-            core.propose_as_leader(COMPACTION, rpc_pb2.CompactionRequest(revision=revision), None)
+            state.propose_as_leader(COMPACTION, rpc_pb2.CompactionRequest(revision=revision), None)
 
     def _update_cluster_version(self) -> None:
-        core, machine = self._core, self._core.machine
+        state, machine = self._state, self._state.machine
         if machine.downgrade_target:
             self._continue_downgrade()
             return
         present = parse_version(machine.cluster_version)
         if present is not None and present >= self._own_version:
             return
-        lowest = core.peers.lowest_version(member.ID for member in machine.members.all())
-        if lowest is None and present is None and core.turn.now - core.elected_s >= VERSION_EXCHANGE_S:
+        lowest = state.peers.lowest_version(member.ID for member in machine.members.all())
+        if lowest is None and present is None and state.turn.now - state.elected_s >= VERSION_EXCHANGE_S:
             lowest = LOWEST_CLUSTER_VERSION
         if lowest is not None and (present is None or present < lowest):
             self._propose_version(command_pb2.ClusterVersion(version=".".join(map(str, lowest))))
@@ -59,17 +59,17 @@ class LeaderDuties:
     def _continue_downgrade(self) -> None:
         """Lower the cluster version, so that members of the target version can join. End the downgrade when
         all members run it."""
-        core, machine = self._core, self._core.machine
+        state, machine = self._state, self._state.machine
         target = parse_version(machine.downgrade_target)
         if machine.cluster_version != machine.downgrade_target:
             self._propose_version(command_pb2.ClusterVersion(version=machine.downgrade_target))
-        elif target is not None and core.peers.all_run((each.ID for each in machine.members.all()), target):
+        elif target is not None and state.peers.all_run((each.ID for each in machine.members.all()), target):
             end = command_pb2.ClusterVersion(version=machine.cluster_version, downgrade_target="")
             self._propose_version(end)
 
     def _propose_version(self, command: command_pb2.ClusterVersion) -> None:
         self._is_proposed = True
-        self._core.propose_as_leader(CLUSTER_VERSION, command, self._version_applied)
+        self._state.propose_as_leader(CLUSTER_VERSION, command, self._version_applied)
 
     def _version_applied(self, outcome: object) -> None:
         self._is_proposed = False

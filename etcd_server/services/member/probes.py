@@ -30,18 +30,18 @@ class Probes(Service):
         """By member: the id of the latest call, and when it was sent."""
 
     def tick(self) -> None:
-        core, now = self._core, self._core.turn.now
+        state, now = self._state, self._state.turn.now
         for member_id, (call_id, asked_s) in list(self._asked.items()):
             if now - asked_s >= ASK_AGAIN_S:
                 del self._asked[member_id]
                 self._forwarding.forget(call_id)
-        for member_id in sorted(core.gate.silent - self._asked.keys()):
-            if core.peers.is_connected(member_id):
+        for member_id in sorted(state.gate.silent - self._asked.keys()):
+            if state.peers.is_connected(member_id):
                 call_id = self._forwarding.ask(member_id, HASH_KV, FUTURE, partial(self._take, member_id))
                 self._asked[member_id] = call_id, now
 
     def _take(self, member_id: int, answer: Message | errors.EtcdError) -> None:
-        gate = self._core.gate
+        gate = self._state.gate
         if member_id not in gate.silent or isinstance(answer, errors.Stopped):
             return  # It has announced its release meanwhile, or it stops.
         level = SECOND_LEVEL if isinstance(answer, errors.FutureRevision) else FIRST_LEVEL

@@ -17,36 +17,36 @@ from etcd_server.services.turn.state import MemberState
 class Publication:
     """Proposes the name, client URLs and space alarm of one member, and repeats that until it is applied."""
 
-    def __init__(self, core: MemberState) -> None:
-        self._core = core
+    def __init__(self, state: MemberState) -> None:
+        self._state = state
         self.is_published = False
         self._is_publishing = False
         self._is_raising_alarm = False
 
     def propose(self) -> None:
         """Propose what is not applied yet; called while a leader is known."""
-        core, machine = self._core, self._core.machine
-        if not self.is_published and not self._is_publishing and machine.applied_term == core.header.term:
+        state, machine = self._state, self._state.machine
+        if not self.is_published and not self._is_publishing and machine.applied_term == state.header.term:
             self._publish()
         self.raise_alarm()
 
     def raise_alarm(self) -> None:
         """Propose the alarm for exceeded space if requests wait for it."""
-        core = self._core
-        if core.alarm_waiters and not self._is_raising_alarm:
+        state = self._state
+        if state.alarm_waiters and not self._is_raising_alarm:
             self._is_raising_alarm = True
             alarm = rpc_pb2.AlarmRequest(
                 action=rpc_pb2.AlarmRequest.ACTIVATE,
-                memberID=core.settings.member_id,
+                memberID=state.settings.member_id,
                 alarm=rpc_pb2.NOSPACE,
             )
-            core.propose(ALARM, alarm, self._alarm_applied, SELF)
+            state.propose(ALARM, alarm, self._alarm_applied, SELF)
 
     def _publish(self) -> None:
         """Propose the member's name and client URLs. If they are unchanged no proposal is needed, so that a
         member can also restart on a full disk."""
-        settings = self._core.settings
-        known = self._core.machine.members.get(settings.member_id)
+        settings = self._state.settings
+        known = self._state.machine.members.get(settings.member_id)
         if known is None:
             return  # The entry that adds this member is not applied yet.
         if (known.name, tuple(known.clientURLs)) == (settings.member_name, settings.client_urls):
@@ -56,7 +56,7 @@ class Publication:
             member_id=settings.member_id, name=settings.member_name, client_urls=settings.client_urls
         )
         self._is_publishing = True
-        self._core.propose(MEMBER_ATTRIBUTES, attributes, self._attributes_applied, SELF)
+        self._state.propose(MEMBER_ATTRIBUTES, attributes, self._attributes_applied, SELF)
 
     def _attributes_applied(self, outcome: object) -> None:
         self.is_published = not isinstance(outcome, errors.EtcdError)
@@ -64,8 +64,8 @@ class Publication:
 
     def _alarm_applied(self, outcome: object) -> None:
         """Refuse the waiting requests, even if the alarm could not be raised."""
-        core = self._core
+        state = self._state
         self._is_raising_alarm = False
-        waiting, core.alarm_waiters = core.alarm_waiters, []
+        waiting, state.alarm_waiters = state.alarm_waiters, []
         for waiter in waiting:
-            core.answer(waiter, errors.NoSpace())
+            state.answer(waiter, errors.NoSpace())

@@ -28,8 +28,8 @@ Done = Callable[[str], None]
 class RootPassword:
     """Proposes a requested password until it is applied or refused."""
 
-    def __init__(self, core: MemberState) -> None:
-        self._core = core
+    def __init__(self, state: MemberState) -> None:
+        self._state = state
         self._waiting: tuple[Reset, Done] | None = None
 
     def request(self, reset: Reset, done: Done) -> None:
@@ -37,8 +37,8 @@ class RootPassword:
 
     def propose(self) -> None:
         """Called while a leader is known."""
-        core = self._core
-        if self._waiting is None or core.machine.applied_term != core.header.term:
+        state = self._state
+        if self._waiting is None or state.machine.applied_term != state.header.term:
             return
         (reset, done), self._waiting = self._waiting, None
 
@@ -55,26 +55,26 @@ class RootPassword:
             done(refusal)
 
     def _propose_v3(self, password_hash: str, applied: Callable[[Outcome], None]) -> str:
-        auth = self._core.machine.auth
+        auth = self._state.machine.auth
         if auth.permissions(ROOT) is None:
             return "there is no user root; for that of the v2 API, add --v2"
         if auth.has_no_password(ROOT):
             return "root was added with --no-password; issue a client certificate with the common name root"
         hashed = base64.b64encode(password_hash.encode()).decode()
         change = rpc_pb2.AuthUserChangePasswordRequest(name=ROOT, hashedPassword=hashed)
-        self._core.propose(AUTH, command_pb2.AuthCommand(user_change_password=change), applied, SELF)
+        self._state.propose(AUTH, command_pb2.AuthCommand(user_change_password=change), applied, SELF)
         return ""
 
     def _propose_v2(self, password_hash: str, applied: Callable[[Outcome], None]) -> str:
-        core = self._core
-        root = core.machine.v2.users.user(ROOT)
+        state = self._state
+        root = state.machine.v2.users.user(ROOT)
         if root is None:
             return "the v2 API has no user root; for that of the RPCs, omit --v2"
         request = V2Request(
             method=V2Request.PUT,
             path=path_of(USERS, ROOT),
             value=encoded(root._replace(password=password_hash).document()),
-            time_ns=int(core.turn.unix_time_s * SECOND_NS),
+            time_ns=int(state.turn.unix_time_s * SECOND_NS),
         )
-        core.propose(V2, request, applied, SELF)
+        state.propose(V2, request, applied, SELF)
         return ""

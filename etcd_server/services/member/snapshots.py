@@ -39,8 +39,8 @@ RETRY_S = 1.0
 class Snapshots:
     """The snapshots that this member sends and receives."""
 
-    def __init__(self, core: MemberState, node: Node, applier: Applier, hub: WatchHub) -> None:
-        self._core = core
+    def __init__(self, state: MemberState, node: Node, applier: Applier, hub: WatchHub) -> None:
+        self._state = state
         self._node = node
         self._applier = applier
         self._hub = hub
@@ -59,28 +59,28 @@ class Snapshots:
 
         A member gets no entries and no copy that it could not use; raft tries again after its upgrade.
         """
-        gate = self._core.gate
+        gate = self._state.gate
         for message in messages:
             if type(message) is InstallSnapshot:
                 self._request_copy(message)
             elif type(message) is not AppendRequest or gate.may_send(message.to):
-                self._core.turn.effects.send.append(message)
+                self._state.turn.effects.send.append(message)
 
     def _request_copy(self, message: InstallSnapshot) -> None:
         to, index = message.to, message.snapshot.index
         self._sending[to] = index
-        is_usable = self._core.gate.may_send(to, STATE_LEVELS[STATE_SCHEMA_VERSION])
-        if not is_usable or self._core.state_full or not self._applier.commit():
+        is_usable = self._state.gate.may_send(to, STATE_LEVELS[STATE_SCHEMA_VERSION])
+        if not is_usable or self._state.state_full or not self._applier.commit():
             self.sent([(to, False)])
             return
-        self._core.turn.effects.make_snapshots += (SnapshotRequest(to, message.term, index),)
+        self._state.turn.effects.make_snapshots += (SnapshotRequest(to, message.term, index),)
 
     def sent(self, outcomes: Sequence[tuple[int, bool]]) -> None:
         """Handle the results of snapshots: (member, whether it has installed the snapshot)."""
         for to, succeeded in outcomes:
             index = self._sending.pop(to, None)
             if not succeeded:
-                self._failed_s[to] = self._core.turn.now
+                self._failed_s[to] = self._state.turn.now
                 continue
             if index is not None:
                 self._sent[to] = index
@@ -88,7 +88,7 @@ class Snapshots:
 
     def tick(self) -> None:
         """Report failed snapshots to raft after RETRY_S, so that it requests them again."""
-        now = self._core.turn.now
+        now = self._state.turn.now
         for to in [to for to, failed_s in self._failed_s.items() if now - failed_s >= RETRY_S]:
             del self._failed_s[to]
             self._node.report_snapshot(to, succeeded=False)
@@ -112,11 +112,11 @@ class Snapshots:
 
         Each check of the quorum resets `recently_active`, so a link counts, too, unless the disk is full.
         """
-        core = self._core
+        state = self._state
         matches = [
             peer.match_index
             for peer in self._node.status.peers
-            if peer.recently_active or (core.peers.is_connected(peer.member_id) and not core.disk_full)
+            if peer.recently_active or (state.peers.is_connected(peer.member_id) and not state.disk_full)
         ]
         return min((index, *matches))
 
@@ -131,16 +131,16 @@ class Snapshots:
         """Why this member does not need a snapshot of this term and index, or None if it may need it."""
         if term < self._node.term:
             return f"a snapshot of term {term}, the member is in term {self._node.term}"
-        if index <= self._core.machine.applied_index:
+        if index <= self._state.machine.applied_index:
             # If an earlier answer was lost, the sender would offer the snapshot again and again. So raft
             # reports this member's index to it; for a snapshot that is not newer it needs no membership.
             known = Snapshot(index, term, Configuration(()))
             try:
-                self._node.step(InstallSnapshot(self._core.settings.member_id, sender, term, known))
+                self._node.step(InstallSnapshot(self._state.settings.member_id, sender, term, known))
             except Implausible as error:
                 return str(error)
-            return f"a snapshot of entry {index}, the member has applied {self._core.machine.applied_index}"
-        if self._core.refuses_everything:
+            return f"a snapshot of entry {index}, the member has applied {self._state.machine.applied_index}"
+        if self._state.refuses_everything:
             return "no space left on the device of the member"
         return None
 
@@ -150,23 +150,23 @@ class Snapshots:
         if self._received and not self.is_installing:
             self._offered = offered = self._received.popleft()
             message = InstallSnapshot(
-                self._core.settings.member_id, offered.sender, offered.term, offered.snapshot
+                self._state.settings.member_id, offered.sender, offered.term, offered.snapshot
             )
             try:
                 self._node.step(message)
             except Implausible as error:
-                self._core.turn.effects.protocol_violations += ((message, str(error)),)
+                self._state.turn.effects.protocol_violations += ((message, str(error)),)
 
     def install(self, wanted: Snapshot) -> None:
         """Raft has accepted the offered snapshot, in the Ready that was just added to `effects.persist`."""
         offered, self._offered = self._offered, None
         assert offered is not None and offered.snapshot == wanted, "a snapshot that was not offered"
         self.is_installing = True
-        self._core.turn.effects.install = offered
+        self._state.turn.effects.install = offered
 
     def refuse_unused(self) -> None:
         """All Readys of the turn are processed: refuse the offered snapshot if raft has not accepted it."""
-        effects = self._core.turn.effects
+        effects = self._state.turn.effects
         if self._offered is not None:
             effects.refused_snapshots += (self._offered,)
             self._offered = None
@@ -174,9 +174,9 @@ class Snapshots:
 
     def restored(self) -> None:
         """State and log have been replaced: load again what was read from the old ones."""
-        core = self._core
+        state = self._state
         self.is_installing = False
-        core.machine.reopen()
-        core.state_full = False
-        core.members_changed()
+        state.machine.reopen()
+        state.state_full = False
+        state.members_changed()
         self._hub.restored()

@@ -32,8 +32,8 @@ ELECTIONS_WITHOUT_LEADER = 3
 class Streams:
     """All open streams of one member."""
 
-    def __init__(self, core: MemberState, services: Sequence[Service], access: Access, reads: Reads) -> None:
-        self._core = core
+    def __init__(self, state: MemberState, services: Sequence[Service], access: Access, reads: Reads) -> None:
+        self._state = state
         self._access = access
         self._reads = reads
         self._handlers: Mapping[str, tuple[Service, StreamHandler]] = {
@@ -55,7 +55,7 @@ class Streams:
             try:
                 self._take(kind, stream_id, payload)
             except Exception as error:
-                self._core.guard.caught(self._paths.get(stream_id, "stream"), error)
+                self._state.guard.caught(self._paths.get(stream_id, "stream"), error)
                 self._end(stream_id, Internal())
 
     def _take(self, kind: int, stream_id: int, payload: Any) -> None:
@@ -80,12 +80,12 @@ class Streams:
 
     def _open(self, stream_id: int, path: str, caller: Caller) -> None:
         if caller.requires_leader:
-            if not self._core.leader_id:
-                self._core.turn.effects.ended.append((stream_id, NoLeader()))
+            if not self._state.leader_id:
+                self._state.turn.effects.ended.append((stream_id, NoLeader()))
                 return
             self._requiring_leader.add(stream_id)
         self._paths[stream_id] = path
-        if caller.token and self._core.machine.auth.enabled and self._access.has_unknown_token(path, caller):
+        if caller.token and self._state.machine.auth.enabled and self._access.has_unknown_token(path, caller):
             # It may have been assigned by an entry that this member has not applied yet.
             self._waiting[stream_id] = (caller, [])
             self._reads.gathered.append((self._begin, stream_id, None))
@@ -100,21 +100,21 @@ class Streams:
             caller, events = waiting
             service, handler = self._handlers[self._paths[stream_id]]
             handler.open(service, stream_id, caller)
-            self._core.turn.effects.more_work = True
+            self._state.turn.effects.more_work = True
             self.take(events)
 
     def _end(self, stream_id: int, error: EtcdError) -> None:
-        self._core.turn.effects.ended.append((stream_id, error))
+        self._state.turn.effects.ended.append((stream_id, error))
         self.close(stream_id)
 
     def tick(self) -> None:
         """End the streams that require a leader if none has been known for too long."""
-        core = self._core
-        if core.leader_id or not self._requiring_leader:
+        state = self._state
+        if state.leader_id or not self._requiring_leader:
             return
         if (
-            core.turn.now - core.leaderless_since_s
-            >= ELECTIONS_WITHOUT_LEADER * core.settings.election_timeout_s
+            state.turn.now - state.leaderless_since_s
+            >= ELECTIONS_WITHOUT_LEADER * state.settings.election_timeout_s
         ):
             for stream_id in sorted(self._requiring_leader):
                 self._end(stream_id, NoLeader())
@@ -129,4 +129,4 @@ class Streams:
 
     def end_all(self) -> None:
         """The member stops: end every stream with Stopped."""
-        self._core.turn.effects.ended.extend((stream_id, Stopped()) for stream_id in self._paths)
+        self._state.turn.effects.ended.extend((stream_id, Stopped()) for stream_id in self._paths)

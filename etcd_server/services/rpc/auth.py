@@ -58,7 +58,7 @@ class Auth(Service):
 
     def _propose(self, kind: str, request: Message, call_id: int, caller: Caller) -> None:
         command = command_pb2.AuthCommand(**{kind: request})  # type: ignore[arg-type]
-        self._core.propose(AUTH, command, call_id, caller)
+        self._state.propose(AUTH, command, call_id, caller)
 
     def change_with_password(self, kind: str, calls: Calls) -> None:
         """As `change`, for requests with a password, which is hashed first."""
@@ -66,7 +66,7 @@ class Auth(Service):
             try:
                 password = _new_password(request)
             except errors.EtcdError as error:
-                self._core.answer(call_id, error)
+                self._state.answer(call_id, error)
                 continue
             if password is None:
                 self._propose(kind, request, call_id, caller)
@@ -89,26 +89,26 @@ class Auth(Service):
 
     def _check_password(self, call_id: int, received: tuple[rpc_pb2.AuthenticateRequest, Caller]) -> None:
         request, caller = received
-        auth, name = self._core.machine.auth, request.name
+        auth, name = self._state.machine.auth, request.name
         if not auth.enabled:
-            self._core.answer(call_id, errors.AuthNotEnabled())
+            self._state.answer(call_id, errors.AuthNotEnabled())
             return
         checked = partial(self._checked, call_id, name, auth.revision)
         password = request.password.encode()
         self._logins.check(call_id, name, password, auth.password_hash(name) or "", caller, checked)
 
     def _checked(self, call_id: int, user: str, revision: int) -> None:
-        core, tokens = self._core, self._access.signed_tokens
+        state, tokens = self._state, self._access.signed_tokens
         if tokens is None:
             login = command_pb2.Login(
                 user=user, letters=random_letters(self._random.getrandbits(128)), auth_revision=revision
             )
-            core.propose(AUTH, command_pb2.AuthCommand(login=login), call_id, SELF)
+            state.propose(AUTH, command_pb2.AuthCommand(login=login), call_id, SELF)
         elif not tokens.can_sign:
-            core.answer(call_id, errors.NotCapable("etcdserver: this member can only verify tokens"))
+            state.answer(call_id, errors.NotCapable("etcdserver: this member can only verify tokens"))
         else:
-            token = tokens.sign(user, revision, int(core.turn.unix_time_s))
-            core.reply(call_id, rpc_pb2.AuthenticateResponse(token=token).SerializeToString())
+            token = tokens.sign(user, revision, int(state.turn.unix_time_s))
+            state.reply(call_id, rpc_pb2.AuthenticateResponse(token=token).SerializeToString())
 
     # --- reading ------------------------------------------------------------------------------------------
 
@@ -117,38 +117,38 @@ class Auth(Service):
 
         def reply(call_id: int, request: Message) -> None:
             try:
-                self._core.reply(call_id, answer(self, request).SerializeToString())
+                self._state.reply(call_id, answer(self, request).SerializeToString())
             except errors.EtcdError as error:
-                self._core.answer(call_id, error)
+                self._state.answer(call_id, error)
 
         self._reads.gathered.extend((reply, call_id, request) for call_id, request, _ in calls)
 
     def status(self, request: rpc_pb2.AuthStatusRequest) -> Message:
-        auth = self._core.machine.auth
+        auth = self._state.machine.auth
         return rpc_pb2.AuthStatusResponse(enabled=auth.enabled, authRevision=auth.revision)
 
     def user_get(self, request: rpc_pb2.AuthUserGetRequest) -> Message:
-        return rpc_pb2.AuthUserGetResponse(roles=self._core.machine.auth.roles_of(request.name))
+        return rpc_pb2.AuthUserGetResponse(roles=self._state.machine.auth.roles_of(request.name))
 
     def user_list(self, request: rpc_pb2.AuthUserListRequest) -> Message:
-        return rpc_pb2.AuthUserListResponse(users=self._core.machine.auth.users())
+        return rpc_pb2.AuthUserListResponse(users=self._state.machine.auth.users())
 
     def role_get(self, request: rpc_pb2.AuthRoleGetRequest) -> Message:
-        return rpc_pb2.AuthRoleGetResponse(perm=self._core.machine.auth.permissions_of(request.role))
+        return rpc_pb2.AuthRoleGetResponse(perm=self._state.machine.auth.permissions_of(request.role))
 
     def role_list(self, request: rpc_pb2.AuthRoleListRequest) -> Message:
-        return rpc_pb2.AuthRoleListResponse(roles=self._core.machine.auth.roles())
+        return rpc_pb2.AuthRoleListResponse(roles=self._state.machine.auth.roles())
 
     # --- state --------------------------------------------------------------------------------------------
 
     def applied(self) -> None:
         """Add the tokens that an applied entry has assigned."""
-        sessions = self._core.machine.auth.take_sessions()
+        sessions = self._state.machine.auth.take_sessions()
         if sessions:
-            self._access.tokens.add(sessions, self._core.turn.now)
+            self._access.tokens.add(sessions, self._state.turn.now)
 
     def tick(self) -> None:
-        self._access.tokens.sweep(self._core.turn.now)
+        self._access.tokens.sweep(self._state.turn.now)
 
     def cancelled(self, ids: Collection[int]) -> None:
         self._logins.cancelled(ids)

@@ -50,23 +50,23 @@ class Backups(Service):
         self._callers[stream_id] = caller
 
     def request(self, stream_id: int, request: rpc_pb2.SnapshotRequest) -> None:
-        core = self._core
+        state = self._state
         try:
-            if core.machine.auth.enabled:
+            if state.machine.auth.enabled:
                 self._callers[stream_id] = self._access.check(SNAPSHOT, request, self._callers[stream_id])
             if len(self._running) >= MAX_BACKUPS:
                 raise errors.TooManyRequests
-            if core.is_device_full:
+            if state.is_device_full:
                 raise errors.DeviceFull
         except errors.EtcdError as error:
-            core.turn.effects.ended.append((stream_id, error))
+            state.turn.effects.ended.append((stream_id, error))
             return
         self._running[stream_id] = Progress()
-        core.turn.effects.backups += (stream_id,)
+        state.turn.effects.backups += (stream_id,)
 
     def take(self, parts: Iterable[BackupPart]) -> None:
         """Send the parts that have been read, and request the next ones."""
-        effects = self._core.turn.effects
+        effects = self._state.turn.effects
         for stream_id, part in parts:
             progress = self._running.get(stream_id)
             if progress is None:
@@ -84,7 +84,7 @@ class Backups(Service):
     def _go_on(self, stream_id: int, progress: Progress) -> None:
         if not progress.is_waiting and not progress.is_paused:
             progress.is_waiting = True
-            self._core.turn.effects.backup_steps += ((stream_id, True),)
+            self._state.turn.effects.backup_steps += ((stream_id, True),)
 
     def pause(self, stream_id: int) -> None:
         if stream_id in self._running:
@@ -98,6 +98,6 @@ class Backups(Service):
     def close(self, stream_id: int) -> None:
         self._callers.pop(stream_id, None)
         if self._running.pop(stream_id, None) is not None:
-            self._core.turn.effects.backup_steps += ((stream_id, False),)
+            self._state.turn.effects.backup_steps += ((stream_id, False),)
 
     streams = {SNAPSHOT: StreamHandler(request, close, open, pause=pause, resume=resume, for_learners=True)}

@@ -81,7 +81,7 @@ class Cluster(Service):
                 self._list(call_id, request)
 
     def _list(self, call_id: int, request: rpc_pb2.MemberListRequest) -> None:
-        self._reply(call_id, rpc_pb2.MemberListResponse(members=self._core.machine.members.all()))
+        self._reply(call_id, rpc_pb2.MemberListResponse(members=self._state.machine.members.all()))
 
     def member_add(self, calls: Calls) -> None:
         for call_id, request, caller in calls:
@@ -117,27 +117,27 @@ class Cluster(Service):
             try:
                 peer_urls = urls.of_member(given_urls)
             except ValueError:
-                self._core.answer(call_id, errors.MemberBadURLs())
+                self._state.answer(call_id, errors.MemberBadURLs())
                 return
-        if not self._core.is_leader:
+        if not self._state.is_leader:
             self._forward(call_id, path, request, caller)
             return
         if kind in (Kind.ADD_VOTER, Kind.ADD_LEARNER):
             # etcd leaves the cluster's token out here, unlike for the first members.
-            number = member_id(peer_urls, "", int(self._core.turn.unix_time_s))
+            number = member_id(peer_urls, "", int(self._state.turn.unix_time_s))
         member = rpc_pb2.Member(ID=number, peerURLs=peer_urls, isLearner=kind == Kind.ADD_LEARNER)
         change = Kind(kind=kind, member=member, user=caller.user, auth_revision=caller.auth_revision)
         if kind == Kind.ADD_LEARNER:
             # Part of the entry, so that members with different settings apply it in the same way.
-            change.max_learners = self._core.settings.max_learners
-        deadline_s = self._core.turn.now + self._core.settings.request_timeout_s
+            change.max_learners = self._state.settings.max_learners
+        deadline_s = self._state.turn.now + self._state.settings.request_timeout_s
         self._queued.append(QueuedChange(call_id, path, request, caller, change, deadline_s))
 
     # --- calls for the leader -----------------------------------------------------------------------------
 
     def _forward(self, call_id: int, path: str, request: Message, caller: Caller) -> None:
         # A removed member may not receive a read index any more.
-        own_removal = rpc_pb2.MemberRemoveRequest(ID=self._core.settings.member_id)
+        own_removal = rpc_pb2.MemberRemoveRequest(ID=self._state.settings.member_id)
         answered = partial(self._answer_forwarded, call_id, waits=request != own_removal)
         self._forwarding.forward(path, request, caller, answered, is_repeatable=False)
 
@@ -145,20 +145,20 @@ class Cluster(Service):
         """Answer the client; with `waits`, after this member has applied the change too, because the client
         may ask it for its members next (etcd: server/etcdserver/server.go configure)."""
         if isinstance(answer, EtcdError):
-            self._core.answer(call_id, answer)
+            self._state.answer(call_id, answer)
         elif waits:
             self._reads.gathered.append((self._pass_on, call_id, answer))
         else:
             self._pass_on(call_id, answer)
 
     def _pass_on(self, call_id: int, response: bytes) -> None:
-        self._core.turn.effects.answers.append((call_id, self._core.header(0) + response))
+        self._state.turn.effects.answers.append((call_id, self._state.header(0) + response))
 
     # --- proposing, at the leader -------------------------------------------------------------------------
 
     def propose(self) -> bool:
         """Propose the next change, if possible now. Returns whether a change was proposed."""
-        if self._queued and not self._core.is_leader:
+        if self._queued and not self._state.is_leader:
             waiting, self._queued = self._queued, deque()
             for queued in waiting:
                 self._forward(queued.call_id, queued.path, queued.request, queued.caller)
@@ -167,7 +167,7 @@ class Cluster(Service):
             try:
                 refusal = self._refusal(queued.change)
             except Exception as error:
-                self._core.guard.caught(queued.path, error)
+                self._state.guard.caught(queued.path, error)
                 refusal = errors.Internal()
             if refusal is None and not self._propose(queued):
                 return False
@@ -180,10 +180,12 @@ class Cluster(Service):
     def _propose(self, queued: QueuedChange) -> bool:
         """Returns False if raft does not accept a change now, because a previous leader's change is not
         applied yet, or because the leadership is being transferred. The next turn tries again."""
-        proposals = self._core.proposals
+        proposals = self._state.proposals
         waiter = partial(self._applied, queued)
         change = queued.change.SerializeToString()
-        proposal_id, data = proposals.add_change(change, waiter, self._core.header.term, self._core.turn.now)
+        proposal_id, data = proposals.add_change(
+            change, waiter, self._state.header.term, self._state.turn.now
+        )
         try:
             self._node.propose_conf_change(data)
         except ProposalDropped:
@@ -198,7 +200,7 @@ class Cluster(Service):
             self._fail(queued, outcome)
             return
         self.promoted_total += queued.path == PROMOTE
-        members = self._core.machine.members.all()
+        members = self._state.machine.members.all()
         responses: dict[str, Any] = {
             ADD: lambda: rpc_pb2.MemberAddResponse(member=queued.change.member, members=members),
             REMOVE: lambda: rpc_pb2.MemberRemoveResponse(members=members),
@@ -210,24 +212,26 @@ class Cluster(Service):
     def _fail(self, queued: QueuedChange, error: EtcdError) -> None:
         if queued.path == PROMOTE:
             self.promotions_failed[error.text] += 1
-        self._core.answer(queued.call_id, error)
+        self._state.answer(queued.call_id, error)
 
     def _reply(self, call_id: int, response: Message) -> None:
         # Without a revision, as in etcd (api/v3rpc/member.go sets only cluster, member and term).
-        self._core.turn.effects.answers.append((call_id, self._core.header(0) + response.SerializeToString()))
+        self._state.turn.effects.answers.append(
+            (call_id, self._state.header(0) + response.SerializeToString())
+        )
 
     # --- checks before the proposal -----------------------------------------------------------------------
 
     def _refusal(self, change: command_pb2.ConfChange) -> EtcdError | None:
         # The other members reject an entry that fails this check, so it must not enter the log here.
         data = change.SerializeToString()
-        fault = self._core.entries.find_fault(EntryKind.CONF_CHANGE, data, is_proposed=True)
+        fault = self._state.entries.find_fault(EntryKind.CONF_CHANGE, data, is_proposed=True)
         if fault is not None:
             return errors.InvalidRequest(f"etcdserver: {fault}")
-        if not self._core.gate.permits(level := level_of(change)):
-            return self._core.gate.refusal(level)
-        members = self._core.machine.members.all()
-        is_strict = self._core.settings.strict_reconfig_check
+        if not self._state.gate.permits(level := level_of(change)):
+            return self._state.gate.refusal(level)
+        members = self._state.machine.members.all()
+        is_strict = self._state.settings.strict_reconfig_check
         match change.kind:
             case Kind.PROMOTE:
                 error = self._sync_error(change.member.ID)
@@ -243,7 +247,7 @@ class Cluster(Service):
                 return reconfiguration.refusal_to_remove(
                     members,
                     change.member.ID,
-                    is_connected=self._core.peers.is_connected,
+                    is_connected=self._state.peers.is_connected,
                     is_healthy=self._is_healthy,
                 )
         return None
@@ -251,7 +255,7 @@ class Cluster(Service):
     def _sync_error(self, number: int) -> EtcdError | None:
         """The error if a learner has less than READY_PERCENT of the leader's log, or None."""
         status = self._node.status
-        if number == self._core.settings.member_id:
+        if number == self._state.settings.member_id:
             return None
         for peer in status.peers:
             if number == peer.member_id:
@@ -262,19 +266,19 @@ class Cluster(Service):
 
     def _is_healthy(self, number: int) -> bool:
         """Whether this member has been connected to another for HEALTH_INTERVAL_S without a break."""
-        begun_s = self._core.turn.now - reconfiguration.HEALTH_INTERVAL_S
-        return self._core.peers.connected_since_s(number) <= begun_s
+        begun_s = self._state.turn.now - reconfiguration.HEALTH_INTERVAL_S
+        return self._state.peers.connected_since_s(number) <= begun_s
 
     # --- time-outs and stop ---------------------------------------------------------------------------------
 
     def tick(self) -> None:
         """Fail the queued changes that have timed out; they have not been proposed."""
-        while self._queued and self._queued[0].deadline_s <= self._core.turn.now:
+        while self._queued and self._queued[0].deadline_s <= self._state.turn.now:
             self._fail(self._queued.popleft(), errors.TimedOut())
 
     def stop(self) -> None:
         while self._queued:
-            self._core.answer(self._queued.popleft().call_id, errors.Stopped())
+            self._state.answer(self._queued.popleft().call_id, errors.Stopped())
 
     rpcs = {
         "/etcdserverpb.Cluster/MemberList": Handler(member_list),

@@ -42,38 +42,38 @@ class Downgrade(Service):
                 if request.action != Request.CANCEL:
                     target_version(request.version)
             except errors.EtcdError as error:
-                self._core.answer(call_id, error)
+                self._state.answer(call_id, error)
             else:
                 self._reads.gathered.append((self._decide, call_id, (request, caller)))
 
     def _decide(self, call_id: int, call: tuple[rpc_pb2.DowngradeRequest, Caller]) -> None:
         """All that was committed when the call arrived is applied."""
-        core, machine = self._core, self._core.machine
+        state, machine = self._state, self._state.machine
         request, caller = call
         present = parse_version(machine.cluster_version)
         if present is None:
-            core.answer(call_id, errors.ClusterVersionUnavailable())
+            state.answer(call_id, errors.ClusterVersionUnavailable())
             return
         target = ""
         if request.action != Request.CANCEL:
             version = target_version(request.version)
             if version != (present[0], present[1] - 1, 0):
-                core.answer(call_id, errors.InvalidDowngradeTargetVersion())
+                state.answer(call_id, errors.InvalidDowngradeTargetVersion())
                 return
             if machine.downgrade_target:
-                core.answer(call_id, errors.DowngradeInProgress())
+                state.answer(call_id, errors.DowngradeInProgress())
                 return
             target = ".".join(map(str, version))
         body = bytes_field(2, f"{present[0]}.{present[1]}".encode())
         if request.action == Request.VALIDATE or target == machine.downgrade_target:
-            core.reply(call_id, body)
+            state.reply(call_id, body)
             return
 
         def applied(outcome: Outcome) -> None:
-            core.answer(call_id, outcome if isinstance(outcome, errors.EtcdError) else (outcome[0], body))
+            state.answer(call_id, outcome if isinstance(outcome, errors.EtcdError) else (outcome[0], body))
 
         command = command_pb2.ClusterVersion(version=machine.cluster_version, downgrade_target=target)
-        core.propose(CLUSTER_VERSION, command, applied, caller)
-        core.turn.effects.more_work = True
+        state.propose(CLUSTER_VERSION, command, applied, caller)
+        state.turn.effects.more_work = True
 
     rpcs = {"/etcdserverpb.Maintenance/Downgrade": Handler(request)}

@@ -30,7 +30,7 @@ STEP_BYTES = 1024 * 1024
 @dataclass(slots=True)
 class Job:
     """A hash and the calls that it answers. revision: of HashKV; None for Hash. as_before: see
-    `Machine.begin_hash`."""
+    `Hasher.begin_hash`."""
 
     revision: int | None
     as_before: bool
@@ -50,7 +50,7 @@ class Hashes(Service):
         """The hash of the key space at a revision; 0: the revision at the call's arrival."""
         for call_id, request, caller in calls:
             as_before = request.revision > 0 and caller.kind not in (CallerKind.MEMBER, CallerKind.SELF)
-            self._add(call_id, request.revision or self._core.machine.revision, as_before=as_before)
+            self._add(call_id, request.revision or self._state.machine.revision, as_before=as_before)
 
     def hash(self, calls: Calls) -> None:
         """The hash of all replicated data."""
@@ -70,36 +70,36 @@ class Hashes(Service):
         """Continue the first job; answer its calls when it is done."""
         if not self._jobs:
             return
-        job, core = self._jobs[0], self._core
+        job, state = self._jobs[0], self._state
         try:
             unfinished = self._started(job)
-            if not core.machine.hash_step(unfinished, STEP_ROWS, STEP_BYTES):
+            if not state.machine.hasher.hash_step(unfinished, STEP_ROWS, STEP_BYTES):
                 self._answer(job, unfinished)
                 self._jobs.popleft()
         except errors.EtcdError as error:
             self._fail_first(error)
         except Exception as error:
-            core.guard.caught("hash", error)
+            state.guard.caught("hash", error)
             self._fail_first(errors.Internal())
-        core.turn.effects.more_work |= bool(self._jobs)
+        state.turn.effects.more_work |= bool(self._jobs)
 
     def _fail_first(self, error: errors.EtcdError) -> None:
         for call_id in self._jobs.popleft().call_ids:
-            self._core.answer(call_id, error)
+            self._state.answer(call_id, error)
 
     def _started(self, job: Job) -> KeySpaceHash:
-        machine = self._core.machine
+        machine = self._state.machine
         if job.hash is None:
-            job.begun_s = self._core.turn.now
-        if job.hash is None or not machine.can_continue(job.hash):
-            job.hash = machine.begin_hash(
-                job.revision or 0, with_facts=job.revision is None, as_before=job.as_before
+            job.begun_s = self._state.turn.now
+        if job.hash is None or not machine.hasher.can_continue(job.hash):
+            job.hash = machine.hasher.begin_hash(
+                job.revision or 0, with_small_tables=job.revision is None, as_before=job.as_before
             )
         return job.hash
 
     def _answer(self, job: Job, finished: KeySpaceHash) -> None:
-        core = self._core
-        core.machine.observer.hashed(core.turn.now - job.begun_s, by_revision=job.revision is not None)
+        state = self._state
+        state.machine.observer.hashed(state.turn.now - job.begun_s, by_revision=job.revision is not None)
         response: rpc_pb2.HashResponse | rpc_pb2.HashKVResponse
         if job.revision is None:
             response = rpc_pb2.HashResponse(hash=finished.value)
@@ -111,7 +111,7 @@ class Hashes(Service):
             )
         body = response.SerializeToString()
         for call_id in job.call_ids:
-            core.reply(call_id, body)
+            state.reply(call_id, body)
 
     def cancelled(self, ids: Collection[int]) -> None:
         if not self._jobs:
@@ -124,7 +124,7 @@ class Hashes(Service):
     def stop(self) -> None:
         while self._jobs:
             for call_id in self._jobs.popleft().call_ids:
-                self._core.answer(call_id, errors.Stopped())
+                self._state.answer(call_id, errors.Stopped())
 
     rpcs = {
         # Also served by learners, so that their data can be checked.

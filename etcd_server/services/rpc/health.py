@@ -23,22 +23,22 @@ class Health(Service):
     def _status(self, service: str) -> int:
         if service:
             return Status.SERVICE_UNKNOWN
-        return Status.SERVING if self._core.leader_id else Status.NOT_SERVING
+        return Status.SERVING if self._state.leader_id else Status.NOT_SERVING
 
     def check(self, calls: Calls) -> None:
         for call_id, request, _ in calls:
             status = self._status(request.service)
             if status == Status.SERVICE_UNKNOWN:
-                self._core.turn.effects.answers.append((call_id, UnknownService()))
+                self._state.turn.effects.answers.append((call_id, UnknownService()))
             else:
                 response = health_pb2.HealthCheckResponse(status=status)  # type: ignore[arg-type]
-                self._core.turn.effects.answers.append((call_id, response.SerializeToString()))
+                self._state.turn.effects.answers.append((call_id, response.SerializeToString()))
 
     def list(self, calls: Calls) -> None:
         response = health_pb2.HealthListResponse()
         response.statuses[""].status = self._status("")  # type: ignore[assignment]
         body = response.SerializeToString()
-        self._core.turn.effects.answers += [(call_id, body) for call_id, _, _ in calls]
+        self._state.turn.effects.answers += [(call_id, body) for call_id, _, _ in calls]
 
     def watch(self, stream_id: int, request: health_pb2.HealthCheckRequest) -> None:
         self._watching[stream_id] = (request.service, -1)
@@ -53,7 +53,7 @@ class Health(Service):
             if status != sent:
                 self._watching[stream_id] = (service, status)
                 response = health_pb2.HealthCheckResponse(status=status)  # type: ignore[arg-type]
-                self._core.turn.effects.deliveries.append((stream_id, response.SerializeToString()))
+                self._state.turn.effects.deliveries.append((stream_id, response.SerializeToString()))
 
     rpcs = {
         "/grpc.health.v1.Health/Check": Handler(check),

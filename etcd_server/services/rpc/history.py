@@ -21,16 +21,16 @@ class History(Service):
         for call_id, request, _ in calls:
             if len(request.ranges) > MAX_RANGES:
                 text = f"etcdserver: {len(request.ranges)} ranges: expected at most {MAX_RANGES}"
-                self._core.answer(call_id, errors.InvalidRequest(text))
+                self._state.answer(call_id, errors.InvalidRequest(text))
             elif not (request.ranges and all(each.key for each in request.ranges)):
-                self._core.answer(call_id, errors.KeyNotProvided())
+                self._state.answer(call_id, errors.KeyNotProvided())
             else:
-                self._reads.gathered.append((self._core.offload_read, call_id, request))
+                self._reads.gathered.append((self._state.offload_read, call_id, request))
 
     def secrets(self, calls: Calls) -> None:
         request = rpc_pb2.RangeRequest(key=SECRETS, range_end=prefix_end(SECRETS))
         for call_id, _, _ in calls:
-            self._reads.gathered.append((self._core.offload_read, call_id, request))
+            self._reads.gathered.append((self._state.offload_read, call_id, request))
 
     rpcs = {
         "/etcdpy.History/Changes": Handler(changes),

@@ -45,12 +45,12 @@ class KV(Service):
     def range(self, calls: Calls) -> None:
         linearizable = self._reads.gathered
         answer = self._answer_range
-        with self._core.machine.database.reading():
+        with self._state.machine.database.reading():
             for call_id, request, _ in calls:
                 try:
                     check_range(request)
                 except errors.EtcdError as error:
-                    self._core.turn.effects.answers.append((call_id, error))
+                    self._state.turn.effects.answers.append((call_id, error))
                     continue
                 if request.serializable:
                     answer(call_id, request)
@@ -58,53 +58,53 @@ class KV(Service):
                     linearizable.append((answer, call_id, request))
 
     def _answer_range(self, call_id: int, request: rpc_pb2.RangeRequest) -> None:
-        core, machine = self._core, self._core.machine
+        state, machine = self._state, self._state.machine
         try:
-            core.reply(call_id, machine.range(request))
+            state.reply(call_id, machine.reader.range(request))
         except errors.EtcdError as error:
-            core.turn.effects.answers.append((call_id, error))
+            state.turn.effects.answers.append((call_id, error))
         except ReadTooLong:
             is_past = machine.is_committed(request.revision)
-            core.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
+            state.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
 
     def put(self, calls: Calls) -> None:
-        core = self._core
-        add = core.proposals.add
-        refused = core.refuses_growth()
-        limit = core.settings.max_request_bytes
+        state = self._state
+        add = state.proposals.add
+        refused = state.refuses_growth()
+        limit = state.settings.max_request_bytes
         for call_id, request, caller in calls:
             try:
                 check_put(request)
             except errors.EtcdError as error:
-                core.turn.effects.answers.append((call_id, error))
+                state.turn.effects.answers.append((call_id, error))
                 continue
             data = request.SerializeToString()
             if refused is not None:
-                core.refuse_growth(call_id, refused)
+                state.refuse_growth(call_id, refused)
             elif len(data) > limit:
-                core.turn.effects.answers.append((call_id, errors.RequestTooLarge()))
+                state.turn.effects.answers.append((call_id, errors.RequestTooLarge()))
             else:
                 add(PUT, data, call_id, caller.signature)
 
     def delete_range(self, calls: Calls) -> None:
-        core = self._core
+        state = self._state
         for call_id, request, caller in calls:
             try:
                 check_delete_range(request)
             except errors.EtcdError as error:
-                core.turn.effects.answers.append((call_id, error))
+                state.turn.effects.answers.append((call_id, error))
             else:
-                core.propose(DELETE_RANGE, request, call_id, caller)
+                state.propose(DELETE_RANGE, request, call_id, caller)
 
     def txn(self, calls: Calls) -> None:
-        core = self._core
-        refused = core.refuses_growth()
+        state = self._state
+        refused = state.refuses_growth()
         linearizable = self._reads.gathered
         for call_id, request, caller in calls:
             try:
-                check_txn(request, core.settings.max_txn_operations)
+                check_txn(request, state.settings.max_txn_operations)
             except errors.EtcdError as error:
-                core.turn.effects.answers.append((call_id, error))
+                state.turn.effects.answers.append((call_id, error))
                 continue
             if is_read_only(request):
                 if is_serializable(request):
@@ -112,54 +112,54 @@ class KV(Service):
                 else:
                     linearizable.append((self._answer_txn, call_id, request))
             elif refused is not None and contains_put(request):
-                core.refuse_growth(call_id, refused)
+                state.refuse_growth(call_id, refused)
             else:
-                core.propose(TXN, request, call_id, caller)
+                state.propose(TXN, request, call_id, caller)
 
     def _answer_txn(self, call_id: int, request: rpc_pb2.TxnRequest) -> None:
         try:
-            self._core.reply(call_id, self._core.machine.read_txn(request))
+            self._state.reply(call_id, self._state.machine.reader.read_txn(request))
         except errors.EtcdError as error:
-            self._core.turn.effects.answers.append((call_id, error))
+            self._state.turn.effects.answers.append((call_id, error))
         except ReadTooLong:
-            self._core.offload_read(call_id, request)
+            self._state.offload_read(call_id, request)
 
     def answer_long_reads(self, answered: Iterable[tuple[int, LongOutcome]]) -> None:
         """Answer calls, and continue streams, with the outcomes of long reads."""
-        core = self._core
+        state = self._state
         for call_id, outcome in answered:
-            if call_id not in core.reading:
+            if call_id not in state.reading:
                 continue
-            take = core.reading.pop(call_id)
+            take = state.reading.pop(call_id)
             if take is not None:
                 take(outcome)
             elif isinstance(outcome, LongRange):
-                core.turn.effects.answers.append((call_id, (core.header(outcome.revision), *outcome.parts)))
+                state.turn.effects.answers.append((call_id, (state.header(outcome.revision), *outcome.parts)))
             else:
                 assert not isinstance(outcome, Part)
-                core.answer(call_id, outcome)
+                state.answer(call_id, outcome)
 
     def cancelled(self, ids: Collection[int]) -> None:
         for call_id in ids:
-            self._core.reading.pop(call_id, None)
+            self._state.reading.pop(call_id, None)
 
     def stop(self) -> None:
-        for call_id, take in self._core.reading.items():
+        for call_id, take in self._state.reading.items():
             if take is None:
-                self._core.answer(call_id, errors.Stopped())
+                self._state.answer(call_id, errors.Stopped())
 
     def step(self) -> None:
         """While the state cannot be committed, other threads cannot read it, so answer the turn's long reads
         here. What streams read next is left to the next turn, in which they may be paused."""
-        core, effects = self._core, self._core.turn.effects
+        state, effects = self._state, self._state.turn.effects
         if self._postponed:
             effects.long_reads += self._postponed
             self._postponed = []
-        if core.state_full and effects.long_reads:
+        if state.state_full and effects.long_reads:
             reads, effects.long_reads = effects.long_reads, []
-            wanted = [(call_id, request) for call_id, request in reads if call_id in core.reading]
+            wanted = [(call_id, request) for call_id, request in reads if call_id in state.reading]
             self.answer_long_reads(
-                [(call_id, core.machine.read_at_once(request)) for call_id, request in wanted]
+                [(call_id, state.machine.reader.read_at_once(request)) for call_id, request in wanted]
             )
             self._postponed, effects.long_reads = effects.long_reads, []
             effects.more_work |= bool(self._postponed)
@@ -167,14 +167,14 @@ class KV(Service):
     def compact(self, calls: Calls) -> None:
         for call_id, request, caller in calls:
             waiter = self._physical_waiter(call_id) if request.physical else call_id
-            self._core.propose(COMPACTION, request, waiter, caller)
+            self._state.propose(COMPACTION, request, waiter, caller)
 
     def _physical_waiter(self, call_id: int) -> Waiter:
         """A waiter that answers after the compacted rows have been removed from the database."""
 
         def wait(outcome: Outcome) -> None:
             if isinstance(outcome, errors.EtcdError):
-                self._core.answer(call_id, outcome)
+                self._state.answer(call_id, outcome)
             else:
                 self._compaction_waiters.append((call_id, outcome))
 
@@ -184,7 +184,7 @@ class KV(Service):
         """The machine has removed all rows below the compacted revision."""
         waiters, self._compaction_waiters = self._compaction_waiters, []
         for call_id, outcome in waiters:
-            self._core.answer(call_id, outcome)
+            self._state.answer(call_id, outcome)
 
     rpcs = {
         "/etcdserverpb.KV/Range": Handler(range, for_learners=attrgetter("serializable")),

@@ -144,25 +144,25 @@ class Lease(Service):
     # --- unary calls ------------------------------------------------------------------------------------
 
     def grant(self, calls: Calls) -> None:
-        core = self._core
+        state = self._state
         for call_id, request, caller in calls:
             if request.TTL > MAX_TTL_S:
-                core.turn.effects.answers.append((call_id, errors.LeaseTTLTooLarge()))
+                state.turn.effects.answers.append((call_id, errors.LeaseTTLTooLarge()))
                 continue
-            refused = core.refuses_growth()
+            refused = state.refuses_growth()
             if refused is not None:
-                core.refuse_growth(call_id, refused)
+                state.refuse_growth(call_id, refused)
                 continue
             lease_id = request.ID
-            while lease_id == 0 or (request.ID == 0 and core.machine.leases.exists(lease_id)):
+            while lease_id == 0 or (request.ID == 0 and state.machine.leases.exists(lease_id)):
                 lease_id = self._random.getrandbits(63)
-            ttl_s = max(request.TTL, core.settings.minimum_lease_ttl_s)
+            ttl_s = max(request.TTL, state.settings.minimum_lease_ttl_s)
             granted = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl_s)
-            core.propose(LEASE_GRANT, granted, call_id, caller)
+            state.propose(LEASE_GRANT, granted, call_id, caller)
 
     def revoke(self, calls: Calls) -> None:
         for call_id, request, caller in calls:
-            self._core.propose(LEASE_REVOKE, request, call_id, caller)
+            self._state.propose(LEASE_REVOKE, request, call_id, caller)
 
     def time_to_live(self, calls: Calls) -> None:
         self._answer_at_leader(TIME_TO_LIVE, self._answer_time_to_live, calls)
@@ -178,7 +178,7 @@ class Lease(Service):
         self, path: str, answer: Callable[[int, CallerRequest[Any]], None], calls: Calls
     ) -> None:
         """Answer calls here if this member is the leader; otherwise forward them to the leader."""
-        if self._core.is_leader:
+        if self._state.is_leader:
             self._reads.gathered.extend(
                 (answer, call_id, (request, caller)) for call_id, request, caller in calls
             )
@@ -187,13 +187,13 @@ class Lease(Service):
             self._forward(path, call_id, request, caller)
 
     def _forward(self, path: str, call_id: int, request: Message, caller: Caller) -> None:
-        core = self._core
+        state = self._state
 
         def answered(answer: bytes | errors.EtcdError) -> None:
             if isinstance(answer, errors.EtcdError):
-                core.turn.effects.answers.append((call_id, answer))
+                state.turn.effects.answers.append((call_id, answer))
             else:
-                core.reply(call_id, answer)
+                state.reply(call_id, answer)
 
         self._forwarding.forward(path, request, caller, answered)
 
@@ -201,46 +201,46 @@ class Lease(Service):
         self, call_id: int, received: CallerRequest[rpc_pb2.LeaseTimeToLiveRequest]
     ) -> None:
         request, caller = received
-        core = self._core
-        if not core.is_leader:
+        state = self._state
+        if not state.is_leader:
             self._forward(TIME_TO_LIVE, call_id, request, caller)
             return
-        granted_s = core.machine.leases.ttl(request.ID)
-        remaining_s = self._lessor.remaining_s(request.ID, self._core.turn.now)
+        granted_s = state.machine.leases.ttl(request.ID)
+        remaining_s = self._lessor.remaining_s(request.ID, self._state.turn.now)
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         if granted_s is not None and remaining_s is not None:
             # 0 for a lease that has expired but is not revoked yet; rounded down, as in etcd.
             response.TTL = max(0, int(remaining_s))
             response.grantedTTL = granted_s
             if request.keys:
-                response.keys.extend(core.machine.leases.keys(request.ID))
-        core.reply(call_id, response.SerializeToString())
+                response.keys.extend(state.machine.leases.keys(request.ID))
+        state.reply(call_id, response.SerializeToString())
 
     def _answer_leases(self, call_id: int, received: CallerRequest[rpc_pb2.LeaseLeasesRequest]) -> None:
         request, caller = received
-        core = self._core
-        if not core.is_leader:
+        state = self._state
+        if not state.is_leader:
             self._forward(LEASES, call_id, request, caller)
             return
         response = rpc_pb2.LeaseLeasesResponse()
-        for lease_id in self._lessor.in_order([lease_id for lease_id, _ in core.machine.leases.all()]):
+        for lease_id in self._lessor.in_order([lease_id for lease_id, _ in state.machine.leases.all()]):
             response.leases.add(ID=lease_id)
-        core.reply(call_id, response.SerializeToString())
+        state.reply(call_id, response.SerializeToString())
 
     def _answer_renewal(self, call_id: int, received: CallerRequest[rpc_pb2.LeaseKeepAliveRequest]) -> None:
         request, caller = received
-        if self._core.is_leader:
-            self._core.reply(call_id, self._renew(request.ID))
+        if self._state.is_leader:
+            self._state.reply(call_id, self._renew(request.ID))
         else:
             self._forward(KEEP_ALIVE, call_id, request, caller)
 
     def _renew(self, lease_id: int) -> bytes:
         """Renew a lease, at the leader. Returns the response without its header: id and TTL. The TTL is 0,
         which means that the field is absent, if the lease does not exist."""
-        core = self._core
-        now = core.turn.now
+        state = self._state
+        now = state.turn.now
         remaining_s = self._lessor.remaining_s(lease_id, now)
-        ttl_s = core.machine.leases.ttl(lease_id) if remaining_s is not None and remaining_s > 0 else None
+        ttl_s = state.machine.leases.ttl(lease_id) if remaining_s is not None and remaining_s > 0 else None
         body = b"\x10" + varint(lease_id)
         if ttl_s is None:
             return body
@@ -256,15 +256,15 @@ class Lease(Service):
         The response has the revision at the request's arrival: a client must not receive a later revision
         than one at which the lease existed (etcd: server/etcdserver/api/v3rpc/lease.go leaseKeepAlive).
         """
-        core = self._core
+        state = self._state
         stream = self._streams.get(stream_id)
         if stream is None:
             return  # An earlier message of this turn has ended the stream.
-        if core.machine.auth.enabled and not self._identify(stream):
+        if state.machine.auth.enabled and not self._identify(stream):
             return
         stream.unanswered += 1
-        header = core.header(core.machine.revision)
-        if core.is_leader:
+        header = state.header(state.machine.revision)
+        if state.is_leader:
             self._reads.gathered.append((self._renew_for_stream, stream_id, (stream, header, request)))
         else:
             self._forward_for_stream(stream, header, request)
@@ -286,10 +286,10 @@ class Lease(Service):
         stream, header, request = received
         if not stream.is_open:
             return
-        if not self._core.is_leader:
+        if not self._state.is_leader:
             self._forward_for_stream(stream, header, request)
             return
-        if self._core.machine.auth.enabled:
+        if self._state.machine.auth.enabled:
             try:
                 self._access.check(KEEP_ALIVE, request, stream.caller)
             except errors.EtcdError as error:
@@ -311,14 +311,14 @@ class Lease(Service):
         self._forwarding.forward(KEEP_ALIVE, request, stream.caller, answered)
 
     def _answer_stream(self, stream: KeepAliveStream, response: bytes) -> None:
-        self._core.turn.effects.deliveries.append((stream.stream_id, response))
+        self._state.turn.effects.deliveries.append((stream.stream_id, response))
         self.answered_total += 1
         stream.unanswered -= 1
         if stream.is_half_closed and not stream.unanswered:
             self._end(stream, None)
 
     def _end(self, stream: KeepAliveStream, error: errors.EtcdError | None) -> None:
-        self._core.turn.effects.ended.append((stream.stream_id, error))
+        self._state.turn.effects.ended.append((stream.stream_id, error))
         self.close(stream.stream_id)
 
     def half_close(self, stream_id: int) -> None:
@@ -340,15 +340,17 @@ class Lease(Service):
     # --- expiry -----------------------------------------------------------------------------------------
 
     def leadership_changed(self) -> None:
-        core = self._core
-        if core.is_leader:
-            self._lessor.promote(core.machine.leases.all(), core.turn.now, core.settings.election_timeout_s)
+        state = self._state
+        if state.is_leader:
+            self._lessor.promote(
+                state.machine.leases.all(), state.turn.now, state.settings.election_timeout_s
+            )
         else:
             self._lessor.demote()
 
     def applied(self) -> None:
         """Update the expiry times with the leases that applied entries have granted or revoked."""
-        for lease_id, ttl_s in self._core.machine.take_lease_changes():
+        for lease_id, ttl_s in self._state.machine.take_lease_changes():
             if ttl_s is None:
                 self.revoked_total += 1
                 self._lessor.forget(lease_id)
@@ -356,18 +358,20 @@ class Lease(Service):
             self.granted_total += 1
             self.ttls[min((ttl_s - 1).bit_length(), LONGEST_TTL_POWER + 1)] += 1
             self.ttls_sum_s += ttl_s
-            if self._core.is_leader:
-                self._lessor.renew(lease_id, ttl_s, self._core.turn.now)
+            if self._state.is_leader:
+                self._lessor.renew(lease_id, ttl_s, self._state.turn.now)
 
     def tick(self) -> None:
         """Propose the revocation of expired leases: at most REVOKES_PER_SECOND, all of one check in one
         entry."""
-        now = self._core.turn.now
-        if not self._core.is_leader or now - self._checked_s < CHECK_INTERVAL_S:
+        now = self._state.turn.now
+        if not self._state.is_leader or now - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = now
         for lease_id in self._lessor.take_expired(now, int(REVOKES_PER_SECOND * CHECK_INTERVAL_S)):
-            self._core.propose_as_leader(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), self._expired)
+            self._state.propose_as_leader(
+                LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), self._expired
+            )
 
     def _expired(self, outcome: Outcome) -> None:
         if not isinstance(outcome, errors.EtcdError):

@@ -31,7 +31,7 @@ class Maintenance(Service):
         self._moves: deque[Move] = deque()
 
     def status(self, calls: Calls) -> None:
-        core, machine, settings = self._core, self._core.machine, self._core.settings
+        state, machine, settings = self._state, self._state.machine, self._state.settings
         status = self._node.status
         response = rpc_pb2.StatusResponse(
             version=settings.server_version,
@@ -41,8 +41,8 @@ class Maintenance(Service):
             raftIndex=status.commit_index,
             raftTerm=status.term,
             raftAppliedIndex=machine.applied_index,
-            isLearner=core.is_learner,
-            storageVersion=core.storage_version,
+            isLearner=state.is_learner,
+            storageVersion=state.storage_version,
             dbSizeQuota=max(settings.quota_bytes, 0),
             downgradeInfo=rpc_pb2.DowngradeInfo(
                 enabled=bool(machine.downgrade_target), targetVersion=machine.downgrade_target
@@ -50,7 +50,7 @@ class Maintenance(Service):
         )
         if not status.leader_id:
             response.errors.append(NO_LEADER)
-        if core.is_device_full:
+        if state.is_device_full:
             response.errors.append(errors.DeviceFull.text)
         # With a space at the end, as Go prints the message.
         response.errors.extend(
@@ -58,43 +58,43 @@ class Maintenance(Service):
         )
         body = response.SerializeToString()
         for call_id, _, _ in calls:
-            core.reply(call_id, body)
+            state.reply(call_id, body)
 
     def defragment(self, calls: Calls) -> None:
-        """Return all free pages to the file system, in steps between the requests (`upkeep.py`)."""
-        self._core.wants_release = True
+        """Return all free pages to the file system, in steps between the requests (`background.py`)."""
+        self._state.wants_release = True
         for call_id, _, _ in calls:
-            self._core.turn.effects.answers.append((call_id, b""))  # etcd sends no header here
+            self._state.turn.effects.answers.append((call_id, b""))  # etcd sends no header here
 
     def move_leader(self, calls: Calls) -> None:
         """Transfer the leadership to another voter, and answer when it is the leader (etcd:
         server/etcdserver/server.go MoveLeader)."""
-        core = self._core
+        state = self._state
         for call_id, request, _ in calls:
-            member = core.machine.members.get(request.targetID)
-            if not core.is_leader:
-                core.answer(call_id, errors.NotLeader())
+            member = state.machine.members.get(request.targetID)
+            if not state.is_leader:
+                state.answer(call_id, errors.NotLeader())
             elif member is None or member.isLearner:
-                core.answer(call_id, errors.BadLeaderTransferee())
+                state.answer(call_id, errors.BadLeaderTransferee())
             else:
-                if core.settings.member_id != member.ID:
+                if state.settings.member_id != member.ID:
                     self._node.transfer_leadership(member.ID)
-                deadline_s = core.turn.now + core.settings.request_timeout_s
+                deadline_s = state.turn.now + state.settings.request_timeout_s
                 self._moves.append(Move(call_id, member.ID, deadline_s))
         self._answer_moves()
 
     def _answer_moves(self) -> None:
-        core, moves = self._core, self._moves
+        state, moves = self._state, self._moves
         if not moves:
             return
         self._moves = deque()
         # Raft aborts a transfer after an election time-out; this member is then still the leader.
-        target = self._node.status.transfer_target if core.is_leader else 0
+        target = self._node.status.transfer_target if state.is_leader else 0
         for move in moves:
-            if core.leader_id == move.target:
-                core.turn.effects.answers.append((move.call_id, b""))  # etcd sends no header here
-            elif move.deadline_s <= core.turn.now or (core.is_leader and target != move.target):
-                core.answer(move.call_id, errors.TimedOutLeaderTransfer())
+            if state.leader_id == move.target:
+                state.turn.effects.answers.append((move.call_id, b""))  # etcd sends no header here
+            elif move.deadline_s <= state.turn.now or (state.is_leader and target != move.target):
+                state.answer(move.call_id, errors.TimedOutLeaderTransfer())
             else:
                 self._moves.append(move)
 
@@ -103,16 +103,16 @@ class Maintenance(Service):
 
     def stop(self) -> None:
         while self._moves:
-            self._core.answer(self._moves.popleft().call_id, errors.Stopped())
+            self._state.answer(self._moves.popleft().call_id, errors.Stopped())
 
     def alarm(self, calls: Calls) -> None:
         for call_id, request, caller in calls:
             try:
                 check_alarm(request)
             except errors.InvalidRequest as error:
-                self._core.answer(call_id, error)
+                self._state.answer(call_id, error)
             else:
-                self._core.propose(ALARM, request, call_id, caller)
+                self._state.propose(ALARM, request, call_id, caller)
 
     rpcs = {
         "/etcdserverpb.Maintenance/Status": Handler(status, for_learners=always),

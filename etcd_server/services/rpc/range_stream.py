@@ -65,7 +65,7 @@ class RangeStreams(Service):
     def close(self, stream_id: int) -> None:
         self._open.pop(stream_id, None)
         self._sending.pop(stream_id, None)
-        self._core.reading.pop(stream_id, None)
+        self._state.reading.pop(stream_id, None)
 
     def request(self, stream_id: int, request: rpc_pb2.RangeRequest) -> None:
         try:
@@ -79,12 +79,12 @@ class RangeStreams(Service):
             self._reads.gathered.append((self._begin, stream_id, request))
 
     def _begin(self, stream_id: int, request: rpc_pb2.RangeRequest) -> None:
-        stream, core = self._open.get(stream_id), self._core
+        stream, state = self._open.get(stream_id), self._state
         if stream is None:
             return
         stream.span = interval(request.key, request.range_end)
-        stream.revision = core.machine.revision
-        if core.machine.auth.enabled:
+        stream.revision = state.machine.revision
+        if state.machine.auth.enabled:
             try:
                 stream.caller = self._access.check(RANGE_STREAM, request, stream.caller)
             except errors.EtcdError as error:
@@ -93,26 +93,26 @@ class RangeStreams(Service):
         if request.count_only or request.sort_target != rpc_pb2.RangeRequest.KEY:
             self._read_whole(stream_id, stream, request)
         else:
-            stream.rest = range_stream.begin(request, stream.revision, core.settings.max_request_bytes)
+            stream.rest = range_stream.begin(request, stream.revision, state.settings.max_request_bytes)
             self._continue(stream_id, stream)
 
     def _read_whole(self, stream_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
         """For the number of keys, and for keys that must be sorted."""
         try:
-            self._take_whole(stream_id, stream, self._core.machine.range(request))
+            self._take_whole(stream_id, stream, self._state.machine.reader.range(request))
         except errors.EtcdError as error:
             self._end(stream_id, error)
         except ReadTooLong:
-            self._core.offload_read(stream_id, request, self._taker(stream_id, stream))
+            self._state.offload_read(stream_id, request, self._taker(stream_id, stream))
 
     def _take_whole(self, stream_id: int, stream: Stream, fields: bytes) -> None:
         stream.whole = fields
         self._sending[stream_id] = stream
-        self._core.turn.effects.more_work = True
+        self._state.turn.effects.more_work = True
 
     def step(self) -> None:
         """Send the next message of each whole response."""
-        core = self._core
+        state = self._state
         for stream_id, stream in list(self._sending.items()):
             assert stream.span is not None
             if stream.is_paused:
@@ -122,17 +122,17 @@ class RangeStreams(Service):
                 continue
             start = stream.whole_sent
             stream.whole_sent = end = range_stream.end_of_message(
-                stream.whole, start, core.settings.max_request_bytes
+                stream.whole, start, state.settings.max_request_bytes
             )
             self._send(stream_id, stream.whole[start:end], is_last=end == len(stream.whole))
-            core.turn.effects.more_work |= stream_id in self._sending
+            state.turn.effects.more_work |= stream_id in self._sending
 
     def _continue(self, stream_id: int, stream: Stream) -> None:
         """Read messages until the stream ends, the client is too slow, or another thread has to read."""
         while stream.rest is not None and not (stream.is_paused or stream.is_reading):
             if not stream.is_long:
                 try:
-                    self._take(stream_id, self._core.machine.next_part(stream.rest))
+                    self._take(stream_id, self._state.machine.reader.next_part(stream.rest))
                     continue
                 except errors.EtcdError as error:
                     self._end(stream_id, error)
@@ -140,7 +140,7 @@ class RangeStreams(Service):
                 except ReadTooLong:
                     stream.is_long = True
             stream.is_reading = True
-            self._core.offload_read(stream_id, stream.rest, self._taker(stream_id, stream))
+            self._state.offload_read(stream_id, stream.rest, self._taker(stream_id, stream))
 
     def _taker(self, stream_id: int, stream: Stream) -> Callable[[LongOutcome], None]:
         """Receives the message that another thread has read, and requests the next one."""
@@ -169,18 +169,18 @@ class RangeStreams(Service):
 
     def _send(self, stream_id: int, fields: bytes, *, is_last: bool) -> None:
         """Send a message; the last one has the header, and ends the stream."""
-        core = self._core
-        header = core.header(self._open[stream_id].revision) if is_last else b""
+        state = self._state
+        header = state.header(self._open[stream_id].revision) if is_last else b""
         # The fields are not copied, because the next read waits for this turn.
         start = _RANGE_RESPONSE + varint(len(header) + len(fields)) + header
-        core.turn.effects.deliveries.append((stream_id, (start, fields)))
+        state.turn.effects.deliveries.append((stream_id, (start, fields)))
         if is_last:
             self._end(stream_id, None)
 
     def _end(self, stream_id: int, error: errors.EtcdError | None) -> None:
         self._open[stream_id].rest = None
         self._sending.pop(stream_id, None)
-        self._core.turn.effects.ended.append((stream_id, error))
+        self._state.turn.effects.ended.append((stream_id, error))
 
     def pause(self, stream_id: int) -> None:
         self._open[stream_id].is_paused = True

@@ -42,7 +42,7 @@ class Watch(Service):
         self._access = parts.access
         self._callers: dict[int, Caller] = {}
         """By stream ID. After the first check of a watch, the caller has its user."""
-        self._checked_stamp = self._core.machine.auth.stamp
+        self._checked_stamp = self._state.machine.auth.stamp
 
     def open(self, stream_id: int, caller: Caller) -> None:
         self._callers[stream_id] = caller
@@ -61,7 +61,7 @@ class Watch(Service):
             if reason:
                 self._hub.refuse(stream_id, reason)
             else:
-                self._hub.create(stream_id, request.create_request, self._core.turn.now)
+                self._hub.create(stream_id, request.create_request, self._state.turn.now)
         elif kind == "cancel_request":
             self._hub.cancel(stream_id, request.cancel_request.watch_id)
         elif kind == "progress_request":
@@ -70,7 +70,7 @@ class Watch(Service):
     def _refusal(self, stream_id: int, request: rpc_pb2.WatchCreateRequest) -> str:
         """The reason for refusing a watch, or ""."""
         # etcd refuses a negative revision first.
-        if not self._core.machine.auth.enabled or request.start_revision < 0:
+        if not self._state.machine.auth.enabled or request.start_revision < 0:
             return ""
         try:
             self._callers[stream_id] = self._access.check(WATCH, request, self._callers[stream_id])
@@ -80,7 +80,7 @@ class Watch(Service):
 
     def _follow_auth(self) -> None:
         """Cancel the watches that are no longer permitted after a change of users and roles."""
-        stamp = self._core.machine.auth.stamp
+        stamp = self._state.machine.auth.stamp
         if stamp == self._checked_stamp:
             return
         self._checked_stamp = stamp
@@ -98,18 +98,18 @@ class Watch(Service):
         self._hub.revoke(reason_of)
         for stream_id in sorted(without_user):
             self.close(stream_id)
-            self._core.turn.effects.ended.append((stream_id, errors.Unhealthy(LOG_IN)))
+            self._state.turn.effects.ended.append((stream_id, errors.Unhealthy(LOG_IN)))
         self._callers = {number: self._access.after_change(each) for number, each in callers.items()}
 
     def applied(self) -> None:
         self._follow_auth()
-        self._hub.notify(self._core.machine.take_changes())
+        self._hub.notify(self._state.machine.take_changes())
 
     def step(self) -> None:
         if not self._callers:
             return
         self._follow_auth()  # A snapshot may have replaced the users.
-        hub, turn = self._hub, self._core.turn
+        hub, turn = self._hub, self._state.turn
         hub.tick(turn.now)
         turn.effects.more_work |= hub.catch_up(CATCH_UP_ROWS)
         turn.effects.deliveries.extend(hub.take_deliveries())

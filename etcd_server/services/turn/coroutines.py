@@ -83,8 +83,8 @@ class Task:
 class Coroutines:
     """All running coroutines of one member."""
 
-    def __init__(self, core: MemberState) -> None:
-        self._core = core
+    def __init__(self, state: MemberState) -> None:
+        self._state = state
         self._next_id = FIRST_ID
         self._tasks: dict[int, Task] = {}
         """Of callers that wait, by owner_id."""
@@ -223,7 +223,7 @@ class Coroutines:
             # etcd's client returns plain errors to its services, for which grpc-go answers UNKNOWN.
             self._end(task, error if error.code is Code.UNKNOWN else EtcdError(error.text))
         except Exception as error:
-            self._core.guard.caught("coroutine", error)
+            self._state.guard.caught("coroutine", error)
             self._end(task, Internal())
         else:
             if task.is_cancelled or isinstance(step, Deliver | Proceed):
@@ -235,7 +235,7 @@ class Coroutines:
             self._next_id -= 1
 
     def _deliver(self, task: Task, response: Message) -> None:
-        effects = self._core.turn.effects
+        effects = self._state.turn.effects
         if task.is_stream:
             effects.deliveries.append((task.owner_id, response.SerializeToString()))
         else:
@@ -246,7 +246,7 @@ class Coroutines:
         """End the caller's call or stream, unless it has ended."""
         if self._tasks.pop(task.owner_id, None) is None:
             return
-        effects = self._core.turn.effects
+        effects = self._state.turn.effects
         if task.is_stream:
             effects.ended.append((task.owner_id, error))
         else:
@@ -263,7 +263,7 @@ class Coroutines:
         try:
             task.coroutine.close()
         except Exception as error:
-            self._core.guard.caught("coroutine", error)
+            self._state.guard.caught("coroutine", error)
 
     def _stop_waiting(self, task: Task) -> None:
         if self._waiting.pop(task.own_id, None) is not None and isinstance(task.step, Listen):

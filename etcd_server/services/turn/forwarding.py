@@ -66,8 +66,8 @@ class Question(NamedTuple):
 class Forwarding:
     """Both ends of forwarded calls, for one member."""
 
-    def __init__(self, core: MemberState, first_id: int) -> None:
-        self._core = core
+    def __init__(self, state: MemberState, first_id: int) -> None:
+        self._state = state
         self._next_id = first_id
         self._outgoing: OrderedDict[int, OutgoingCall] = OrderedDict()
         self._unsent: list[int] = []
@@ -92,7 +92,7 @@ class Forwarding:
         is_repeatable: bool = True,
     ) -> None:
         """Queue a call for the leader; `respond` receives its answer."""
-        deadline_s = self._core.turn.now + self._core.settings.request_timeout_s
+        deadline_s = self._state.turn.now + self._state.settings.request_timeout_s
         outgoing = OutgoingCall(path, request.SerializeToString(), caller, respond, deadline_s, is_repeatable)
         self._outgoing[self._next_id] = outgoing
         self._unsent.append(self._next_id)
@@ -105,12 +105,12 @@ class Forwarding:
         without an answer, `respond` is never called."""
         call_id, self._next_id = self._next_id, self._next_id + 1
         self._asked[call_id] = Question(member_id, path, respond)
-        own_id = self._core.settings.member_id
+        own_id = self._state.settings.member_id
         call = ForwardedCall(member_id, own_id, call_id, path, request.SerializeToString(), BY_ITSELF)
         if member_id == own_id:
             self._serve(call)
         else:
-            self._core.turn.effects.forward.append(call)
+            self._state.turn.effects.forward.append(call)
 
         return call_id
 
@@ -134,7 +134,7 @@ class Forwarding:
         try:
             response = METHODS[question.path].response.FromString(answer.response)
         except DecodeError:
-            self._core.turn.effects.protocol_violations += (
+            self._state.turn.effects.protocol_violations += (
                 (answer, f"an invalid response to {question.path}"),
             )
             return
@@ -142,25 +142,25 @@ class Forwarding:
 
     def send(self) -> None:
         """Send the queued calls to the leader. If this member is the leader now, it handles them itself."""
-        leader_id = self._core.leader_id
+        leader_id = self._state.leader_id
         if not self._unsent or not leader_id:
             return
         unsent, self._unsent = self._unsent, []
-        own_id = self._core.settings.member_id
+        own_id = self._state.settings.member_id
         for call_id in unsent:
             outgoing = self._outgoing.get(call_id)
             if outgoing is None:
                 continue
-            outgoing.sent_to, outgoing.sent_s = leader_id, self._core.turn.now
+            outgoing.sent_to, outgoing.sent_s = leader_id, self._state.turn.now
             call = ForwardedCall(leader_id, own_id, call_id, outgoing.path, outgoing.request, outgoing.caller)
             if leader_id == own_id:
                 self._serve(call)
             else:
-                self._core.turn.effects.forward.append(call)
+                self._state.turn.effects.forward.append(call)
 
     def tick(self) -> None:
         """Fail calls that have timed out, and queue unanswered ones again."""
-        now = self._core.turn.now
+        now = self._state.turn.now
         while self._outgoing:
             call_id, outgoing = next(iter(self._outgoing.items()))
             if outgoing.deadline_s > now:
@@ -204,7 +204,7 @@ class Forwarding:
             try:
                 METHODS[outgoing.path].response.FromString(answer.response)
             except DecodeError:
-                self._core.turn.effects.protocol_violations += (
+                self._state.turn.effects.protocol_violations += (
                     (answer, f"an invalid response to {outgoing.path}"),
                 )
                 return
@@ -226,27 +226,27 @@ class Forwarding:
                 case ForwardedAnswer():
                     self._receive_answer(one)
                 case ProposalRefused():
-                    self._core.proposals.rejected(one.proposal_id)
+                    self._state.proposals.rejected(one.proposal_id)
 
     def stops(self, proposal: ForwardProposal) -> bool:
         """Reject a proposal if it does not pass the gate; its sender may be of a release that has none."""
-        is_stopped = proposal.kind is EntryKind.NORMAL and self._core.gate.stops(proposal.data)
+        is_stopped = proposal.kind is EntryKind.NORMAL and self._state.gate.stops(proposal.data)
         if is_stopped:
             self.reject((proposal,))
         return is_stopped
 
     def reject(self, proposals: Iterable[ForwardProposal]) -> None:
         """Inform other members which of their proposals were dropped."""
-        own_id = self._core.settings.member_id
+        own_id = self._state.settings.member_id
         for proposal in proposals:
             # Both a Batch and a ConfChange (command.proto) begin with the proposal's id.
             if proposal.data[:1] == b"\x08":
                 refused = ProposalRefused(proposal.sender, own_id, read_varint(proposal.data, 1)[0])
-                self._core.turn.effects.forward.append(refused)
+                self._state.turn.effects.forward.append(refused)
 
     def _serve(self, call: ForwardedCall) -> None:
         function = self.member_handlers.get(call.path) or self.handlers.get(call.path)
-        if not self._core.is_leader and call.path not in self.member_handlers:
+        if not self._state.is_leader and call.path not in self.member_handlers:
             self._answer(call, errors.NotLeader())
         elif function is None:
             self._answer(call, errors.Unimplemented(f"unknown method {call.path}"))
@@ -262,14 +262,14 @@ class Forwarding:
             try:
                 function([(served_id, request, call.caller)])
             except Exception as error:
-                self._core.guard.caught(call.path, error)
-                self._core.answer(served_id, errors.Internal())
+                self._state.guard.caught(call.path, error)
+                self._state.answer(served_id, errors.Internal())
 
     def collect(self) -> None:
         """Move the turn's answers to forwarded calls from `answers` to the members that sent the calls."""
         if not self._served:
             return
-        answers = self._core.turn.effects.answers
+        answers = self._state.turn.effects.answers
         served = [(call_id, answer) for call_id, answer in answers if call_id in self._served]
         if served:
             answers[:] = [(call_id, answer) for call_id, answer in answers if call_id not in self._served]
@@ -279,7 +279,7 @@ class Forwarding:
                     self._answer(served_call, whole(answer))
 
     def _answer(self, call: ForwardedCall, answer: bytes | EtcdError) -> None:
-        own_id = self._core.settings.member_id
+        own_id = self._state.settings.member_id
         if isinstance(answer, EtcdError):
             response = ForwardedAnswer(call.sender, own_id, call.call_id, int(answer.code), answer.text, b"")
         else:
@@ -287,7 +287,7 @@ class Forwarding:
         if call.sender == own_id:
             self._receive_answer(response)
         else:
-            self._core.turn.effects.forward.append(response)
+            self._state.turn.effects.forward.append(response)
 
     def drop_all(self) -> None:
         """The member stops: answer every waiting call with Stopped."""

@@ -21,10 +21,10 @@ from etcd_server.services.turn.events import Batch, Response
 from etcd_server.transport.answers import HttpAnswer, Request, error_text
 from etcd_server.transport.connections import Connection
 from etcd_server.transport.exchanges import Beside, Exchange
-from etcd_server.transport.grpc import CLIENT, PEER, Transport
+from etcd_server.transport.grpc import Transport
 from etcd_server.transport.http import gateway, websocket
 from etcd_server.transport.http.access import AccessRules
-from etcd_server.transport.http.console.pages import Console
+from etcd_server.transport.http.console.handlers import Console
 from etcd_server.transport.http.health import CHECK_PAGES
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.peer_changes import PROMOTE_PREFIX
@@ -36,6 +36,7 @@ from etcd_server.transport.http.v2 import stats as stats_v2
 from etcd_server.transport.http.v2.guard import GuardV2
 from etcd_server.transport.http.websocket import WebSocketExchange
 from etcd_server.transport.metrics.calls import Arrival
+from etcd_server.transport.port import CLIENT, PEER
 
 LARGE_ANSWER_BYTES = 64 * 1024
 """Answers of at least this size are converted to JSON in another thread."""
@@ -193,15 +194,15 @@ class Front:
 
     def _take_next(self, socket: WebSocketExchange, path: str, message: bytes, batch: Batch) -> None:
         """A further message is the next request of a stream; a call with a single request ignores it."""
-        if not self._transport.is_open_ended(socket.exchange_id):
+        if not self._transport.streams.is_open_ended(socket.exchange_id):
             return
         try:
             request = gateway.next_request(path, message, self._max_message_bytes)
         except EtcdError as error:
-            self._transport.end_stream(batch, socket.exchange_id)
+            self._transport.streams.cancel(batch, socket.exchange_id)
             socket.respond(gateway.stream_failure(error))
         else:
-            self._transport.add_request(batch, socket.exchange_id, request)
+            self._transport.streams.add_request(batch, socket.exchange_id, request)
 
     def _call(
         self,
@@ -227,7 +228,7 @@ class Front:
                 self._deadlines[unary.call_id] = (deadline_s, unary.time_out)
         else:
             stream = _Stream(exchange, call.rpc)
-            transport.open_stream(
+            transport.streams.open(
                 batch,
                 exchange.exchange_id,
                 call.rpc.path,
@@ -378,5 +379,5 @@ class _Stream:
         self._exchange.finish()
 
     def time_out(self, batch: Batch) -> None:
-        self._transport.end_stream(batch, self._exchange.exchange_id)
+        self._transport.streams.cancel(batch, self._exchange.exchange_id)
         self.end(DeadlineExceeded(TIME_IS_UP))

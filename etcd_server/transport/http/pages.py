@@ -35,7 +35,7 @@ from etcd_server.transport.metrics.tables import MetricsSnapshot
 from etcd_server.transport.peer.traffic import Traffic
 
 if TYPE_CHECKING:
-    from etcd_server.transport.metrics.pages import Metrics
+    from etcd_server.transport.metrics.exposition import Metrics
 
 RANGE = "/etcdserverpb.KV/Range"
 STATUS = "/etcdserverpb.Maintenance/Status"
@@ -77,7 +77,7 @@ class Pages:
         versions = Versions(
             etcdserver=settings.server_version,
             etcdcluster=self._engine.machine.cluster_version,
-            storage=self._engine.core.storage_version,
+            storage=self._engine.state.storage_version,
             etcdpy=self._own_version,
         )
         exchange.respond(health.version(versions))
@@ -100,7 +100,7 @@ class Pages:
 
     def _render(self, snapshot: MetricsSnapshot) -> HttpAnswer:
         if self._metrics is None:
-            from etcd_server.transport.metrics.pages import Metrics
+            from etcd_server.transport.metrics.exposition import Metrics
 
             self._metrics = Metrics()
         return HttpAnswer(200, [("Content-Type", METRICS_CONTENT_TYPE)], self._metrics.render(snapshot))
@@ -132,7 +132,7 @@ class Pages:
             if len(errors) == len(needed):
                 answer()
 
-        if Read.LINEARIZABLE in needed and not self._engine.core.leader_id:
+        if Read.LINEARIZABLE in needed and not self._engine.state.leader_id:
             # The read would wait for a leader longer than the client of this page.
             errors[Read.LINEARIZABLE] = NoLeader.text
         if len(errors) == len(needed):
@@ -193,20 +193,20 @@ class Pages:
 
     def stats(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         """/v2/stats/self, /leader and /store."""
-        engine, links = self._engine, self._transport.links
-        core, settings = engine.core, engine.settings
+        engine, links = self._engine, self._transport.peers.links
+        state, settings = engine.state, engine.settings
         if request.path.endswith("/store"):
             answer = stats_v2.of_store(engine.machine.v2.counts, engine.v2_keys.watchers)
         elif request.path.endswith("/leader"):
-            followers = links.exchanged() if core.is_leader and links is not None else None
-            answer = stats_v2.of_leader(core.leader_id, followers)
+            followers = links.exchanged() if state.is_leader and links is not None else None
+            answer = stats_v2.of_leader(state.leader_id, followers)
         else:
             own = stats_v2.Own(
                 name=settings.member_name,
                 member_id=settings.member_id,
                 role=engine.node.status.role,
-                leader_id=core.leader_id,
-                leader_since_s=core.elected_s,
+                leader_id=state.leader_id,
+                leader_since_s=state.elected_s,
                 started_s=self._started_s,
                 now_s=time.monotonic(),
                 unix_s=time.time(),
@@ -244,16 +244,16 @@ class Pages:
         members = engine.machine.members
         removed = frozenset({member_id} if members.is_removed(member_id) else ())
         return members_v2.Membership(
-            engine.settings.cluster_id, engine.core.leader_id, members.all(), removed
+            engine.settings.cluster_id, engine.state.leader_id, members.all(), removed
         )
 
     def _health(self, errors: Mapping[Read, str | None]) -> HealthSnapshot:
         """errors: the error texts of the reads that were performed."""
-        core = self._engine.core
+        state = self._engine.state
         return HealthSnapshot(
-            has_leader=core.leader_id != 0,
-            is_learner=core.is_learner,
-            is_disk_full=core.is_device_full,
+            has_leader=state.leader_id != 0,
+            is_learner=state.is_learner,
+            is_disk_full=state.is_device_full,
             alarms=tuple(name_of(alarm.alarm) for alarm in self._engine.machine.alarms.all()),
             serializable_read=errors.get(Read.SERIALIZABLE),
             linearizable_read=errors.get(Read.LINEARIZABLE),

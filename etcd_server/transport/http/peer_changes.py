@@ -57,7 +57,7 @@ class PeerChanges:
         given = self._parsed(request, rpc_pb2.LeaseKeepAliveRequest)
         if isinstance(given, HttpAnswer):
             exchange.respond(given)
-        elif not self._engine.core.is_leader:
+        elif not self._engine.state.is_leader:
             exchange.respond(error_text(400, NOT_LEADER))
         else:
             exchange.ask(batch, KEEP_ALIVE, given, lambda result: exchange.respond(_renewed(result)))
@@ -67,7 +67,7 @@ class PeerChanges:
         given = self._parsed(request, lease_pb2.LeaseInternalRequest)
         if isinstance(given, HttpAnswer):
             exchange.respond(given)
-        elif not self._engine.core.is_leader:
+        elif not self._engine.state.is_leader:
             exchange.respond(error_text(500, NOT_LEADER))
         else:
             wanted = given.LeaseTimeToLiveRequest

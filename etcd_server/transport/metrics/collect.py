@@ -21,24 +21,23 @@ from etcd_server.transport.metrics.histograms import (
     HistogramValue,
 )
 from etcd_server.transport.metrics.measurements import Measurements
-from etcd_server.transport.metrics.port_tables import AuthMetrics, RpcMetrics, TlsMetrics
-from etcd_server.transport.metrics.tables import (
+from etcd_server.transport.metrics.tables import MetricsSnapshot
+from etcd_server.transport.metrics.tables.data import (
     AbsentMetrics,
-    ArchiveMetrics,
-    AuditMetrics,
-    DiskMetrics,
-    HealthMetrics,
     KeyMetrics,
     LeaseMetrics,
-    LinkMetrics,
-    MemberMetrics,
-    MetricsSnapshot,
-    RaftMetrics,
-    RequestMetrics,
-    SnapshotMetrics,
     V2Metrics,
     WatchMetrics,
 )
+from etcd_server.transport.metrics.tables.member import (
+    HealthMetrics,
+    MemberMetrics,
+    RaftMetrics,
+    RequestMetrics,
+)
+from etcd_server.transport.metrics.tables.peers import LinkMetrics, SnapshotMetrics
+from etcd_server.transport.metrics.tables.ports import AuthMetrics, RpcMetrics, TlsMetrics
+from etcd_server.transport.metrics.tables.storage import ArchiveMetrics, AuditMetrics, DiskMetrics
 
 RELEASE_PAUSE_S = 1.0
 """The longest time between two steps that belong together."""
@@ -133,21 +132,21 @@ class Collector:
         )
 
     def _release(self, member_id: int, name: str) -> tuple[str, ...]:
-        release = self.engine.core.gate.release_of(member_id)
+        release = self.engine.state.gate.release_of(member_id)
         version, level = ("unknown", "unknown") if release is None else (release.version, str(release.level))
         return f"{member_id:x}", name, version, level
 
     def _raft(self) -> RaftMetrics:
         engine = self.engine
-        core, counters = engine.core, engine.counters
+        state, counters = engine.state, engine.counters
         return RaftMetrics(
-            has_leader=core.leader_id != 0,
-            is_leader=core.is_leader,
-            is_learner=core.is_learner,
+            has_leader=state.leader_id != 0,
+            is_leader=state.is_leader,
+            is_learner=state.is_learner,
             leader_changes=counters.leader_changes_total,
             proposals_committed=engine.applier.applied_total,
             proposals_applied=engine.applier.applied_total,
-            proposals_pending=len(core.proposals),
+            proposals_pending=len(state.proposals),
             proposals_failed=counters.proposals_failed_total,
             read_indexes_failed=counters.reads_failed_total,
             slow_read_indexes=engine.reads.repeated_total,
@@ -194,7 +193,7 @@ class Collector:
             state_copy=measured.copy.value(),
             release=measured.release.value(),
             is_releasing=time.monotonic() - measured.released_s < RELEASE_PAUSE_S,
-            open_reads=len(engine.core.reading),
+            open_reads=len(engine.state.reading),
             database_size=engine.machine.database.size_bytes,
             database_in_use=engine.machine.database.size_in_use_bytes,
             pages_checked=measured.pages_checked,

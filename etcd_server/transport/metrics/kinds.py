@@ -1,4 +1,4 @@
-"""The kinds of metrics. Each converts the value of a field in `tables.py` to samples."""
+"""The kinds of metrics. Each converts the value of a field in `tables/` to samples."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from etcd_server.services.turn.events import Batch, Effects
 from etcd_server.services.turn.peers import parse_version
 from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.metrics.histograms import ROUND_TRIP_BUCKETS_S, Histogram
-from etcd_server.transport.metrics.tables import LinkMetrics
+from etcd_server.transport.metrics.tables.peers import LinkMetrics
 from etcd_server.transport.peer import frames as peer_frames
 from etcd_server.transport.peer.origins import Introduction, Origins
 from etcd_server.transport.peer.traffic import Latency, Traffic
@@ -155,7 +155,7 @@ def check(handshake: Handshake, own: Handshake, *, is_known: bool, is_removed: b
 
 
 class Port(Protocol):
-    """The part of the wire that concerns links (implemented in `transport/grpc.py`)."""
+    """The part of the wire that concerns links (implemented in `port.py`)."""
 
     def open_link(self, link: int, urls: list[str], headers: list[tuple[str, str]]) -> None: ...
 

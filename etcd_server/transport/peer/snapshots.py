@@ -34,7 +34,7 @@ from etcd_server.transport.metrics.histograms import (
     Histogram,
     HistogramValue,
 )
-from etcd_server.transport.metrics.tables import SnapshotMetrics
+from etcd_server.transport.metrics.tables.peers import SnapshotMetrics
 from etcd_server.transport.peer.links import Handshake, Headers, Rejection
 
 log = logging.getLogger("etcd_server")
@@ -50,7 +50,7 @@ ENCRYPTED_ONLY = "this member has a data key and accepts only encrypted snapshot
 
 
 class Port(Protocol):
-    """The part of the wire that concerns files (implemented in `transport/grpc.py`)."""
+    """The part of the wire that concerns files (implemented in `port.py`)."""
 
     def send_file(self, number: int, urls: list[str], path: str, headers: list[tuple[str, str]]) -> None: ...
 

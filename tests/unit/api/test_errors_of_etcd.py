@@ -89,7 +89,7 @@ def test_the_errors_that_only_etcd_py_has() -> None:
     grpc_go = {"Unimplemented", "MalformedMessage", "MessageTooLarge", "UnknownService"}
     concurrency = {"SessionExpired", "NotElected", "NoneElected", "LeaderKeyMissing"}
     without_code = {"TimedOutLeaderTransfer", "UnknownDowngradeAction"}
-    assert others == grpc_go | concurrency | without_code | {"DeviceFull", "Internal"}
+    assert others == grpc_go | concurrency | without_code | {"DeviceFull", "Internal", "NoteTooLong"}
 
 
 def test_each_error_has_its_own_text() -> None:

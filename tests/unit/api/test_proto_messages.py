@@ -321,7 +321,7 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         " 6 etcdserverpb.LeaseRevokeRequest lease_revoke (kind), 7 etcdserverpb.AlarmRequest alarm (kind),"
         " 8 etcdpy.MemberAttributes member_attributes (kind), 9 etcdpy.ClusterVersion cluster_version (kind),"
         " 10 etcdpy.AuthCommand auth (kind), 11 etcdpy.V2Request v2 (kind),"
-        " 13 string user, 14 uint64 auth_revision, 15 bool by_member",
+        " 13 string user, 14 uint64 auth_revision, 15 bool by_member, 16 string note",
         "etcdpy.AuthCommand: 1 etcdserverpb.AuthEnableRequest enable (kind),"
         " 2 etcdserverpb.AuthDisableRequest disable (kind), 3 etcdpy.Login login (kind),"
         " 4 etcdserverpb.AuthUserAddRequest user_add (kind),"
@@ -334,7 +334,7 @@ def test_the_raft_log_keeps_its_numbers() -> None:
         " 11 etcdserverpb.AuthRoleGrantPermissionRequest role_grant_permission (kind),"
         " 12 etcdserverpb.AuthRoleRevokePermissionRequest role_revoke_permission (kind)",
         "etcdpy.Login: 1 string user, 2 string letters, 3 uint64 auth_revision",
-        "etcdpy.Batch: 1 uint64 proposal_id, 2 repeated etcdpy.Command commands",
+        "etcdpy.Batch: 1 uint64 proposal_id, 2 repeated etcdpy.Command commands, 3 uint64 time",
         "etcdpy.MemberAttributes: 1 uint64 member_id, 2 string name, 3 repeated string client_urls",
         "etcdpy.ClusterVersion: 1 string version, 2 string downgrade_target (_downgrade_target)",
         "etcdpy.ConfChange: 1 uint64 proposal_id, 2 etcdpy.ConfChange.Kind kind,"
@@ -377,7 +377,8 @@ def test_health_is_the_protocol_of_grpc() -> None:
 
 
 def test_the_client_of_the_console_is_up_to_date() -> None:
-    assert generate_gateway.TARGET.read_text() == generate_gateway.text(), "run `make proto`"
+    for target, text in generate_gateway.texts().items():
+        assert target.read_text() == text, "run `make proto`"
 
 
 def test_generating_again_gives_the_committed_bytes(tmp_path: Path) -> None:

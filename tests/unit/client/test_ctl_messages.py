@@ -17,11 +17,12 @@ from etcd_client.admin.gateway import decode, methods
 from etcd_client.connection.transport import ConnectionLost
 from etcd_ctl.grpc.load import Calls
 from etcd_ctl.grpc.messages import document, path_of, request_bytes, response_bytes
-from etcd_server.api.proto import rpc_pb2
+from etcd_server.api.proto import history_pb2, rpc_pb2
 
 RPCS = {
     f"/{service.full_name}/{method.name}": method
-    for service in rpc_pb2.DESCRIPTOR.services_by_name.values()
+    for module in (rpc_pb2, history_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
 _NUMBERS = {

@@ -85,7 +85,7 @@ class Lab:
         return rpc_pb2.AlarmResponse.FromString(self.do(alarm=request)[1])
 
     def range(self, key: bytes, range_end: bytes = b"", **options: Any) -> rpc_pb2.RangeResponse:
-        body = self.machine.range(rpc_pb2.RangeRequest(key=key, range_end=range_end, **options))
+        body = self.machine.reader.range(rpc_pb2.RangeRequest(key=key, range_end=range_end, **options))
         return rpc_pb2.RangeResponse.FromString(body)
 
     def keys(self, **options: Any) -> list[bytes]:

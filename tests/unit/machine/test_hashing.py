@@ -19,8 +19,8 @@ MANY = 1 << 30
 
 
 def hashed(lab: Lab, revision: int = 0, rows: int = MANY, size_bytes: int = MANY) -> int:
-    unfinished = lab.machine.begin_hash(revision)
-    while lab.machine.hash_step(unfinished, rows, size_bytes):
+    unfinished = lab.machine.hasher.begin_hash(revision)
+    while lab.machine.hasher.hash_step(unfinished, rows, size_bytes):
         pass
     return unfinished.value
 
@@ -75,16 +75,16 @@ def test_the_hash_from_before_a_compaction_is_known_at_any_progress(
         for _ in range(draw.choice([0, 1, 3, 100])):
             machine.compact_step(draw.randint(1, 3))
         for _ in range(draw.randrange(3)):
-            found = machine.begin_hash(revision, as_before=True)
-            while machine.hash_step(found, 2, MANY):
+            found = machine.hasher.begin_hash(revision, as_before=True)
+            while machine.hasher.hash_step(found, 2, MANY):
                 machine.compact_step(draw.randint(1, 3))
             assert (found.value, found.compacted_revision) == expected
-    found = machine.begin_hash(revision, as_before=True)
-    assert machine.can_continue(found)
+    found = machine.hasher.begin_hash(revision, as_before=True)
+    assert machine.hasher.can_continue(found)
     machine.commit()
     machine.reload()
-    assert not machine.can_continue(found)
-    assert machine.begin_hash(revision, as_before=True).compacted_revision == revision
+    assert not machine.hasher.can_continue(found)
+    assert machine.hasher.begin_hash(revision, as_before=True).compacted_revision == revision
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -137,9 +137,9 @@ def test_the_revisions_that_can_be_hashed(lab: Lab) -> None:
         lab.put(b"k%d" % number)
     lab.compact(4)
     with pytest.raises(errors.Compacted):
-        lab.machine.begin_hash(3)
+        lab.machine.hasher.begin_hash(3)
     with pytest.raises(errors.FutureRevision):
-        lab.machine.begin_hash(7)
+        lab.machine.hasher.begin_hash(7)
     assert hashed(lab, 6) == hashed(lab, 0) != hashed(lab, 5)
     # etcd accepts these revisions, although no data precede them.
     assert hashed(lab, -1) == hashed(lab, -(1 << 63))
@@ -147,8 +147,8 @@ def test_the_revisions_that_can_be_hashed(lab: Lab) -> None:
 
 def test_the_hash_of_all_replicated_data(lab: Lab) -> None:
     def everything() -> int:
-        unfinished: KeySpaceHash = lab.machine.begin_hash(0, with_facts=True)
-        while lab.machine.hash_step(unfinished, MANY, MANY):
+        unfinished: KeySpaceHash = lab.machine.hasher.begin_hash(0, with_small_tables=True)
+        while lab.machine.hasher.hash_step(unfinished, MANY, MANY):
             pass
         return unfinished.value
 

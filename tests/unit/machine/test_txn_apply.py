@@ -211,11 +211,11 @@ def test_too_many_changes_for_one_revision(lab: Lab, monkeypatch: pytest.MonkeyP
 def test_a_read_only_txn_is_answered_without_an_entry(lab: Lab) -> None:
     lab.put(b"a", b"1")
     request = txn(when("version", b"a", "=", 1), then=[read(b"a"), read(**ALL, count_only=True)])
-    response = rpc_pb2.TxnResponse.FromString(lab.machine.read_txn(request))
+    response = rpc_pb2.TxnResponse.FromString(lab.machine.reader.read_txn(request))
     assert response.succeeded
     assert response.responses[0].response_range.kvs[0].value == b"1"
     assert response.responses[0].response_range.header == header(2)
     assert response.responses[1].response_range.count == 1
     assert lab.machine.applied_index == 1
     with pytest.raises(errors.FutureRevision):
-        lab.machine.read_txn(txn(then=[read(b"a", revision=3)]))
+        lab.machine.reader.read_txn(txn(then=[read(b"a", revision=3)]))

@@ -127,21 +127,21 @@ def test_events_are_the_same_before_and_after_a_commit(lab: Lab) -> None:
 def test_large_directories_are_left_to_another_thread(lab: Lab) -> None:
     puts = [Command(v2=V2Request(method=V2Request.PUT, path=f"/d/{n}", value="x")) for n in range(5000)]
     lab.apply(*puts)
-    lab.machine.limit_reads()
+    lab.machine.reader.limit_reads()
     with pytest.raises(ReadTooLong):
-        lab.machine.read_v2(V2Request(path="/d"))
-    _, fields = lab.machine.read_at_once(V2Request(path="/d"))  # type: ignore[misc]
+        lab.machine.reader.read_v2(V2Request(path="/d"))
+    _, fields = lab.machine.reader.read_at_once(V2Request(path="/d"))  # type: ignore[misc]
     assert len(json.loads(V2Response.FromString(fields).body)["node"]["nodes"]) == 5000
 
 
 def test_many_large_values_are_left_to_another_thread(lab: Lab) -> None:
     """A client can ask for thousands of them at once."""
     do(lab, "PUT", "/large", "x" * 1_000_000)
-    lab.machine.limit_reads()
+    lab.machine.reader.limit_reads()
     answered = 0
     with pytest.raises(ReadTooLong):
         while answered < 100:
-            lab.machine.read_v2(V2Request(path="/large"))
+            lab.machine.reader.read_v2(V2Request(path="/large"))
             answered += 1
     assert answered == 9
 
@@ -186,9 +186,9 @@ def test_which_watch_gets_an_event(changed: str, kind: int, path: str, direct: b
 def test_a_directory_with_large_files_is_left_to_another_thread(lab: Lab) -> None:
     for name in "abc":
         do(lab, "PUT", f"/{name}", "x" * 1_000_000)
-    lab.machine.limit_reads()
+    lab.machine.reader.limit_reads()
     with pytest.raises(ReadTooLong):
-        lab.machine.read_v2(V2Request())
+        lab.machine.reader.read_v2(V2Request())
 
 
 def test_events_with_large_values_do_not_fill_the_store(lab: Lab) -> None:

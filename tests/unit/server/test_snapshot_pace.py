@@ -48,9 +48,9 @@ def test_the_parts_grow_with_the_turns_of_the_loop() -> None:
     [
         ({}, False),
         ({"_exchange.running_backups": 1}, True),
-        ({"_engine.core.reading": {7: None}}, True),
+        ({"_engine.state.reading": {7: None}}, True),
         ({"_engine.hub.stream_count": 1}, True),
-        ({"_engine.core.proposals": ["first", "second"]}, True),
+        ({"_engine.state.proposals": ["first", "second"]}, True),
     ],
     ids=["read", "snapshot", "long read", "watch", "change"],
 )
@@ -58,8 +58,8 @@ def test_which_second_call_can_wait_for_a_write(others: dict[str, object], is_al
     one_change = {
         "_transport.open_calls": 2,
         "_exchange.running_backups": 0,
-        "_engine.core.reading": {},
+        "_engine.state.reading": {},
         "_engine.hub.stream_count": 0,
-        "_engine.core.proposals": ["first"],
+        "_engine.state.proposals": ["first"],
     }
     assert Loop._is_alone(Mock(**one_change | others), Effects(persist=[Ready(1)])) is is_alone

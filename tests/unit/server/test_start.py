@@ -29,7 +29,7 @@ def test_the_version_needs_three_modules() -> None:
 
 def test_a_start_imports_only_what_it_uses() -> None:
     found = modules(
-        "import etcd_server.startup.commands, etcd_server.startup.assembly, etcd_server.runtime.chronicle"
+        "import etcd_server.startup.commands, etcd_server.startup.assembly, etcd_server.runtime.event_log"
     )
     assert not found & LATER
 

@@ -109,7 +109,7 @@ def test_a_keepalive_without_a_leader_ends_its_stream_after_a_timeout(cluster: C
     lease_id = grant(member, 60)
     stream = member.open(KEEP_ALIVE)
     cluster.cut(member.number)
-    cluster.wait(lambda: not member.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not member.engine.state.leader_id, "the loss to be noticed")
     member.say(stream, rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
     cluster.wait(lambda: stream in member.ended, "the end of the stream")
     assert isinstance(member.ended[stream], errors.NoLeader)
@@ -167,7 +167,7 @@ def test_a_cut_off_leader_answers_no_keepalive(cluster: Cluster) -> None:
 def test_requests_for_the_leader_time_out_without_one(cluster: Cluster, path: str) -> None:
     member = cluster.followers[0]
     cluster.cut(member.number)
-    cluster.wait(lambda: not member.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not member.engine.state.leader_id, "the loss to be noticed")
     request = rpc_pb2.LeaseTimeToLiveRequest(ID=1) if path == TIME_TO_LIVE else rpc_pb2.LeaseLeasesRequest()
     with pytest.raises(errors.NoLeader):
         member.call(path, request)

@@ -321,7 +321,7 @@ def test_changes_time_out_without_a_leader(make: Make) -> None:
     leader, [one, other] = cluster.leader, cluster.followers
     other.crash()
     leader.crash()
-    cluster.wait(lambda: not one.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not one.engine.state.leader_id, "the loss to be noticed")
     with pytest.raises(errors.NoLeader):
         remove(one, other.number)
 

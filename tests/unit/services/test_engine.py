@@ -8,8 +8,8 @@ import pytest
 
 from etcd_server.api import errors
 from etcd_server.api.proto import health_pb2, rpc_pb2
-from etcd_server.machine.apply import VALUES_BYTES
-from etcd_server.services.member.upkeep import PAUSE_S, RECENT_WRITE_S
+from etcd_server.machine.reader import VALUES_BYTES
+from etcd_server.services.member.background import PAUSE_S, RECENT_WRITE_S
 from etcd_server.services.turn import proposals
 from etcd_server.services.turn.caller import SELF
 from etcd_server.services.turn.events import STREAM_HALF_CLOSE, STREAM_PAUSED, STREAM_RESUMED, Batch
@@ -186,7 +186,7 @@ def test_an_alarm_of_an_unknown_kind_is_refused_but_an_existing_one_is_listed(me
     with pytest.raises(errors.InvalidRequest, match="unknown alarm type 99"):
         member.call(ALARM, unknown)
     # An earlier version may have accepted it.
-    member.engine.core.propose(proposals.ALARM, unknown, None, SELF)
+    member.engine.state.propose(proposals.ALARM, unknown, None, SELF)
     member.turn()
     assert member.call(STATUS, rpc_pb2.StatusRequest()).errors == ["memberID:1 alarm:99 "]
     unknown.action = rpc_pb2.AlarmRequest.DEACTIVATE
@@ -283,7 +283,7 @@ def test_the_main_loop_answers_a_long_read_if_the_state_cannot_be_committed(
 
     monkeypatch.setattr(database, "commit", fail)
     assert member.call(RANGE, everything).count == 3_001
-    assert member.engine.core.state_full and not member.engine.is_busy
+    assert member.engine.state.state_full and not member.engine.is_busy
     monkeypatch.undo()
 
 

@@ -105,7 +105,7 @@ def test_requests_during_an_election_wait_for_the_next_leader(cluster: Cluster) 
     cluster.leader.crash()
     member = cluster.running[0]
     cluster.cut(member.number)
-    cluster.wait(lambda: not member.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not member.engine.state.leader_id, "the loss to be noticed")
     [reading] = member.send(RANGE, get(b"k"))
     cluster.pass_time(1)
     cluster.cut()
@@ -145,7 +145,7 @@ def test_an_isolated_leader_steps_down_and_serves_no_linearizable_reads(
     [writing] = old.send(PUT, put(b"lost"))
     new = cluster.wait_for_leader(old)
     new.call(PUT, put(b"k", b"new"))
-    cluster.wait(lambda: not old.engine.core.is_leader, "the old leader to step down")
+    cluster.wait(lambda: not old.engine.state.is_leader, "the old leader to step down")
     assert reading not in old.answers
     assert old.call(RANGE, get(b"k", serializable=True)).count == 0
     cluster.cut()
@@ -176,7 +176,7 @@ def test_a_change_during_a_transfer_of_leadership_goes_to_the_next_leader(cluste
     assert old.engine.transfer_leadership()
     call_ids = member.send(PUT, put(b"a"), put(b"b"))
     cluster.settle()
-    assert not old.engine.core.is_leader
+    assert not old.engine.state.is_leader
     cluster.wait(lambda: call_ids[1] in member.answers, "the answer", limit_s=1.0)
     assert [member.result(PUT, call_id).header.revision for call_id in call_ids] == [2, 3]
     assert member.call(RANGE, get(b"a")).kvs[0].version == 1
@@ -188,8 +188,8 @@ def test_a_change_that_was_sent_to_a_former_leader_is_forwarded_again(cluster: C
     cluster.is_cut = lambda sender, to: new.number in (sender, to) and member.number in (sender, to)
     old.engine.node.transfer_leadership(new.number)
     old.turn()
-    cluster.wait(lambda: new.engine.core.is_leader, "the hand-over")
-    assert member.engine.core.leader_id in (old.number, 0)
+    cluster.wait(lambda: new.engine.state.is_leader, "the hand-over")
+    assert member.engine.state.leader_id in (old.number, 0)
     [call_id] = member.send(PUT, put(b"k"))
     cluster.settle()
     cluster.is_cut = lambda sender, to: False
@@ -209,11 +209,11 @@ def test_a_stopping_leader_transfers_its_leadership_first(cluster: Cluster) -> N
     old = cluster.leader
     [call_id] = old.send(PUT, put(b"k"))
     assert old.engine.transfer_leadership()
-    term = old.engine.core.header.term
+    term = old.engine.state.header.term
     [held] = old.send(PUT, put(b"l"))
     cluster.settle()
-    assert not old.engine.core.is_leader
-    assert cluster.leader.engine.core.header.term == term + 1
+    assert not old.engine.state.is_leader
+    assert cluster.leader.engine.state.header.term == term + 1
     cluster.settle()
     cluster.wait(lambda: held in old.answers, "the put of the hand-over", limit_s=1.0)
     assert old.result(PUT, call_id).header.revision == 2
@@ -231,7 +231,7 @@ def test_a_stream_that_requires_a_leader_ends_after_three_elections_without_one(
     requiring = member.open(WATCH, watch(b"k"), caller=REQUIRING)
     patient = member.open(WATCH, watch(b"k"))
     cluster.cut(member.number)
-    cluster.wait(lambda: not member.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not member.engine.state.leader_id, "the loss to be noticed")
     cluster.pass_time(2.5)
     assert not member.ended
     cluster.pass_time(1.0)
@@ -249,7 +249,7 @@ def test_a_stream_that_requires_a_leader_ends_after_three_elections_without_one(
 def test_a_call_that_requires_a_leader_is_refused_without_one(cluster: Cluster) -> None:
     member = cluster.followers[0]
     cluster.cut(member.number)
-    cluster.wait(lambda: not member.engine.core.leader_id, "the loss to be noticed")
+    cluster.wait(lambda: not member.engine.state.leader_id, "the loss to be noticed")
     member.turn(Batch(calls={PUT: [(7, put(b"k"), REQUIRING)], RANGE: [(8, get(b"k"), CALLER)]}))
     assert isinstance(member.answers.pop(7), errors.NoLeader)
     assert 8 not in member.answers
@@ -292,7 +292,7 @@ def test_the_cluster_version_does_not_wait_for_a_member_that_never_started(tmp_p
 
 def test_a_learner_serves_its_status_and_local_reads_only(cluster: Cluster) -> None:
     member = cluster.followers[0]
-    member.engine.core.is_learner = True
+    member.engine.state.is_learner = True
     assert member.call(STATUS, rpc_pb2.StatusRequest()).isLearner
     assert member.call(RANGE, get(b"k", serializable=True)).count == 0
     for path, request in ((RANGE, get(b"k")), (PUT, put(b"k")), (MEMBER_LIST, rpc_pb2.MemberListRequest())):

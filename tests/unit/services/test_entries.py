@@ -176,7 +176,7 @@ def test_txns_of_any_depth_that_can_be_read_are_answered(cluster: Cluster) -> No
 
 def test_a_member_that_sends_invalid_messages_is_reported(cluster: Cluster) -> None:
     leader, (liar, other) = cluster.leader, cluster.followers
-    term = leader.engine.core.header.term
+    term = leader.engine.state.header.term
     last = leader.engine.node.status.last_index
     leader.inbox += [
         Heartbeat(leader.number, liar.number, term, 0),

@@ -91,7 +91,7 @@ def test_the_other_commands_of_the_same_turn_pass(cluster: Cluster) -> None:
 def test_the_second_release_is_recognised_by_its_answer(cluster: Cluster) -> None:
     silent, new = cluster.followers
     start_as(silent, SECOND_LEVEL)
-    assert new.engine.core.gate.release_of(silent.number) == Release("0.1.0", SECOND_LEVEL)
+    assert new.engine.state.gate.release_of(silent.number) == Release("0.1.0", SECOND_LEVEL)
     for path, request in NEWER_REQUESTS.values():
         new.call(path, request)
     cluster.pass_time(0.2)
@@ -102,7 +102,7 @@ def test_a_leader_of_the_first_release_is_recognised(cluster: Cluster) -> None:
     leader, new = cluster.leader, cluster.followers[0]
     leader.release, leader.engine.forwarding.member_handlers = None, {}
     start_as(new, None)
-    assert new.engine.core.gate.release_of(leader.number) == Release("0.1.0", FIRST_LEVEL)
+    assert new.engine.state.gate.release_of(leader.number) == Release("0.1.0", FIRST_LEVEL)
 
 
 def test_a_member_that_is_down_counts_as_it_was_last_seen(cluster: Cluster) -> None:
@@ -153,7 +153,7 @@ def test_the_removal_of_the_old_member_opens_the_gate(cluster: Cluster) -> None:
         cluster.leader.call(ROLE_ADD, A_ROLE)
     cluster.leader.call("/etcdserverpb.Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=old.number))
     cluster.leader.call(ROLE_ADD, A_ROLE)
-    assert old.number not in cluster.leader.engine.core.gate.known
+    assert old.number not in cluster.leader.engine.state.gate.known
 
 
 def test_an_old_member_that_joins_gets_no_entries_that_would_end_it(cluster: Cluster) -> None:

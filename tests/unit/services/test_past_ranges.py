@@ -8,7 +8,7 @@ import pytest
 
 from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.machine import apply
+from etcd_server.machine import reader
 from etcd_server.services.turn.events import Batch, Effects
 from tests.member import CALLER, Member
 
@@ -43,16 +43,16 @@ def test_the_response_is_that_of_the_loop(member: Member, revision: int, options
     response = member.result(KV + "Range", CALL_ID)
     assert response.header.revision == COMMITTED + 1, "a header must not be older than an earlier one"
     response.ClearField("header")
-    member.engine.machine.limit_reads(float("inf"))
+    member.engine.machine.reader.limit_reads(float("inf"))
     request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=revision, **options)
-    assert response == rpc_pb2.RangeResponse.FromString(member.engine.machine.range(request))
+    assert response == rpc_pb2.RangeResponse.FromString(member.engine.machine.reader.range(request))
 
 
 @pytest.mark.parametrize("revision", [-1, 0, COMMITTED + 1])
 def test_a_later_revision_is_committed_first(
     member: Member, monkeypatch: pytest.MonkeyPatch, revision: int
 ) -> None:
-    monkeypatch.setattr(apply, "LONGEST_READ", 1)
+    monkeypatch.setattr(reader, "LONGEST_READ", 1)
     effects = begin_range(member, revision=revision)
     assert effects.long_reads and effects.committed
     assert member.result(KV + "Range", CALL_ID).kvs[0].value == b"new"
@@ -63,14 +63,16 @@ def test_a_compaction_counts_before_it_is_committed(member: Member, monkeypatch:
     machine = member.engine.machine
     member.call(KV + "Compact", rpc_pb2.CompactionRequest(revision=COMMITTED + 1))
     assert member.database.in_transaction
-    monkeypatch.setattr(machine, "limit_reads", lambda **_: apply.Machine.limit_reads(machine, 0))
+    monkeypatch.setattr(
+        machine.reader, "limit_reads", lambda **_: reader.Reader.limit_reads(machine.reader, 0)
+    )
     assert begin_range(member, revision=COMMITTED).long_reads
     with pytest.raises(errors.Compacted):
         member.result(KV + "Range", CALL_ID)
 
 
 def test_a_stream_needs_no_commit_either(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(apply, "LONGEST_READ", 0)
+    monkeypatch.setattr(reader, "LONGEST_READ", 0)
     request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=COMMITTED)
     stream_id = member.open(KV + "RangeStream", request)
     last = member.heard(stream_id, KV + "RangeStream")[-1].range_response

@@ -11,7 +11,7 @@ import pytest
 
 from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
-from etcd_server.machine import apply
+from etcd_server.machine import reader
 from etcd_server.machine.reading import answer
 from etcd_server.services.turn.events import STREAM_PAUSED, STREAM_RESUMED, Batch, Effects
 from etcd_server.storage.errors import StateRolledBack
@@ -150,7 +150,7 @@ def test_a_cancelled_stream_reads_nothing_more(member: Separate) -> None:
 def test_a_count_that_takes_long_is_answered_beside_the_loop(
     member: Separate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(apply, "LONGEST_READ", 0)
+    monkeypatch.setattr(reader, "LONGEST_READ", 0)
     request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l", count_only=True)
     stream_id = member.open(STREAM, request)
     assert member.read() == 1
@@ -173,7 +173,7 @@ def test_a_stream_continues_while_the_state_cannot_be_committed(
     member.pass_time(0.5)
     stream_id = member.open(STREAM, EVERYTHING)
     member.turn(Batch(streams=[(STREAM_PAUSED, stream_id, None)]))
-    assert member.engine.core.state_full and not member.waiting
+    assert member.engine.state.state_full and not member.waiting
     received = sum(len(message.kvs) for message in heard(member, stream_id))
     assert 0 < received < KEYS
     member.settle()
@@ -188,7 +188,7 @@ def test_a_stream_continues_while_the_state_cannot_be_committed(
 def test_a_count_is_not_sent_after_the_permission_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(apply, "LONGEST_READ", 0)
+    monkeypatch.setattr(reader, "LONGEST_READ", 0)
     monkeypatch.setattr(secured_support, "Member", Separate)
     secured = Secured(tmp_path)
     member = secured.member

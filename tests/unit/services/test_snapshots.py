@@ -343,11 +343,11 @@ def test_a_leader_with_a_full_disk_retries_the_copy_later(
 ) -> None:
     behind = leave_behind(cluster)
     leader = cluster.leader
-    leader.engine.core.state_full = True
+    leader.engine.state.state_full = True
     cluster.cut()
     cluster.wait(lambda: state_of(leader, behind) is ProgressState.SNAPSHOT, "a snapshot is due")
     assert cluster.copies == []
-    leader.engine.core.state_full = False
+    leader.engine.state.state_full = False
     heal_and_wait(cluster, behind)
     assert len(behind.installed) == 1
 
@@ -363,7 +363,7 @@ def test_a_member_that_joins_late(cluster: Cluster) -> None:
     late = cluster.join(added.ID, "late")
     heal_and_wait(cluster, late)
     assert len(late.installed) == 1
-    assert late.engine.core.is_learner
+    assert late.engine.state.is_learner
     assert late.engine.node.status.configuration == leader.engine.node.status.configuration
     cluster.wait(lambda: late.engine.is_ready, "the new member is ready")
     heal_and_wait(cluster, late)

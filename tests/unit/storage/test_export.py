@@ -25,7 +25,7 @@ def exported(lab: Lab, path: Path) -> Path:
 
 
 def hash_of(lab: Lab) -> int:
-    return lab.machine.whole_hash().value
+    return lab.machine.hasher.whole_hash().value
 
 
 def fill(lab: Lab) -> None:

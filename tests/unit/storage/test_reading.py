@@ -13,7 +13,8 @@ import pytest
 from etcd_server.api.errors import MessageTooLarge
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine import reading
-from etcd_server.machine.apply import LONGEST_READ, Machine, ReadTooLong
+from etcd_server.machine.apply import Machine
+from etcd_server.machine.reader import LONGEST_READ, ReadTooLong
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.reading import StateReader
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
@@ -67,7 +68,7 @@ def test_a_joined_range_has_the_same_bytes(database: StateDatabase, reader: Stat
         rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=40),
         rpc_pb2.RangeRequest(key=b"k", range_end=b"l", count_only=True),
     ):
-        assert answer(reader, request) == (machine.revision, machine.range(request))
+        assert answer(reader, request) == (machine.revision, machine.reader.range(request))
 
 
 def test_a_large_range_has_parts_of_limited_size(database: StateDatabase, reader: StateReader) -> None:
@@ -76,7 +77,7 @@ def test_a_large_range_has_parts_of_limited_size(database: StateDatabase, reader
     machine.commit()
     outcome = reading.answer(reader, EVERYTHING)
     assert isinstance(outcome, reading.LongRange)
-    assert b"".join(outcome.parts) == machine.range(EVERYTHING)
+    assert b"".join(outcome.parts) == machine.reader.range(EVERYTHING)
     assert max(map(len, outcome.parts)) < reading.PART_BYTES * 3 // 2
     assert len(outcome.parts) > 4
 
@@ -87,7 +88,7 @@ def test_a_range_that_no_message_can_hold_ends_early(
     """Otherwise one request could read a store that is larger than the memory."""
     machine = filled(database, [bytes(400_000)] * 9)
     machine.commit()
-    size_bytes = len(machine.range(EVERYTHING))
+    size_bytes = len(machine.reader.range(EVERYTHING))
     monkeypatch.setattr(reading, "LARGEST_RESPONSE_BYTES", size_bytes)
     assert isinstance(reading.answer(reader, EVERYTHING), reading.LongRange)
     monkeypatch.setattr(reading, "LARGEST_RESPONSE_BYTES", reading.PART_BYTES)
@@ -131,23 +132,23 @@ def test_a_limit_ends_only_the_long_read(
     """The open transaction is not affected."""
     machine = filled(database, values)
     small = rpc_pb2.RangeRequest(key=b"x", range_end=b"z")
-    machine.limit_reads()
+    machine.reader.limit_reads()
     with pytest.raises(ReadTooLong):
-        machine.range(request_)
+        machine.reader.range(request_)
     assert database.in_transaction
-    assert rpc_pb2.RangeResponse.FromString(machine.range(small)).count == 0
-    machine.limit_reads(inf)
-    whole = machine.range(request_)
+    assert rpc_pb2.RangeResponse.FromString(machine.reader.range(small)).count == 0
+    machine.reader.limit_reads(inf)
+    whole = machine.reader.range(request_)
     machine.commit()
-    assert machine.range(request_) == whole
+    assert machine.reader.range(request_) == whole
     assert database.restart_journal()
 
 
 def test_many_reads_in_a_turn_are_limited_together(database: StateDatabase) -> None:
     machine = filled(database, [b"v"] * 1_000)
-    machine.limit_reads()
+    machine.reader.limit_reads()
     with pytest.raises(ReadTooLong):
         for _ in range(10 * LONGEST_READ):
-            machine.range(EVERYTHING)
-    machine.limit_reads()
-    machine.range(EVERYTHING)
+            machine.reader.range(EVERYTHING)
+    machine.reader.limit_reads()
+    machine.reader.range(EVERYTHING)

@@ -16,9 +16,9 @@ from etcd_server.storage.schema import (
     main_revision,
     pack,
 )
-from etcd_server.storage.tables.facts import FactTables, MemberRow
 from etcd_server.storage.tables.insert import GROUP_ROWS
 from etcd_server.storage.tables.keys import Column, KeyTables, Selection
+from etcd_server.storage.tables.small import MemberRow, SmallTables
 
 
 @pytest.fixture
@@ -157,7 +157,7 @@ def test_compare(
 
 
 def test_members_with_ids_of_64_bits(database: StateDatabase) -> None:
-    facts = FactTables(database.connection)
+    facts = SmallTables(database.connection)
     members = [
         MemberRow(1, "one", ("http://a",), (), True),
         MemberRow(2**64 - 1, "größte", ("http://b", "http://c"), ("http://d",), False),
@@ -171,7 +171,7 @@ def test_members_with_ids_of_64_bits(database: StateDatabase) -> None:
 
 
 def test_meta_of_a_new_database(database: StateDatabase) -> None:
-    facts = FactTables(database.connection)
+    facts = SmallTables(database.connection)
     facts.set_applied(10, 2, 5)
     facts.set_compaction(4, 3, pack(3, 1))
     facts.set_cluster_version("3.6.0")

@@ -113,7 +113,7 @@ def test_new_tables_are_added_in_place(tmp_path: Path) -> None:
     machine.commit()
     machine.database.close()
     tables = ("users", "user_roles", "roles", "role_permissions", "auth", "downgrade")
-    tables += ("v2_nodes", "v2_events")
+    tables += ("v2_nodes", "v2_events", "authors")
     run(str(path), *(f"DROP TABLE {table}" for table in tables), "PRAGMA user_version = 2")
     (tmp_path / "raft.db").touch()
     before = report(tmp_path)

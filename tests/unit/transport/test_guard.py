@@ -48,7 +48,7 @@ def test_errors_of_the_disk_end_the_process() -> None:
 @pytest.fixture
 def member(tmp_path: Path) -> Iterator[Member]:
     member = Member(tmp_path)
-    member.engine.core.guard = Guard()
+    member.engine.state.guard = Guard()
     yield member
     member.close()
 
@@ -69,7 +69,7 @@ def break_for(monkeypatch: pytest.MonkeyPatch, target: Any, name: str, key: byte
 def test_one_read_fails_and_the_others_are_answered(
     member: Member, monkeypatch: pytest.MonkeyPatch, serializable: bool
 ) -> None:
-    break_for(monkeypatch, member.engine.machine, "range", b"bad")
+    break_for(monkeypatch, member.engine.machine.reader, "range", b"bad")
     keys = (b"a", b"bad", b"b", b"bad", b"bad", b"c")
     ids = member.send(RANGE, *[rpc_pb2.RangeRequest(key=key, serializable=serializable) for key in keys])
     for key, call_id in zip(keys, ids, strict=True):
@@ -106,7 +106,7 @@ def test_a_hash_that_fails_during_its_steps_is_answered(
     def broken(*arguments: Any) -> None:
         raise Mistake
 
-    monkeypatch.setattr(member.engine.machine, "hash_step", broken)
+    monkeypatch.setattr(member.engine.machine.hasher, "hash_step", broken)
     with pytest.raises(errors.Internal):
         member.call("/etcdserverpb.Maintenance/HashKV", rpc_pb2.HashKVRequest())
     monkeypatch.undo()

@@ -18,12 +18,14 @@ from etcd_server.services.turn.events import STREAM_HALF_CLOSE, STREAM_MESSAGE, 
 from etcd_server.transport import _wire
 from etcd_server.transport.answers import HttpAnswer, error_text
 from etcd_server.transport.connections import Connection
-from etcd_server.transport.grpc import CLIENT, MAX_MESSAGES_PER_TURN, PEER, Transport
+from etcd_server.transport.grpc import Transport
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.front import HttpFront, routes
 from etcd_server.transport.http.health import CHECK_PAGES
 from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.routes import find
+from etcd_server.transport.http_streams import MAX_MESSAGES_PER_TURN
+from etcd_server.transport.port import CLIENT, PEER
 from tests.live import wait_until
 
 PUT, WATCH, LOCK = "/v3/kv/put", "/v3/watch", "/v3/lock/lock"
@@ -55,7 +57,7 @@ class Front:
 
     def statuses(self) -> list[int]:
         """The statuses of the answers since the last call."""
-        replies, self.transport._replies = self.transport._replies, []
+        replies, self.transport.replies = self.transport.replies, []
         return [reply[2] for reply in replies if reply[0] == _wire.RESPOND]
 
 
@@ -178,10 +180,10 @@ def answer(front: Front, batch: Batch) -> None:
     effects.answers += [(call_id, b"") for calls in batch.calls.values() for call_id, _, _ in calls]
     effects.ended += [(event[1], None) for event in batch.streams if event[0] == STREAM_OPEN]
     # Discard what the transport would send.
-    replies = front.transport._replies
-    front.transport._replies = []
+    replies = front.transport.replies
+    front.transport.replies = []
     front.transport.perform(effects)
-    front.transport._replies = replies
+    front.transport.replies = replies
 
 
 @pytest.mark.parametrize("target", [PUT, WATCH])
@@ -251,7 +253,7 @@ def test_the_parts_of_a_large_range_are_joined_beside_the_loop(front: Front) -> 
     tracemalloc.stop()
     assert peak_bytes < 10 * len(part)
     works.pop()()()
-    document = json.loads(front.transport._replies.pop()[4])
+    document = json.loads(front.transport.replies.pop()[4])
     assert (len(document["kvs"]), document["count"]) == (40, "40")
 
 

@@ -7,8 +7,8 @@ from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2.errors import V2Refusal
 from etcd_server.transport.answers import Request
 from etcd_server.transport.connections import Connection
-from etcd_server.transport.grpc import CLIENT
 from etcd_server.transport.http.v2.keys import parse, redirect
+from etcd_server.transport.port import CLIENT
 
 FORM = ("content-type", "application/x-www-form-urlencoded")
 NOW_NS = 1_800_000_000 * 10**9

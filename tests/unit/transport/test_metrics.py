@@ -14,8 +14,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from etcd_server.api.errors import Code
 from etcd_server.api.methods import METHODS
 from etcd_server.transport.connections import MAX_VERSIONS, ClientVersions
-from etcd_server.transport.metrics import pages
+from etcd_server.transport.metrics import exposition
 from etcd_server.transport.metrics.calls import Arrival, CallCounts
+from etcd_server.transport.metrics.exposition import FIELDS, Metrics
 from etcd_server.transport.metrics.histograms import CALL_BUCKETS_S, DISK_BUCKETS_S, Histogram, HistogramValue
 from etcd_server.transport.metrics.kinds import (
     Distribution,
@@ -28,7 +29,6 @@ from etcd_server.transport.metrics.kinds import (
     PerRpcAndCode,
     number,
 )
-from etcd_server.transport.metrics.pages import FIELDS, Metrics
 from etcd_server.transport.metrics.tables import MetricsSnapshot
 from tests import metrics_of_etcd as etcd
 
@@ -182,8 +182,8 @@ def test_what_is_not_known_yet_is_left_out() -> None:
 
 def test_a_sandbox_may_show_no_network_statistics(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """gVisor, for example, has only the first line of the file."""
-    monkeypatch.setattr(pages, "NETWORK_STATISTICS", tmp_path / "netstat")
-    pages.NETWORK_STATISTICS.write_text("TcpExt: SyncookiesSent SyncookiesRecv SyncookiesFailed\n")
+    monkeypatch.setattr(exposition, "NETWORK_STATISTICS", tmp_path / "netstat")
+    exposition.NETWORK_STATISTICS.write_text("TcpExt: SyncookiesSent SyncookiesRecv SyncookiesFailed\n")
     shown = {name for name, _, _ in etcd.samples(render())}
     assert "go_threads" in shown and "process_network_receive_bytes_total" not in shown
 

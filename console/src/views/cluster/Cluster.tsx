@@ -19,7 +19,7 @@ import {
   votersNow,
 } from "./membership";
 import { CHARTS, cluster, keepSampling, type Observed } from "./samples";
-import { askForBackup, askToCompact, askToDisarm } from "./upkeep";
+import { askForBackup, askToCompact, askToDisarm } from "./maintenance";
 
 const FEW_DAYS = 30;
 const ALARM_CHECK_S = 10;

@@ -45,7 +45,7 @@ class Election(Service):
     # --- the candidates -----------------------------------------------------------------------------------
 
     def _campaign(self, request: election_pb2.CampaignRequest) -> Coroutine:
-        place = Place(self._core, request.name, request.lease)
+        place = Place(self._state, request.name, request.lease)
         try:
             yield from place.enter(request.value)
             header = place.header
@@ -74,7 +74,7 @@ class Election(Service):
         if not request.HasField("leader"):
             raise LeaderKeyMissing
         leader = request.leader
-        session = Session(self._core, leader.lease)
+        session = Session(self._state, leader.lease)
         try:
             yield from session.open()
             header = yield from self._put(leader.key, leader.rev, request.value, session.lease_id)

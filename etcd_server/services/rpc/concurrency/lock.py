@@ -24,7 +24,7 @@ class Lock(Service):
             self._coroutines.start(call_id, caller, self._lock(request))
 
     def _lock(self, request: lock_pb2.LockRequest) -> Coroutine:
-        place = Place(self._core, request.name, request.lease)
+        place = Place(self._state, request.name, request.lease)
         try:
             yield from place.enter()
             yield from place.wait()

@@ -64,10 +64,10 @@ def read(request: rpc_pb2.RangeRequest) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_range=request)
 
 
-def _undo(core: MemberState, tag: bytes, request: Message) -> None:
+def _undo(state: MemberState, tag: bytes, request: Message) -> None:
     """Propose a change as the member itself, whatever the caller may do, without waiting for the result."""
-    core.propose(tag, request, None, SELF)
-    core.turn.effects.more_work = True  # It may be the end of a turn.
+    state.propose(tag, request, None, SELF)
+    state.turn.effects.more_work = True  # It may be the end of a turn.
 
 
 class Session:
@@ -76,8 +76,8 @@ class Session:
     lease_id: 0 before `open`.
     """
 
-    def __init__(self, core: MemberState, lease_id: int) -> None:
-        self._core = core
+    def __init__(self, state: MemberState, lease_id: int) -> None:
+        self._state = state
         self.lease_id = lease_id
         self._is_own = False
 
@@ -90,7 +90,7 @@ class Session:
     def close(self) -> bool:
         """Revoke the lease if it was granted for the call. Returns whether it was."""
         if self._is_own:
-            _undo(self._core, LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id))
+            _undo(self._state, LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id))
         return self._is_own
 
 
@@ -101,10 +101,10 @@ class Place:
     header: of the response that has shown that it is the first.
     """
 
-    def __init__(self, core: MemberState, name: bytes, lease_id: int) -> None:
-        self._core = core
+    def __init__(self, state: MemberState, name: bytes, lease_id: int) -> None:
+        self._state = state
         self._name = name
-        self.session = Session(core, lease_id)
+        self.session = Session(state, lease_id)
         self.key = b""
         self.value = b""
         self.revision = 0
@@ -165,4 +165,4 @@ class Place:
     def leave(self) -> None:
         """Delete the key if `wait` has begun, without waiting for the result."""
         if not self.session.close() and self._is_waiting and self.revision:
-            _undo(self._core, TXN, if_created_at(self.key, self.revision, delete(self.key)))
+            _undo(self._state, TXN, if_created_at(self.key, self.revision, delete(self.key)))

@@ -247,7 +247,7 @@ class V2Auth(Service):
 
     def get(self, calls: Calls) -> None:
         """Answer from the local state, as in etcd."""
-        users = self._core.machine.v2.users
+        users = self._state.machine.v2.users
         for call_id, request, _ in calls:
             kind, _, name = request.name.partition("/")
             try:
@@ -291,38 +291,38 @@ class V2Auth(Service):
     def _begin(self, call_id: int, planner: Planner, attempts: int = MAX_ATTEMPTS) -> None:
         """Carry out a change as soon as all that was committed before is applied."""
         self._reads.gathered.append((self._carry_out, call_id, (planner, attempts)))
-        self._core.turn.effects.more_work = True
+        self._state.turn.effects.more_work = True
 
     def _carry_out(self, call_id: int, task: tuple[Planner, int]) -> None:
         planner, attempts = task
-        core = self._core
-        users = core.machine.v2.users
+        state = self._state
+        users = state.machine.v2.users
         try:
             plan = planner(users)
         except Refused as refused:
             self._refuse(call_id, refused)
             return
-        if plan.changes[-1].method == V2Request.PUT and (refused_growth := core.refuses_growth()):
-            core.refuse_growth(call_id, refused_growth)
+        if plan.changes[-1].method == V2Request.PUT and (refused_growth := state.refuses_growth()):
+            state.refuse_growth(call_id, refused_growth)
             return
 
         def applied(outcome: Outcome) -> None:
             if isinstance(outcome, errors.EtcdError):
-                core.answer(call_id, outcome)
+                state.answer(call_id, outcome)
             elif V2Response.FromString(outcome[1]).status < 300:
                 self._answer(call_id, plan)
             elif attempts:
                 self._begin(call_id, planner, attempts - 1)
             else:
-                core.answer(call_id, errors.TooManyRequests())
+                state.answer(call_id, errors.TooManyRequests())
 
         changes = plan.changes if users.is_prepared else (*PREPARATIONS, *plan.changes)
-        now_ns = int(core.turn.unix_time_s * SECOND_NS)
+        now_ns = int(state.turn.unix_time_s * SECOND_NS)
         for change in changes:
             timed = V2Request(time_ns=now_ns)
             timed.MergeFrom(change)
-            core.propose(V2, timed, applied if change is changes[-1] else None, SELF)
-        core.turn.effects.more_work = True
+            state.propose(V2, timed, applied if change is changes[-1] else None, SELF)
+        state.turn.effects.more_work = True
 
     def _answer(self, call_id: int, plan: Plan) -> None:
         body = "" if plan.document is None else f"{encoded(plan.document)}\n"
@@ -332,9 +332,9 @@ class V2Auth(Service):
         self._reply(call_id, refused.status, encoded({"message": str(refused)}))
 
     def _reply(self, call_id: int, status: int, body: str) -> None:
-        core = self._core
+        state = self._state
         fields = integer_field(2, status) + bytes_field(3, body.encode())
-        core.turn.effects.answers.append((call_id, core.header(core.machine.v2.index) + fields))
+        state.turn.effects.answers.append((call_id, state.header(state.machine.v2.index) + fields))
 
     def login(self, calls: Calls) -> None:
         """Check passwords. The response is empty, and the error that of the RPCs."""
@@ -345,8 +345,8 @@ class V2Auth(Service):
             self._logins.check(call_id, account, request.password, request.password_hash, caller, right)
 
     def _logged_in(self, call_id: int) -> None:
-        self._core.reply(call_id)
-        self._core.turn.effects.more_work = True  # The client's request waits for the next turn.
+        self._state.reply(call_id)
+        self._state.turn.effects.more_work = True  # The client's request waits for the next turn.
 
     rpcs: Mapping[str, Handler] = {  # type: ignore[misc]
         GET: Handler(get, for_learners=always),

@@ -89,8 +89,8 @@ class V2Keys(Service):
     # --- reads and changes --------------------------------------------------------------------------------
 
     def keys(self, calls: Calls) -> None:
-        core = self._core
-        refused = core.refuses_growth()
+        state = self._state
+        refused = state.refuses_growth()
         for call_id, request, caller in calls:
             method = request.method
             if method == V2Request.GET:
@@ -99,53 +99,53 @@ class V2Keys(Service):
                 else:
                     self._read(call_id, request)
             elif refused is not None and method in GROWING:
-                core.refuse_growth(call_id, refused)
+                state.refuse_growth(call_id, refused)
             elif reason := self._excess(request):
-                index, fields = V2Refusal(RAFT_INTERNAL_ERROR, reason).outcome(core.machine.v2.index)
-                core.turn.effects.answers.append((call_id, core.header(index) + fields))
+                index, fields = V2Refusal(RAFT_INTERNAL_ERROR, reason).outcome(state.machine.v2.index)
+                state.turn.effects.answers.append((call_id, state.header(index) + fields))
             else:
-                core.propose(V2, request, call_id, caller)
+                state.propose(V2, request, call_id, caller)
 
     def _excess(self, request: V2Request) -> str:
         """Which limit a change exceeds, or ""."""
         if request.path.count("/") > MAX_DEPTH:
             return f"a path has at most {MAX_DEPTH} parts"
-        if not self.has_room and self._core.machine.v2.would_grow(request):
+        if not self.has_room and self._state.machine.v2.would_grow(request):
             return f"the v2 API has at most {MAX_NODES} nodes"
         return ""
 
     @property
     def has_room(self) -> bool:
         """Whether the tree may get more nodes."""
-        return self._core.machine.v2.nodes < MAX_NODES
+        return self._state.machine.v2.nodes < MAX_NODES
 
     def _read(self, call_id: int, request: V2Request) -> None:
-        core = self._core
+        state = self._state
         try:
-            index, fields = core.machine.read_v2(request)
+            index, fields = state.machine.reader.read_v2(request)
         except ReadTooLong:
-            core.machine.v2.counts["get"] += 1
-            core.offload_read(call_id, request)
+            state.machine.v2.counts["get"] += 1
+            state.offload_read(call_id, request)
         else:
-            core.turn.effects.answers.append((call_id, core.header(index) + fields))
+            state.turn.effects.answers.append((call_id, state.header(index) + fields))
 
     # --- expiry -------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
         """Propose the removal of expired nodes."""
-        core = self._core
-        store, turn = core.machine.v2, core.turn
+        state = self._state
+        store, turn = state.machine.v2, state.turn
         if self._watchers and store.index != self._seen_index:
             self._follow_auth()
             self._follow(store.take_events())  # A snapshot has replaced the state.
-        if not (core.is_leader and store.nodes) or turn.now - self._checked_s < CHECK_INTERVAL_S:
+        if not (state.is_leader and store.nodes) or turn.now - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = turn.now
         now_ns = int(turn.unix_time_s * SECOND_NS)
         if not self._is_expiring and 0 < store.next_expiry_ns <= now_ns:
             self._is_expiring = True
             request = V2Request(method=V2Request.EXPIRE, time_ns=now_ns, limit=MAX_EXPIRED)
-            core.propose_as_leader(V2, request, self._expired)
+            state.propose_as_leader(V2, request, self._expired)
 
     def _expired(self, outcome: Outcome) -> None:
         self._is_expiring = False
@@ -164,26 +164,26 @@ class V2Keys(Service):
 
     def watch(self, stream_id: int, request: V2Request) -> None:
         """Begin a watch. Its first message has no body, or is an error."""
-        core = self._core
+        state = self._state
         self.watches_total += 1
         watcher = Watcher(stream_id, request, self._callers[stream_id])
-        store = core.machine.v2
+        store = state.machine.v2
         watcher.seen_index = request.wait_index - 1 if request.wait_index else store.index
         try:
-            if core.machine.auth.enabled:
+            if state.machine.auth.enabled:
                 watcher.caller = self._access.check(WATCH, request, watcher.caller)
             store.check_kept(watcher.seen_index + 1)
             if len(self._watchers) >= MAX_WATCHERS:
                 raise V2Refusal(RAFT_INTERNAL_ERROR, f"a member has at most {MAX_WATCHERS} waiting watches")
         except V2Refusal as refusal:
             index, fields = refusal.outcome(store.index)
-            self._send(watcher, core.header(index) + fields)
+            self._send(watcher, state.header(index) + fields)
             self._end(watcher)
             return
         except errors.EtcdError as error:
             self._end(watcher, error)
             return
-        self._send(watcher, core.header(store.index) + integer_field(2, 200))
+        self._send(watcher, state.header(store.index) + integer_field(2, 200))
         if not self._watchers:
             store.take_events()
             self._seen_index = store.index
@@ -209,14 +209,14 @@ class V2Keys(Service):
     def applied(self) -> None:
         if self._watchers:
             self._follow_auth()
-        if self._core.machine.v2.latest:
-            events = self._core.machine.v2.take_events()
+        if self._state.machine.v2.latest:
+            events = self._state.machine.v2.take_events()
             if self._watchers:
                 self._follow(events)
 
     def _follow(self, events: list[EventRow]) -> None:
         """Pass new events to the watchers that they concern."""
-        store = self._core.machine.v2
+        store = self._state.machine.v2
         new = [event for event in events if event.event_index > self._seen_index]
         if len(new) == store.index - self._seen_index:
             for event in new:
@@ -246,12 +246,12 @@ class V2Keys(Service):
                 if self._left_bytes <= 0:
                     break
                 self._catch_up(watcher)
-            self._core.turn.effects.more_work |= bool(self._behind)
+            self._state.turn.effects.more_work |= bool(self._behind)
         self._left_bytes = MAX_SENT_BYTES
 
     def _catch_up(self, watcher: Watcher) -> None:
         """Send what a watcher has missed, as far as this turn may."""
-        store = self._core.machine.v2
+        store = self._state.machine.v2
         while watcher.seen_index < store.index and not watcher.is_ended:
             if self._left_bytes <= 0:
                 return
@@ -289,19 +289,19 @@ class V2Keys(Service):
         watcher.seen_index = event.event_index
         if concerns(event, request.path, is_recursive=request.recursive):
             self._left_bytes -= len(event.body)
-            header = self._core.header(event.event_index)
+            header = self._state.header(event.event_index)
             self._send(watcher, header + integer_field(2, 200) + bytes_field(3, event.body))
             if not request.stream:
                 self._end(watcher)
 
     def _send(self, watcher: Watcher, message: bytes) -> None:
-        self._core.turn.effects.deliveries.append((watcher.stream_id, message))
+        self._state.turn.effects.deliveries.append((watcher.stream_id, message))
 
     def _end(self, watcher: Watcher, error: errors.EtcdError | None = None) -> None:
         if not watcher.is_ended:
             self.close(watcher.stream_id)
             watcher.is_ended = True
-            self._core.turn.effects.ended.append((watcher.stream_id, error))
+            self._state.turn.effects.ended.append((watcher.stream_id, error))
 
     def pause(self, stream_id: int) -> None:
         """The client reads too slowly."""
@@ -318,7 +318,7 @@ class V2Keys(Service):
     def _follow_auth(self) -> None:
         """End the watches that are no longer permitted after a change of users and roles. As for watches of
         v3, a token or a password that has become invalid meanwhile does not matter."""
-        auth, users = self._core.machine.auth, self._core.machine.v2.users
+        auth, users = self._state.machine.auth, self._state.machine.v2.users
         if self._checked_stamp == auth.stamp and self._checked_users is users:
             return
         self._checked_stamp, self._checked_users = auth.stamp, users
@@ -333,7 +333,7 @@ class V2Keys(Service):
 
     def _check_again(self, watcher: Watcher) -> None:
         """Raises EtcdError if a watch is no longer permitted."""
-        auth, users, caller = self._core.machine.auth, self._core.machine.v2.users, watcher.caller
+        auth, users, caller = self._state.machine.auth, self._state.machine.v2.users, watcher.caller
         if caller.kind is CallerKind.SELF:
             return  # The watch of a token of discovery needs no user.
         is_of_v2 = caller.kind is CallerKind.V2

@@ -255,7 +255,7 @@ class KeysV2:
         """Pass a permitted request to the service, and answer it."""
         if is_watch:
             watch = _Watch(self, exchange)
-            exchange.transport.open_stream(batch, exchange.exchange_id, WATCH, (parsed,), watch, caller)
+            exchange.transport.streams.open(batch, exchange.exchange_id, WATCH, (parsed,), watch, caller)
         else:
             exchange.relay(batch, KEYS, parsed, self.answer, caller)
 

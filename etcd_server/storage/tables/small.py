@@ -39,7 +39,7 @@ class MemberRow:
     is_learner: bool
 
 
-class FactTables:
+class SmallTables:
     """Reads and writes these tables."""
 
     def __init__(self, connection: apsw.Connection) -> None:

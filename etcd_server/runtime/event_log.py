@@ -45,7 +45,7 @@ def _shown(name: str, value: object) -> tuple[str, object]:
     return name.replace("_", "-"), value
 
 
-class Chronicle:
+class EventLog:
     """Compares the state with the last one that was logged, and logs the changes."""
 
     def __init__(self, engine: Engine, reached: Callable[[], int]) -> None:
@@ -67,12 +67,12 @@ class Chronicle:
 
     def look(self, now: float) -> None:
         """Log what has changed since the last call. now: seconds of a monotonic clock."""
-        core = self._engine.core
-        if (core.leader_id, core.header.term) != (self._leader_id, self._term):
+        state = self._engine.state
+        if (state.leader_id, state.header.term) != (self._leader_id, self._term):
             self._log_leader(now)
-        if not core.leader_id:
+        if not state.leader_id:
             self._log_election(now)
-        if core.is_leader and now - self._looked_s > 3 * core.settings.heartbeat_interval_s:
+        if state.is_leader and now - self._looked_s > 3 * state.settings.heartbeat_interval_s:
             self._log_late_heartbeat(now - self._looked_s)
         self._looked_s = now
         members = {member.ID: member for member in self._engine.machine.members.all()}
@@ -85,12 +85,12 @@ class Chronicle:
             self._log_alarms(alarms)
 
     def _log_leader(self, now: float) -> None:
-        core, known = self._engine.core, self._leader_id
-        self._leader_id, self._term = core.leader_id, core.header.term
-        fields: dict[str, object] = {"leader-id": f"{core.leader_id or known:x}", "term": self._term}
-        if core.leader_id:
-            own, leader = f"raft.node: {core.settings.member_id:x}", f"{core.leader_id:x}"
-            if known in (0, core.leader_id):
+        state, known = self._engine.state, self._leader_id
+        self._leader_id, self._term = state.leader_id, state.header.term
+        fields: dict[str, object] = {"leader-id": f"{state.leader_id or known:x}", "term": self._term}
+        if state.leader_id:
+            own, leader = f"raft.node: {state.settings.member_id:x}", f"{state.leader_id:x}"
+            if known in (0, state.leader_id):
                 text = f"{own} elected leader {leader} at term {self._term}"
             else:
                 text = f"{own} changed leader from {known:x} to {leader} at term {self._term}"
@@ -100,7 +100,7 @@ class Chronicle:
             self._campaign_term = -1
             self._elections.write(logging.INFO, text, fields)
         elif known:
-            text = f"raft.node: {core.settings.member_id:x} lost leader {known:x} at term {self._term}"
+            text = f"raft.node: {state.settings.member_id:x} lost leader {known:x} at term {self._term}"
             self._elections.write(logging.WARNING, text, fields)
 
     def _log_election(self, now: float) -> None:
@@ -120,7 +120,7 @@ class Chronicle:
     def _log_late_heartbeat(self, silence_s: float) -> None:
         """The last heartbeat was sent more than two intervals late (etcd: server/etcdserver/raft.go)."""
         self._engine.counters.late_heartbeats_total += 1
-        interval_s = self._engine.core.settings.heartbeat_interval_s
+        interval_s = self._engine.state.settings.heartbeat_interval_s
         text = (
             "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from "
             "slow disk"

@@ -1,4 +1,4 @@
-"""The metrics of what arrives at the ports: TLS, RPCs and logins. The rules of `tables.py` apply."""
+"""The metrics of what arrives at the ports: TLS, RPCs and logins. The rules of `tables/` apply."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

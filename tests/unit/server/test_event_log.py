@@ -11,7 +11,7 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import load, parse_command_line
-from etcd_server.runtime.chronicle import REMINDER_S, Chronicle, tell_start
+from etcd_server.runtime.event_log import REMINDER_S, EventLog, tell_start
 from etcd_server.transport.guard import LINES_PER_MINUTE
 from etcd_server.version import VERSION
 from tests.cluster import Cluster, ClusterMember
@@ -30,17 +30,17 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 class Reader:
-    """The chronicle of one member, called by the test, with its messages."""
+    """The event log of one member, called by the test, with its messages."""
 
     def __init__(self, member: ClusterMember, caplog: pytest.LogCaptureFixture) -> None:
         caplog.set_level(logging.INFO)
         self._member, self._caplog = member, caplog
-        self._chronicle = Chronicle(member.engine, lambda: 2)
+        self._event_log = EventLog(member.engine, lambda: 2)
 
     def look(self, after_s: float = 0.0) -> list[Any]:
         """Call it, and return the new messages."""
         self._caplog.clear()
-        self._chronicle.look(self._member.cluster.now + after_s)
+        self._event_log.look(self._member.cluster.now + after_s)
         return list(self._caplog.records)
 
 
@@ -61,7 +61,7 @@ def test_the_messages_of_a_start(caplog: pytest.LogCaptureFixture) -> None:
 def test_the_loss_of_a_leader_and_the_next_one(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     leader, (one, _) = cluster.leader, cluster.followers
     reader, leading = Reader(one, caplog), Reader(leader, caplog)
-    term = leader.engine.core.header.term
+    term = leader.engine.state.header.term
     for each, member in ((reader, one), (leading, leader)):
         assert texts(each.look()) == [
             f"raft.node: {member.number:x} elected leader {leader.number:x} at term {term}",
@@ -71,7 +71,7 @@ def test_the_loss_of_a_leader_and_the_next_one(cluster: Cluster, caplog: pytest.
         ]
     assert reader.look() == []
     cluster.cut(one.number)
-    cluster.wait(lambda: not one.engine.core.leader_id, "the loss")
+    cluster.wait(lambda: not one.engine.state.leader_id, "the loss")
     lost, asking = reader.look()
     assert f"lost leader {leader.number:x}" in lost.getMessage() and lost.levelname == "WARNING"
     assert vars(lost)["leader-id"] == f"{leader.number:x}"
@@ -105,7 +105,7 @@ def test_endless_elections_do_not_fill_the_log(cluster: Cluster, caplog: pytest.
     reader = Reader(cluster.followers[0], caplog)
     lines = 0
     for term in range(10, 60):
-        reader._member.engine.core.header.set_term(term)
+        reader._member.engine.state.header.set_term(term)
         lines += len(reader.look())
     assert lines == LINES_PER_MINUTE + 3  # members and version at the beginning
 

@@ -1,4 +1,4 @@
-"""Renders the metrics page from the tables in `tables.py`.
+"""Renders the metrics page from the tables in `tables/`.
 
 The Prometheus library is slow to import, so a worker thread imports this module once the member serves.
 """
