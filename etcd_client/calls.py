@@ -21,7 +21,7 @@ from etcd_client.connection.session import BaseSession, parse_endpoints, parsed
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import AsyncTransport, Transport
-from etcd_client.errors import NotFound
+from etcd_client.errors import InputError, NotFound
 from etcd_client.ops import Operation, RangeOptions, prefix_of
 from etcd_client.types import (
     BytesLike,
@@ -49,6 +49,7 @@ _REFUSAL = {"alarm": "CORRUPT", "memberID": "1"}
 """The alarm that makes a cluster refuse changes. IDs of members are hashes, so it is not the alarm of one."""
 
 DEFAULT_IDLE_TIMEOUT_S = 60.0
+MAX_NOTE_BYTES = 1000
 
 
 class BaseClient(Scope, Generic[W]):
@@ -193,35 +194,42 @@ class BaseClient(Scope, Generic[W]):
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
+        note: str = "",
     ) -> PutResult:
         """Writes a key.
 
         lease: attach to this Lease, or the one with this id; 0 detaches. prev_kv: return what was there.
         ignore_value / ignore_lease: keep what is stored (the key must exist, and `value` / `lease` must not
-        be given).
+        be given). note: why, for the log of changes (`changelog.py`); at most MAX_NOTE_BYTES. etcd drops it.
         Raises NotFound for an unknown lease, OutcomeUnknown when it may or may not have been written.
         """
         body = ops.put_body(
             key, value, lease=lease, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
         )
-        return await self._ask("/v3/kv/put", body, PutResult.from_json, linearizable=True)
+        return await self._ask("/v3/kv/put", body, PutResult.from_json, linearizable=True, note=note)
 
     async def _delete(
-        self, key: BytesLike, range_end: BytesLike | None = None, *, prev_kv: bool = False
+        self, key: BytesLike, range_end: BytesLike | None = None, *, prev_kv: bool = False, note: str = ""
     ) -> DeleteResult:
         """Deletes a key or a range; deleting nothing is not an error and moves no revision."""
         body = ops.delete_body(key, range_end, prev_kv=prev_kv)
-        return await self._ask("/v3/kv/deleterange", body, DeleteResult.from_json, linearizable=True)
+        return await self._ask(
+            "/v3/kv/deleterange", body, DeleteResult.from_json, linearizable=True, note=note
+        )
 
-    async def _delete_prefix(self, prefix: BytesLike, *, prev_kv: bool = False) -> DeleteResult:
+    async def _delete_prefix(
+        self, prefix: BytesLike, *, prev_kv: bool = False, note: str = ""
+    ) -> DeleteResult:
         """Deletes all keys that begin with `prefix`; the empty prefix is every key."""
-        return await self._delete(*prefix_of(prefix), prev_kv=prev_kv)
+        return await self._delete(*prefix_of(prefix), prev_kv=prev_kv, note=note)
 
     async def _txn(
         self,
         compare: Iterable[Compare] = (),
         success: Iterable[Operation] = (),
         failure: Iterable[Operation] = (),
+        *,
+        note: str = "",
     ) -> TxnResult:
         """If every comparison holds, does `success`, else `failure`, at one revision.
 
@@ -234,6 +242,7 @@ class BaseClient(Scope, Generic[W]):
             TxnResult.from_json,
             repeatable=txn.repeatable,
             linearizable=not txn.serializable,
+            note=note,
         )
 
     async def _compact(self, revision: int, *, physical: bool = False) -> int:
@@ -372,17 +381,33 @@ class BaseClient(Scope, Generic[W]):
         endpoint: str | None = None,
         stream: bool = False,
         timeout_s: float | None = None,
+        note: str = "",
     ) -> T:
         """`linearizable`: the answer shows everything that was committed before the call."""
+        if note != "":
+            check_note(note)
         before = self._session.history.position
         answer = await self._session.call_async(
-            path, body, repeatable=repeatable, endpoint=endpoint, stream=stream, timeout_s=timeout_s
+            path,
+            body,
+            repeatable=repeatable,
+            endpoint=endpoint,
+            stream=stream,
+            timeout_s=timeout_s,
+            note=note,
         )
         answered_by = endpoint or await self._session.preferred_async()
         if linearizable:
             header = parsed(Header.from_json, answer, answered_by)
             self._session.history.record(before, header, linearizable=True)
         return parsed(parse, answer, answered_by)
+
+
+def check_note(note: str) -> None:
+    """Raises InputError for a note that the server would refuse, or take for an oversized header."""
+    check(note=note)
+    if (size_bytes := len(note.encode("utf-8", "replace"))) > MAX_NOTE_BYTES:
+        raise InputError(f"the note has {size_bytes} bytes: expected at most {MAX_NOTE_BYTES}")
 
 
 def runtime_of(client: BaseClient[Any], user: Scope) -> Runtime:

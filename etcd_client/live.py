@@ -5,7 +5,9 @@
 
 Keys are relative to the prefix (taken exactly as given, so end it with "/"). Keys and values are str,
 decoded as UTF-8; bytes that are not UTF-8 become surrogate escapes, so that nothing is lost and `bytes_of`
-gives back exactly what is stored.
+gives back exactly what is stored. With `layers` instead of a prefix, a key of a later layer wins:
+
+    LiveConfig(client, layers=["/app/default", "/app/env/%{env}", "/app/host/%H"], labels={"env": "staging"})
 
 Invariants: what a reader sees is the whole prefix at one revision, never half a transaction. Values only
 ever move to a newer state, or to that of a store which has replaced the old one (a restored backup); while no
@@ -15,18 +17,20 @@ server can be reached, the last values stay in force.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from inspect import isawaitable
+from socket import gethostname
 from types import MappingProxyType
 from typing import Any
 
-from etcd_client.arguments import check, check_given
+from etcd_client.arguments import all_of, check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import Condition, Scope, Task, With, blocking, finish
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError
 from etcd_client.follow import BaseFollow, Listing
+from etcd_client.layers import LayeredFollow, expanded
 from etcd_client.types import BytesLike, EventKind, WatchBatch, to_bytes
 
 logger = logging.getLogger(__name__)
@@ -60,23 +64,40 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
     goes. `on_change` is called from there, in order of revisions, after the new values are in force;
     an exception that it raises is logged and stops nothing. Reading is safe from every thread; `snapshot`
     gives a state that stays as it is, for reading several values that belong together.
+
+    In `layers`, %H is `host` (by default this machine's name), and %{NAME} is one of `labels`.
     """
 
     def __init__(
         self,
         client: BaseClient[Any],
-        prefix: BytesLike,
+        prefix: BytesLike | None = None,
         on_change: Callable[[Changes], object] | None = None,
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
+        layers: Sequence[str] = (),
+        labels: Mapping[str, str] | None = None,
+        host: str | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
-        check(prefix=prefix)
-        check_given(on_change=on_change)
-        self._prefix = to_bytes(prefix)
+        check_given(on_change=on_change, labels=labels, host=host)
+        self._follow: BaseFollow | LayeredFollow
+        if not layers:
+            check(prefix=prefix)
+            self._name = self._prefix = to_bytes(prefix or b"")
+            self._follow = BaseFollow(client, self._prefix, idle_timeout_s=idle_timeout_s)
+        elif prefix is not None or isinstance(layers, str):
+            raise TypeError("layers: expected a list of str, and no prefix")
+        else:
+            names = (
+                expanded(each, host or gethostname(), labels or {})
+                for each in all_of("layers", layers, str, "str")
+            )
+            prefixes = [to_bytes(f"{name.rstrip('/')}/") for name in names]
+            self._name, self._prefix = b",".join(prefixes), b""
+            self._follow = LayeredFollow(client, prefixes, idle_timeout_s=idle_timeout_s)
         self._on_change = on_change
         self._client = client
-        self._follow = BaseFollow(client, self._prefix, idle_timeout_s=idle_timeout_s)
         self._backoff = Backoff(client.random)
         self._closing = self._runtime.flag()
         self._moved = Condition(self._runtime)
@@ -95,7 +116,7 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         self._advance(listing)
 
     def _start(self) -> None:
-        self._task = self._runtime.start(self._run(), f"etcd-live-{self._prefix.decode('utf-8', 'replace')}")
+        self._task = self._runtime.start(self._run(), f"etcd-live-{self._name.decode('utf-8', 'replace')}")
 
     def __getitem__(self, key: str) -> str:
         return self._state.values[key]
@@ -107,7 +128,7 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         return len(self._state.values)
 
     def __repr__(self) -> str:
-        return f"<LiveConfig {self._prefix!r} revision {self.revision}, {len(self)} keys>"
+        return f"<LiveConfig {self._name!r} revision {self.revision}, {len(self)} keys>"
 
     async def _enter(self) -> None:
         if self._task is None:
@@ -165,6 +186,8 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         self._follow.cancel()
         if self._task is not None:
             await self._task.stop()
+        if isinstance(self._follow, LayeredFollow):
+            await self._follow.stop()
 
     @property
     def _outdated(self) -> bool:
@@ -179,7 +202,7 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
                 except Closed:
                     return
                 except EtcdError as error:
-                    logger.warning("live configuration %r: %s; keeping the last values", self._prefix, error)
+                    logger.warning("live configuration %r: %s; keeping the last values", self._name, error)
                     await self._runtime.wait(self._closing, self._backoff.next_s())
                     continue
                 if item is None:
@@ -227,7 +250,7 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
             if isawaitable(result := self._on_change(changes)):
                 await result
         except Exception:
-            logger.exception("on_change failed for revision %d of %r", changes.revision, self._prefix)
+            logger.exception("on_change failed for revision %d of %r", changes.revision, self._name)
 
 
 class LiveConfig(BaseLiveConfig, With):

@@ -30,7 +30,7 @@ def changes(client: Client, key: BytesLike) -> Iterator[Event]:
     last = now.kvs[0].mod_revision if now.kvs else now.revision
     if last <= 1:
         return  # a store without any change
-    oldest = _oldest(client, name)
+    oldest = oldest_revision(client, name)
     if oldest > 1:
         before = client.get(name, revision=oldest)
         if before is not None and before.mod_revision < oldest:
@@ -51,7 +51,7 @@ def changes(client: Client, key: BytesLike) -> Iterator[Event]:
                 return
 
 
-def _oldest(client: Client, key: bytes) -> int:
+def oldest_revision(client: Client, key: bytes) -> int:
     """The oldest revision that can be read: that of the last compaction, or 1."""
     try:
         client.get(key, revision=1)

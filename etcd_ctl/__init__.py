@@ -38,6 +38,10 @@ FAMILIES = {
         "edit": "data.edit:edit",
         "export": "data.transfer:export",
         "apply": "data.transfer:apply",
+        "log": "data.log:log",
+        "revert": "data.revert:revert",
+        "grep": "data.grep:grep",
+        "secret": "data.secrets:secret",
     },
     "Cluster": {
         "endpoint": "cluster.endpoints:endpoint",
@@ -51,6 +55,7 @@ FAMILIES = {
         "downgrade": "cluster.maintenance:downgrade",
         "status": "cluster.endpoints:own_status",
         "top": "cluster.top:top",
+        "doctor": "cluster.doctor:doctor",
     },
     "Users": {
         "auth": "security.auth:auth",

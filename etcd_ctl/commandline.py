@@ -24,6 +24,8 @@ _OPTIONS_OF_V2 = frozenset(
      "--timeout", "--total-timeout", "--username"}
 )  # fmt: skip
 """Those with a value, which looks like a command to v3."""
+_ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "secret"})
+"""They do not take the beginning of an older command away: `g` stays `get`."""
 _TRUE, _FALSE = {"1", "t", "T", "true", "True", "TRUE"}, {"0", "f", "F", "false", "False", "FALSE"}
 
 
@@ -145,6 +147,7 @@ def _named(group: click.Group, word: str) -> str | None:
     if word in group.commands:
         return word
     found = [name for name in group.commands if name.startswith(word)]
+    found = [name for name in found if name not in _ADDED] or found
     return found[0] if len(found) == 1 else None
 
 

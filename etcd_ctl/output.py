@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_client.admin.gateway import call
 from etcd_common.display.progress import waiting
+from etcd_ctl.data.notes import warn_of_lost_note
 from etcd_ctl.formats import show, write
 
 if TYPE_CHECKING:
@@ -14,11 +15,12 @@ if TYPE_CHECKING:
 
 
 def show_answer(
-    settings: Settings, method: str, request: Mapping[str, Any] | None = None, **given: Any
+    settings: Settings, method: str, request: Mapping[str, Any] | None = None, *, note: str = "", **given: Any
 ) -> None:
     """Send a request and print the response. given: what the output has besides the response."""
     with settings.client() as client, waiting("waiting for the server"):
-        found = call(client, method, request)
+        found = call(client, method, request, note=note)
+        warn_of_lost_note(client, note)
     show(settings, method, found, **given)
 
 

@@ -165,6 +165,17 @@ class Settings:
         user, password = self._user()
         return replace(self, user=user, password=password)
 
+    def user_name(self) -> str | None:
+        """The user for whom the server takes this client, as far as the options show it."""
+        if self.token is not None or not (self.user or self.cert_file):
+            return None
+        if self.user:
+            return self.user if self.password is not None else self.user.partition(":")[0]
+        from etcd_client.certificates import fields
+
+        with open(self.cert_file or "", "rb") as file:
+            return fields.parse(fields.blocks_of(file.read())[0]).common_name or None
+
     def _user(self) -> tuple[str | None, str]:
         """The user's name and password, as etcdctl takes them; asked for on a terminal if it is missing."""
         if self.user is None or self.token is not None:

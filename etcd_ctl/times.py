@@ -47,6 +47,11 @@ class PastTime(click.ParamType[datetime]):
 AT = click.option("--at", "moment", type=PastTime(), help="As it was then: 10m-ago, 2026-12-22T10:00:00Z.")
 
 
+def local_time(moment: datetime) -> str:
+    """In the form that `parse_time` reads."""
+    return moment.astimezone().strftime("%Y-%m-%d %H:%M:%S")
+
+
 def revision_of(client: Client, moment: datetime) -> int:
     """The revision that the store had at this time. Raises Failure if that is unknown."""
     from etcd_client.past import revision_at  # Imported here, because most commands do not need it.

@@ -32,7 +32,7 @@ class Reader:
         self._view = view
 
     def fail(self, key: str, message: str) -> NoReturn:
-        raise RenderError(f"key {self._view.resource.prefix}{key}: {message}")
+        raise RenderError(f"key {self._view.absolute(key)}: {message}")
 
     def exists(self, key: str) -> bool:
         return self._view.resource.covers(key) and self._view.exists(key)

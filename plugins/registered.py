@@ -117,7 +117,7 @@ class Instances(Reader):
             yield Instance(key, {"address": endpoint.address}, endpoint.metadata)
 
     def _leave_out(self, key: str, reason: str) -> None:
-        warn(f"key {self._view.resource.prefix}{key} is left out: {reason[:_MOST_REASON]}")
+        warn(f"key {self._view.absolute(key)} is left out: {reason[:_MOST_REASON]}")
 
 
 def _name(identifier: str) -> str:

@@ -12,6 +12,7 @@ from pathlib import Path
 import grpc
 
 from etcd_server.api.proto import rpc_pb2
+from tests.integration.secure_support import protect
 from tests.live import STATUS, Calls, LiveServer, wait_until
 
 TOKEN = "etcd-cluster-1"
@@ -22,12 +23,18 @@ STEADY = ("--heartbeat-interval", "500", "--election-timeout", "5000")
 class LiveMember(LiveServer):
     """One member of a `LiveCluster`."""
 
+    login: rpc_pb2.AuthenticateRequest | None = None
+    """For `status`, while authentication is enabled."""
+
     def status(self, timeout_s: float = 2.0) -> rpc_pb2.StatusResponse | None:
         """The member's Status response; None if it does not answer."""
         if not self.running:
             return None
         with self.calls() as calls:
             try:
+                if self.login is not None:
+                    token = calls.call("/etcdserverpb.Auth/Authenticate", self.login, timeout_s).token
+                    calls.metadata = (("token", token),)
                 status = calls.call(STATUS, rpc_pb2.StatusRequest(), timeout_s)
             except grpc.RpcError:
                 return None
@@ -88,6 +95,12 @@ class LiveCluster:
             wait_until(self._serves(member), f"{member.folder.name} serves\n{member.log_tail()}")
         if not members:
             self.catch_up()
+
+    def protect(self) -> None:
+        """Enable authentication, with the users root and app of `secure_support.protect`."""
+        protect(self.leader())
+        for member in self.members:
+            member.login = rpc_pb2.AuthenticateRequest(name="root", password="root's password")
 
     def catch_up(self) -> None:
         """Wait until all running members have applied what any of them has, such as the others' URLs."""

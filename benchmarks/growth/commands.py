@@ -19,8 +19,9 @@ from etcd_client.v2.keys import KeysV2
 from etcd_ctl.data.files import WRITERS
 
 WITHOUT_KEYS = {
-    "ctl": """alarm audit auth cert check cluster-health compaction completion defrag discovery downgrade
-        elect endpoint lock member move-leader options role snapshot status top user version""",
+    "ctl": """alarm audit auth cert check cluster-health compaction completion defrag discovery doctor
+        downgrade elect endpoint lock member move-leader options role secret snapshot status top user
+        version""",
     "agent": "accept-cluster check-config completion convert fleet init plugin plugins roles rollout schema",
 }
 """The commands that neither read nor write the contents of keys."""
@@ -138,6 +139,9 @@ def _ctl_rows() -> Iterator[Row]:
     yield row("history", "history {top}", _versions)
     yield row("history table", "history {top} -w table", _versions)
     yield row("diff", "diff --rev {revision} {top}/", _changed)
+    yield row("log", "log -p {top}/", _changed)
+    yield row("revert", "revert {top}/ --to {revision} --yes", _changed)
+    yield row("grep", "grep a {top}/", _stored)
     yield row("tree", "tree {top}/", _stored)
     for form in WRITERS:
         yield row(f"export {form}", f"export --as {form} {{top}}/", partial(_exported, form))

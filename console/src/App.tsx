@@ -16,10 +16,14 @@ import { Cluster } from "./views/cluster/Cluster";
 import { Fleet } from "./views/fleet/Fleet";
 import { Keys } from "./views/keys/Keys";
 import { Leases } from "./views/Leases";
+import { Overview } from "./views/overview/Overview";
+import { Search } from "./views/Search";
 import { Watch } from "./views/Watch";
 
 const VIEWS = [
+  { name: "overview", title: "Overview", View: Overview },
   { name: "keys", title: "Keys", View: Keys },
+  { name: "search", title: "Search", View: Search },
   { name: "watch", title: "Watch", View: Watch },
   { name: "cluster", title: "Cluster", View: Cluster },
   { name: "fleet", title: "Fleet", View: Fleet },

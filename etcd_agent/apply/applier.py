@@ -320,7 +320,7 @@ class ResourceApplier:
                 # A file is often named after its program, and the program's user may have the same name.
                 yield from (name, *re.findall(r"\w+", os.path.basename(name)))
             for key in {key for each in seen for key in each.entries}:
-                yield from (key, key.removeprefix(resource.prefix))
+                yield from map(key.removeprefix, ("", *resource.prefixes))
 
         return Secrets(values, public)
 

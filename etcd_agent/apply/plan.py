@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import stat
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
@@ -300,8 +300,11 @@ def content_hash(records: Mapping[str, FileRecord]) -> str:
     return digest.hexdigest()
 
 
-def diff(plan: Plan) -> str:
-    """The plan as a unified diff; "" if nothing would change. The content of sensitive files is not shown."""
+def diff(plan: Plan, shown: Callable[..., str] = lambda line, is_removed: line) -> str:
+    """The plan as a unified diff; "" if nothing would change. The content of sensitive files is not shown.
+
+    ``shown`` returns what to show of a line of a file.
+    """
     parts: list[str] = []
     for action in plan.actions:
         if action.sensitive:
@@ -313,7 +316,8 @@ def diff(plan: Plan) -> str:
             action.dest if action.before else "/dev/null",
             action.dest if action.after else "/dev/null",
         )
-        for line in unified_diff(before, after, *names):
+        for number, raw in enumerate(unified_diff(before, after, *names)):
+            line = raw if number < 2 or raw[0] == "@" else raw[0] + shown(raw[1:], is_removed=raw[0] == "-")
             parts.append(line if line.endswith("\n") else line + "\n\\ No newline at end of file\n")
     return "".join(parts)
 

@@ -6,12 +6,16 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from etcd_agent.apply import redact
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.apply.plan import Plan
+from etcd_agent.apply.plan import Plan, diff
+from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, unexpected
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.keyspace import in_subtree
+from etcd_client.secrets import Secrets
+from etcd_client.types import to_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +35,8 @@ class Preview:
     """What an apply would do to one resource.
 
     ``snapshot`` has the keys as the store has them, without the change. It and ``plan`` are None if ``error``
-    came before them. ``held`` is the reason for which exactly these files were rolled back.
+    came before them. ``held`` is the reason for which exactly these files were rolled back. ``hidden``: the
+    declared secrets among its values. ``hides_old``: the files on disk may have others, which are not known.
     """
 
     resource: Resource
@@ -39,6 +44,19 @@ class Preview:
     plan: Plan | None = None
     error: AgentError | None = None
     held: str = ""
+    hidden: redact.Secrets | None = None
+    hides_old: bool = False
+
+    def diff(self, plan: Plan) -> str:
+        """Of the plan, or of a part of it, without secrets."""
+        hidden = self.hidden
+        if hidden is None:
+            return diff(plan)
+
+        def shown(line: str, *, is_removed: bool) -> str:
+            return f"{redact.MASK}\n" if is_removed and self.hides_old else hidden.masked(line)
+
+        return diff(plan, shown)
 
 
 def readers(config: AgentConfig, key: str) -> list[Resource]:
@@ -53,15 +71,20 @@ def preview_of(
     change: Change,
     *,
     check: bool = True,
+    declared: Secrets | None = None,
 ) -> Preview:
-    """``read`` returns the keys of a resource. All errors are in the result."""
+    """``read`` returns the keys of a resource. ``declared``: what to mask. All errors are in the result."""
     preview = Preview(resource)
     try:
         stored = read(resource)
         preview = replace(preview, snapshot=stored)
         snapshot = snapshot_with(stored, change.values, change.deleted)
-        made = applier.plan(resource, snapshot)
         manifest = applier.manifest(resource)
+        if declared is not None and declared.declared:
+            preview = _with_secrets(
+                preview, declared, (stored, snapshot), manifest.target or manifest.current
+            )
+        made = applier.plan(resource, snapshot)
         preview = replace(preview, plan=made)
         if made.actions and manifest.bad is not None and manifest.refuses(made.target):
             preview = replace(preview, held=manifest.bad.error)
@@ -69,5 +92,24 @@ def preview_of(
             with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as directory:
                 applier.check(resource, made, snapshot, f"{directory}/stage")
     except Exception as error:  # an error must not hide the other resources
-        return replace(preview, error=error if isinstance(error, AgentError) else unexpected(error))
+        known = error if isinstance(error, AgentError) else unexpected(error)
+        return replace(
+            preview, error=type(known)(preview.hidden.masked(str(known))) if preview.hidden else known
+        )
     return preview
+
+
+def _with_secrets(
+    preview: Preview, declared: Secrets, snapshots: Sequence[Snapshot], written: Content
+) -> Preview:
+    """``snapshots``: the keys in the store, and with the change."""
+    entries = [pair for each in snapshots for pair in each.entries.items()]
+    parts = [part for key, entry in entries for part in declared.parts(to_bytes(key), entry.value)]
+    stored = {key: entry.mod_revision for key, entry in snapshots[0].entries.items()}
+    hides_old = any(
+        stored.get(key) != at and declared.covers(to_bytes(key)) for key, at in written.keys.items()
+    )
+    if not (parts or hides_old):
+        return preview
+    hidden = redact.Secrets(lambda: parts, lambda: (key for key, _ in entries))
+    return replace(preview, hidden=hidden, hides_old=hides_old or not written.hash)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from itertools import islice
 
 import click
 
@@ -24,11 +25,11 @@ from etcd_agent.errors import AgentError, ConfigError, StoreError, printable
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
-from etcd_agent.store.keyspace import in_subtree
+from etcd_agent.store.keyspace import View, in_subtree
 from etcd_client import EtcdError, PermissionDenied
 from etcd_common.display.streams import styled
 
-_MOST_FILES = 5
+_MOST_FILES, _MOST_KEYS = 5, 50
 _VERBS = {True: ("reads it", "green"), False: ("ignores it", None), None: ("unknown", "yellow")}
 
 
@@ -49,7 +50,8 @@ class TemplateUse:
 class ResourceUse:
     """``follows`` are those of the resource's absolute ``keys`` that meet the key.
 
-    ``trigger`` is the absolute key whose put applies the resource, if it has one.
+    ``trigger`` is the absolute key whose put applies the resource, if it has one. ``layers``: for each key
+    that templates see there, the layers that have it; the last one gives the value.
     """
 
     name: str
@@ -57,6 +59,7 @@ class ResourceUse:
     follows: Sequence[str]
     trigger: str | None
     templates: Sequence[TemplateUse]
+    layers: Mapping[str, Sequence[str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +115,16 @@ def _templates(
         yield TemplateUse(template.src, reads, files or [template.dest])
 
 
+def _layers(resource: Resource, snapshot: Snapshot, key: str) -> dict[str, list[str]]:
+    """Of the keys that are `key` or below it in any layer, whether or not that layer has them."""
+    names = View(resource, snapshot).keys() if resource.layers else []
+    return {
+        name: [layer for layer in resource.layers if layer + name in snapshot.entries]
+        for name in names
+        if name != "/" and any(in_subtree(layer + name, key) for layer in resource.layers)
+    }
+
+
 def _rendered(applier: ResourceApplier, resource: Resource, snapshot: Snapshot) -> dict[str, bytes] | str:
     """The contents by destination, or the error."""
     try:
@@ -151,7 +164,8 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
                 snapshot = store.read(resource.ranges)
                 templates = list(_templates(applier, resource, snapshot, key))
             trigger = resource.trigger and resource.prefix + resource.trigger
-            resources.append(ResourceUse(resource.name, resource.source, follows, trigger, templates))
+            layers = _layers(resource, snapshot, key)
+            resources.append(ResourceUse(resource.name, resource.source, follows, trigger, templates, layers))
             followed |= {name: entry.mod_revision for name, entry in snapshot.entries.items()}
     revisions = followed if resources else _revisions(store, key)
     found = [revision for name, revision in (revisions or {}).items() if in_subtree(name, key)]
@@ -186,6 +200,12 @@ def _lines(config: AgentConfig, found: Explanation) -> Iterator[str]:
         yield "resource " + styled(resource.name, bold=True) + f" follows {follows} ({resource.source})"
         if resource.trigger:
             yield f"  it is applied only when {resource.trigger} is put"
+        for name, (*hidden, last) in islice(resource.layers.items(), _MOST_KEYS):
+            yield f"  {printable(name)} comes from {last}" + f", instead of {', '.join(hidden)}" * bool(
+                hidden
+            )
+        if len(resource.layers) > _MOST_KEYS:
+            yield f"  and {len(resource.layers) - _MOST_KEYS} more keys; --json lists all"
         for template in resource.templates:
             files = ", ".join(template.files[:_MOST_FILES])
             if len(template.files) > _MOST_FILES:
@@ -213,7 +233,7 @@ def explain(load_config: LoadConfig, key: str, as_json: bool) -> None:
     """Show which resources, templates and hosts read a key.
 
     KEY is absolute, and includes the keys below it. Resources and templates are those of this host; the
-    hosts are those that report to the store. The value is not shown.
+    hosts are those that report to the store. The value is not shown; with layers, where it comes from is.
 
     Exit status 0: a resource of this or another host follows the key; 6: none does; 4: no store.
 

@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from etcd_agent.apply.applier import snapshot_with
-from etcd_agent.apply.plan import Plan, diff
+from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.cli.person import as_person, error_of
 from etcd_agent.cli.support import (
@@ -30,25 +30,29 @@ from etcd_agent.cli.support import (
     unread,
 )
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
+from etcd_agent.config.resource_file import on_host
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import (
     ConfigError,
     GuardError,
     SchemaError,
+    StoreError,
     printable,
 )
 from etcd_agent.model.results import ActionKind, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store import schema
-from etcd_agent.store.follower import Store
+from etcd_agent.store.follower import Store, declared_secrets
 from etcd_client import EtcdError, compare, ops
 from etcd_client.compare import Compare
+from etcd_client.errors import InputError
 from etcd_client.types import prefix_range_end
 from etcd_common.display.streams import joined, styled
 
 # etcd takes 128 comparisons in a transaction.
 _MOST_COMPARISONS = 120
+_SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")
 _STYLES: dict[str, dict[str, Any]] = {
     "--- /": {"bold": True},
     "+++ /": {"bold": True},
@@ -79,15 +83,36 @@ def _status(preview: Preview) -> int:
 
 
 def previews(
-    config: AgentConfig, store: Store, resources: Sequence[Resource], change: Change, *, check: bool = True
+    config: AgentConfig,
+    store: Store,
+    resources: Sequence[Resource],
+    change: Change,
+    *,
+    check: bool = True,
+    show_secrets: bool = False,
 ) -> list[Preview]:
     """A preview of each resource. Raises ConfigError; all other errors are in the previews."""
     applier = applier_of(config)
     found: list[Preview] = []
+    try:
+        declared = (
+            None if show_secrets or not any(each.ranges for each in resources) else declared_secrets(store)
+        )
+    except StoreError as error:
+        return [Preview(resource, error=error) for resource in resources]
     with progress("planning"):
         for number, resource in enumerate(resources, start=1):
             with progress(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
-                found.append(preview_of(applier, resource, partial(read, config, store), change, check=check))
+                found.append(
+                    preview_of(
+                        applier,
+                        resource,
+                        partial(read, config, store),
+                        change,
+                        check=check,
+                        declared=declared,
+                    )
+                )
     return found
 
 
@@ -104,7 +129,7 @@ def _lines(preview: Preview) -> Iterator[str]:
     made, name = preview.plan, preview.resource.name
     if made is None:
         return
-    yield from diff(made).split("\n")[:-1]
+    yield from preview.diff(made).split("\n")[:-1]
     yield from map(printable, _notes(preview, made, name))
 
 
@@ -181,7 +206,7 @@ def _document(preview: Preview) -> dict[str, Any]:
             {
                 "path": action.dest,
                 "action": str(action.kind),
-                "diff": None if action.sensitive else diff(replace(made, actions=(action,))),
+                "diff": None if action.sensitive else preview.diff(replace(made, actions=(action,))),
             }
             for action in made.actions
         ]
@@ -216,7 +241,12 @@ def _as_host(config: AgentConfig, host: str | None, labels: Sequence[str]) -> Ag
     given = dict(label.split("=", 1) for label in labels if "=" in label)
     if len(given) != len(labels):
         raise ConfigError(f"--label: expected NAME=VALUE, not {next(x for x in labels if '=' not in x)!r}")
-    return replace(config, host_id=host or config.host_id, labels={**config.labels, **given})
+    host_id, known = host or config.host_id, {**config.labels, **given}
+    try:
+        resources = tuple(on_host(each, host_id, known) for each in config.resources)
+    except ValueError as error:
+        raise ConfigError(f"--label: {error}") from None
+    return replace(config, host_id=host_id, labels=known, resources=resources)
 
 
 @click.command()
@@ -226,6 +256,7 @@ def _as_host(config: AgentConfig, host: str | None, labels: Sequence[str]) -> Ag
 @click.option("--host", metavar="ID", help="render as this host would; compared with the files here")
 @click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help="a label of that host")
 @click.option("--check/--no-check", default=True, help="run the checks of changed resources (default)")
+@_SHOW_SECRETS
 @json_option
 @click.pass_obj
 def plan(
@@ -237,6 +268,7 @@ def plan(
     labels: Sequence[str],
     check: bool,
     as_json: bool,
+    show_secrets: bool,
 ) -> None:
     """Show what an apply would change, and change nothing.
 
@@ -255,7 +287,9 @@ def plan(
     logs.set_up("warning", "text")
     change = _change(settings, deleted)
     with store_of(config) as store:
-        found = previews(config, store, selected(config, names), change, check=check)
+        found = previews(
+            config, store, selected(config, names), change, check=check, show_secrets=show_secrets
+        )
     unread_keys = _warn_of_unread(config, change)
     if as_json:
         document = {"summary": totals(found), "checked": check, "unread_keys": unread_keys}
@@ -274,6 +308,8 @@ def plan(
 @click.option("--plan", "planned", is_flag=True, help="show the diff and ask before writing")
 @click.option("--yes", is_flag=True, help="with --plan: do not ask")
 @click.option("--force", is_flag=True, help="write even if a schema, template, guard or check refuses")
+@click.option("-m", "--message", "note", default="", help="why: a note for `etcd-pyctl log`")
+@_SHOW_SECRETS
 @as_person
 def put(
     config: AgentConfig,
@@ -282,6 +318,8 @@ def put(
     planned: bool,
     yes: bool,
     force: bool,
+    note: str,
+    show_secrets: bool,
 ) -> None:
     """Write keys, unless this host would refuse them.
 
@@ -303,12 +341,12 @@ def put(
     if config.backend.type == "etcd":
         raise ConfigError('put writes keys of v3: with backend = "etcd" use ETCDCTL_API=2 etcd-pyctl set')
     if not config.source:
-        _put_unchecked(config, change, asks=planned and not yes)
+        _put_unchecked(config, change, note, asks=planned and not yes)
         return
     names = {resource.name for key in change.keys for resource in readers(config, key)}
     concerned = [resource for resource in config.resources if resource.name in names]
     with store_of(config) as store:
-        found = previews(config, store, concerned, change)
+        found = previews(config, store, concerned, change, show_secrets=show_secrets)
         unread_keys = _warn_of_unread(config, change)
         if planned:
             show(found)
@@ -327,16 +365,16 @@ def put(
         if planned and not yes and not click.confirm("Write these keys?", err=True):
             sys.exit(1)
         with progress("writing to the store"):
-            revision = _write(store, change, _unchanged(found) if planned else ())
+            revision = _write(store, change, note, _unchanged(found) if planned else ())
     echo(f"written at revision {revision}")
 
 
-def _put_unchecked(config: AgentConfig, change: Change, *, asks: bool) -> None:
+def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
     if asks and not click.confirm("Write these keys?", err=True):
         sys.exit(1)
     with store_of(config) as store, progress("writing to the store"):
-        revision = _write(store, change, ())
+        revision = _write(store, change, note, ())
     echo(f"written at revision {revision}")
 
 
@@ -369,13 +407,15 @@ def _unchanged(seen: Sequence[Preview]) -> list[Compare]:
     return found[:_MOST_COMPARISONS]
 
 
-def _write(store: Store, change: Change, unchanged: Sequence[Compare]) -> int:
+def _write(store: Store, change: Change, note: str, unchanged: Sequence[Compare]) -> int:
     writes = [
         *(ops.put(key, value) for key, value in change.values.items()),
         *map(ops.delete, change.deleted),
     ]
     try:
-        result = store.client.txn(compare=unchanged, success=writes)
+        result = store.client.txn(compare=unchanged, success=writes, note=note)
+    except InputError as error:
+        raise ConfigError(str(error)) from None
     except EtcdError as error:
         raise error_of(error) from error
     if not result.succeeded:

@@ -82,7 +82,17 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
     )
     reloads = named_reloads(root.table("reloads"), reload_timeout_s)
     defaults = ResourceDefaults(
-        prefix, wait, check_timeout_s, reload_timeout_s, rollback, plugin_settings, rollout, nodes, reloads
+        prefix,
+        wait,
+        check_timeout_s,
+        reload_timeout_s,
+        rollback,
+        plugin_settings,
+        rollout,
+        nodes,
+        reloads,
+        host_id,
+        labels,
     )
     config = AgentConfig(
         source=path,

@@ -60,8 +60,11 @@ def of_file(kind: str, plugins: Mapping[str, Callable[[], object]]) -> Schema:
         schema["properties"]["backend"] = {"anyOf": [form["properties"]["backend"] for form in forms]}
         schema["properties"]["plugins"]["properties"]["config"]["properties"] = settings
     elif kind == "resource":
-        forms[0]["properties"]["plugins"]["properties"] = settings
-        schema = {"anyOf": forms}
+        plain, of_confd = forms
+        plain["properties"]["plugins"]["properties"] = settings
+        head = plain["properties"]["resource"]
+        head["anyOf"] = [{"required": head.pop("required")}, {"required": ["layers"]}]
+        schema = {"anyOf": [plain, of_confd]}
     else:
         (schema,) = forms
     return {"$schema": "http://json-schema.org/draft-07/schema#", "title": title, **schema}

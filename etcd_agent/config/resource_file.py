@@ -22,6 +22,7 @@ from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Check, Health, Reload, Resource, Rollback, Rollout, Template, Wait
 from etcd_agent.process import commands
+from etcd_client.layers import expanded
 
 _RESOURCE_TABLES = ("template", "resource", "check", "reload", "health", "rollback", "rollout", "plugins")
 
@@ -39,6 +40,8 @@ class ResourceDefaults:
     rollout: Rollout = field(default_factory=Rollout)
     nodes: tuple[str, ...] = ()
     reloads: Mapping[str, Reload] = field(default_factory=dict)
+    host_id: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict)
 
 
 def load_resources(confdir: str, defaults: ResourceDefaults) -> tuple[Resource, ...]:
@@ -117,7 +120,8 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     head = root.table("resource")
     name = head.take("name", converters.name, stem)
     resource_prefix = head.take("prefix", tables.key_path, "")
-    keys = _keys(head)
+    layers: tuple[str, ...] = head.take("layers", _layers, ())
+    keys = ("",) if layers and "keys" not in head else _keys(head)
     trigger = head.take("trigger", tables.key_path, None)
     if trigger == "":
         raise head.error('resource.trigger: expected a key such as "/version"', "trigger")
@@ -146,11 +150,29 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         rollout=resource_settings(root.table("rollout"), defaults.rollout),
         plugins=_attached(root.table("plugins"), defaults),
         interval_s=interval_s,
+        layer_patterns=tuple(
+            (defaults.prefix + resource_prefix).replace("%", "%%") + each for each in layers
+        ),
     )
+    try:
+        resource = on_host(resource, defaults.host_id, defaults.labels)
+    except ValueError as error:
+        raise head.error(f"resource.layers: {error}", "layers") from None
     root.finish()
     _check_destinations(root, resource)
     _check_urgent(root.table("rollout"), resource)
     return resource
+
+
+def on_host(resource: Resource, host_id: str, labels: Mapping[str, str]) -> Resource:
+    """The resource with the layers of this host. Raises ValueError for a label that it lacks."""
+    layers = tuple(expanded(pattern, host_id, labels) for pattern in resource.layer_patterns)
+    return replace(resource, layers=layers, prefix=layers[0]) if layers else resource
+
+
+@tables.accepts(type="array", items={"type": "string"}, description="Prefixes; a later one wins.")
+def _layers(value: Any) -> tuple[str, ...]:
+    return tuple(map(tables.key_path, tables.strings(value)))
 
 
 def _check_urgent(table: Table, resource: Resource) -> None:

@@ -4,7 +4,7 @@
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
 A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
-resource that shares keys with a sensitive one.
+resource that shares keys with a sensitive one. Declared secrets are masked.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ from functools import partial
 from typing import Any
 
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.plan import diff
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.fleet.records import MAX_ERROR
 from etcd_agent.fleet.report import SENSITIVE, host_key, parse
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
-from etcd_agent.store.follower import Store, read_resource, with_remedy
+from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
 from etcd_agent.store.keyspace import key_text
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing
 
@@ -65,7 +64,7 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
             f"# {each.dest}: {each.kind} (sensitive, content not shown)\n" for each in made.actions
         )
     else:
-        text = diff(made)
+        text = preview.diff(made)
     if len(text) > MAX_DIFF:
         text = f"{text[:MAX_DIFF]}\n# {len(text) - MAX_DIFF} more characters are not shown\n"
     return {
@@ -123,11 +122,15 @@ class Planner:
         # The request may have been withdrawn while earlier ones were answered.
         if change is None or not resources or client.get(request.key) is None:
             return
+        declared = declared_secrets(self._store)
         applier = self._new_applier()
         read = partial(read_resource, self._store, config.schema_prefix)
         try:
             documents = [
-                document_of(preview_of(applier, each, read, change), has_secrets=applier.has_secrets(each))
+                document_of(
+                    preview_of(applier, each, read, change, declared=declared),
+                    has_secrets=applier.has_secrets(each),
+                )
                 for each in resources
             ]
         finally:

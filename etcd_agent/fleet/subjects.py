@@ -68,8 +68,10 @@ def subjects_of(resource: Resource) -> dict[str, Subject]:
 
 def patterns_of(resource: Resource) -> tuple[str, ...]:
     """``rollout.urgent``, absolute."""
-    prefix = "".join(f"[{sign}]" if sign in "*?[" else sign for sign in resource.prefix)
-    return tuple(sorted(prefix + pattern for pattern in resource.rollout.urgent))
+    prefixes = (
+        "".join(f"[{sign}]" if sign in "*?[" else sign for sign in each) for each in resource.prefixes
+    )
+    return tuple(sorted(prefix + pattern for prefix in prefixes for pattern in resource.rollout.urgent))
 
 
 def is_urgent(key: str, patterns: Iterable[str]) -> bool:

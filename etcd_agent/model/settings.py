@@ -169,6 +169,9 @@ class Resource:
 
     ``is_confd``: the file has confd's form, and templates see keys as in confd. ``outside_keys``: those of
     its keys that leave the prefix, absolute.
+
+    ``layers``: absolute prefixes that ``keys`` are read below; a later one wins. ``prefix`` is then the
+    first. ``layer_patterns`` are the same with their placeholders.
     """
 
     name: str
@@ -189,6 +192,13 @@ class Resource:
     trigger: str | None = None
     is_confd: bool = False
     outside_keys: tuple[str, ...] = ()
+    layers: tuple[str, ...] = ()
+    layer_patterns: tuple[str, ...] = ()
+
+    @property
+    def prefixes(self) -> tuple[str, ...]:
+        """The layers, or the one prefix."""
+        return self.layers or (self.prefix,)
 
     @property
     def sensitive(self) -> bool:
@@ -208,7 +218,8 @@ class Resource:
     @property
     def ranges(self) -> tuple[str, ...]:
         """The absolute keys whose subtrees are read, without those inside another one."""
-        return minimal_ranges((*(self.prefix + key.rstrip("/") for key in self.keys), *self.outside_keys))
+        tops = (prefix + key.rstrip("/") for prefix in self.prefixes for key in self.keys)
+        return minimal_ranges((*tops, *self.outside_keys))
 
 
 def minimal_ranges(keys: Iterable[str]) -> tuple[str, ...]:

@@ -40,6 +40,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client.secrets import Secrets, read_secrets
 from etcd_client.v2.keys import NotPermitted
 from etcd_common.textfiles import TextError, doubt_about, read_password
 
@@ -262,6 +263,17 @@ def read_resource(store: Store, schema_prefix: str, resource: Resource) -> Snaps
     source = store.v2 if is_of_v2(snapshot) else store.v3
     schemas = schemas_of(schema_prefix, source.read([schema_prefix]).entries)
     return Snapshot(snapshot.cluster_id, snapshot.revision, snapshot.entries, schemas)
+
+
+def declared_secrets(store: Store) -> Secrets:
+    """What plans mask. Raises StoreError."""
+    try:
+        return read_secrets(store.client)
+    except (PermissionDenied, Unauthenticated, Unsupported) as error:  # etcd, or a user of its v2 API
+        logger.debug("no secrets are masked: %s", error)
+        return Secrets()
+    except EtcdError as error:
+        raise StoreError(f"store: {error}") from error
 
 
 def with_remedy(error: Exception) -> str:

@@ -154,12 +154,27 @@ class View:
     def _entries(self) -> dict[str, Entry]:
         if self._resource.is_confd:
             return self._as_in_confd()
-        cut = len(self._resource.prefix)
-        return {
-            key[cut:] or "/": entry
-            for key, entry in sorted(self._snapshot.entries.items())
-            if in_subtree(key, self._resource.prefix) and self._resource.covers(key[cut:])
-        }
+        found: dict[str, Entry] = {}
+        starts = tuple(f"{key.rstrip('/')}/" for key in self._resource.keys)
+        for prefix in self._resource.prefixes:
+            cut, heads = len(prefix), tuple(prefix + start for start in starts)
+            entries = self._snapshot.entries
+            found |= {key[cut:]: entry for key, entry in entries.items() if key.startswith(heads)}
+            found |= {
+                key or "/": entries[prefix + key] for key in self._resource.keys if prefix + key in entries
+            }
+        return {key: found[key] for key in sorted(found)}
+
+    def absolute(self, key: str) -> str:
+        """The name in the store: with layers, that in the layer which gives the value, or keys below it."""
+        entries, names = (
+            self._snapshot.entries,
+            [prefix + key for prefix in reversed(self._resource.prefixes)],
+        )
+        if len(names) == 1:
+            return names[0]
+        above = (name for name in names if any(in_subtree(each, name) for each in entries))
+        return next((name for name in names if name in entries), None) or next(above, names[-1])
 
     def _as_in_confd(self) -> dict[str, Entry]:
         """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names.
@@ -281,7 +296,7 @@ class View:
         return self._resource.is_confd and key != "/" and key.endswith("/")
 
     def _absolute(self, key: str) -> str:
-        return self._resource.prefix + key if key.startswith("/") else repr(key)
+        return self.absolute(key) if key.startswith("/") else repr(key)
 
     def _watched(self, key: str) -> str:
         if self._resource.is_confd and isinstance(key, str):

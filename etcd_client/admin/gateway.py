@@ -52,15 +52,16 @@ def call(
     *,
     endpoint: str | None = None,
     timeout_s: float | None = None,
+    note: str = "",
 ) -> Message:
     """One call; `body` is the request as the JSON gateway takes it. Raises the errors of the library.
 
-    endpoint: the member that must answer it. timeout_s: instead of the client's own.
+    endpoint: the member that must answer it. timeout_s: instead of the client's own. note: of a change.
     """
     path, _, response, repeatable, stream = methods()[method]
     return client._call(
         path, dict(body or {}), partial(decode, response), repeatable=repeatable, endpoint=endpoint,
-        stream=stream, timeout_s=timeout_s,
+        stream=stream, timeout_s=timeout_s, note=note,
     )  # fmt: skip
 
 

@@ -47,6 +47,9 @@ class Span:
             return b""
         return self.key if self.range_end and self.range_end == prefix_range_end(self.key) else None
 
+    def __contains__(self, key: bytes) -> bool:
+        return self.key <= key and (self.end is None or key < self.end)
+
     def __str__(self) -> str:
         if not self.range_end:
             return printable(self.key)
@@ -100,7 +103,7 @@ def grants(roles: Mapping[str, Sequence[Permission]], verb: str, span: Span) -> 
     used: list[tuple[str, Permission]] = []
     position = span.key
     while span.end is None or position < span.end:
-        at = [pair for pair in fitting if _covers(pair[1].span, position)]
+        at = [pair for pair in fitting if position in pair[1].span]
         if not at:
             return Grants(tuple(used), position)
         best = max(at, key=lambda pair: (pair[1].span.end is None, pair[1].span.end or b""))
@@ -116,5 +119,16 @@ def listed(permissions: Iterable[Permission], verb: str) -> list[str]:
     return [str(each.span) for each in sorted(permissions, key=lambda each: each.span) if each.permits(verb)]
 
 
-def _covers(span: Span, key: bytes) -> bool:
-    return span.key <= key and (span.end is None or key < span.end)
+def readable(permissions: Iterable[Permission], wanted: Span) -> list[Span]:
+    """The parts of `wanted` that these permissions let a user read, in order and without overlap."""
+    found: list[Span] = []
+    at = wanted.key
+    for span in sorted(each.span for each in permissions if each.permits("read")):
+        start = max(at, span.key)
+        end = min((each for each in (span.end, wanted.end) if each is not None), default=None)
+        if end is None:
+            return [*found, Span(start, OPEN_END)]
+        if start < end:
+            found.append(Span(start, end))
+            at = end
+    return found

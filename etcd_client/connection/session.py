@@ -19,7 +19,7 @@ from functools import partial
 from math import inf
 from random import Random
 from typing import Any, TypeVar
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
 from etcd_client.arguments import all_of
 from etcd_client.connection.auth import Tokens, header_of, is_about_the_token
@@ -52,6 +52,8 @@ from etcd_client.types import Json
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
+NOTE = "Grpc-Metadata-etcd-py-note"
+"""The header with the note of a change, percent-encoded."""
 # An answer larger than this in an error message would hide the message.
 _EXCERPT_BYTES = 200
 _MIN_ATTEMPT_S = 0.05
@@ -206,16 +208,19 @@ class BaseSession:
         endpoint: str | None = None,
         stream: bool = False,
         timeout_s: float | None = None,
+        note: str = "",
     ) -> Json:
         """POSTs `body` to `path` and returns the answer; with `stream`, the first message of the stream.
 
         `endpoint` pins the call to one endpoint. Takes at most about `timeout_s`, by default the session's.
         Raises the errors of etcd_client.errors: an answer of one endpoint rather than that another one is not
-        there.
+        there. `note`: why the change is made.
         """
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         try:
-            return await self._repeated(path, body, repeatable, endpoint, stream, self.clock() + limit_s)
+            return await self._repeated(
+                path, body, repeatable, endpoint, stream, self.clock() + limit_s, note
+            )
         except (Unreachable, Unavailable, OutcomeUnknown) as error:
             # A caller that sets a limit of its own, such as the rest of a lease, has no time beyond it.
             if timeout_s is None or timeout_s > self.timeout_s:
@@ -261,7 +266,14 @@ class BaseSession:
             return b""
 
     async def _repeated(
-        self, path: str, body: Json, repeatable: bool, endpoint: str | None, stream: bool, deadline: float
+        self,
+        path: str,
+        body: Json,
+        repeatable: bool,
+        endpoint: str | None,
+        stream: bool,
+        deadline: float,
+        note: str,
     ) -> Json:
         """The attempts of one call, until `deadline` on the session's clock."""
         backoff = Backoff(self.random, max_s=1.0)
@@ -285,6 +297,7 @@ class BaseSession:
                             read_timeout_s=share_s if repeatable else remaining_s,
                             repeatable=repeatable,
                             stream=stream,
+                            note=note,
                         ),
                         path,
                         body,
@@ -384,7 +397,8 @@ class BaseSession:
             body=_encoded(body),
             connect_timeout_s=max(attempt.connect_timeout_s, _MIN_ATTEMPT_S),
             read_timeout_s=max(attempt.read_timeout_s, _MIN_ATTEMPT_S),
-            headers=header_of(token),
+            headers=header_of(token)
+            | ({NOTE: quote(attempt.note, errors="replace")} if attempt.note else {}),
         )
         began_s = self.clock()
         try:
@@ -475,6 +489,7 @@ class _Attempt:
     read_timeout_s: float
     repeatable: bool
     stream: bool = False
+    note: str = ""
 
 
 def _weight(error: EtcdError) -> int:

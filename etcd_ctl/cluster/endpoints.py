@@ -41,7 +41,7 @@ def chosen(settings: Settings, cluster: bool) -> tuple[str, ...]:
         return settings.listed()
     with settings.client() as client:
         try:
-            found = _member_list(client)
+            found = member_list(client)
         except EtcdError as error:
             text = "failed to fetch endpoints from etcd cluster member list"
             raise Failure(f"{text}: {told(error)}") from None
@@ -51,7 +51,7 @@ def chosen(settings: Settings, cluster: bool) -> tuple[str, ...]:
     return urls
 
 
-def _member_list(client: Client) -> Message:
+def member_list(client: Client) -> Message:
     """Without a leader it is the list of one member: these commands are then needed to find the others."""
     try:
         return call(client, "MemberList", {"linearizable": True})
@@ -124,7 +124,7 @@ def own_status(settings: Settings, *, cluster: bool) -> None:
     """
     rows, complete = _asked(settings, chosen(settings, cluster), "Status", "status", {})
     if rows:
-        versions = all_at_once(lambda endpoint: _own_version(settings, endpoint), [row[0] for row in rows])
+        versions = all_at_once(lambda endpoint: own_version(settings, endpoint), [row[0] for row in rows])
         if any(versions):
             for (_, found), version in zip(rows, versions, strict=True):
                 found[OWN_VERSION] = version
@@ -133,7 +133,7 @@ def own_status(settings: Settings, *, cluster: bool) -> None:
         raise SystemExit(1)
 
 
-def _own_version(settings: Settings, endpoint: str) -> str:
+def own_version(settings: Settings, endpoint: str) -> str:
     """From /version, where every release has it; empty for etcd, and for a port without this page."""
     try:
         with settings.client(endpoint) as client:

@@ -2,43 +2,52 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 
-from etcd_ctl.cluster.endpoints import ask
+from etcd_ctl.cluster.endpoints import ask, member_list
+from etcd_ctl.cluster.replace import replace
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.formats import show
 from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
 
-
-class MemberId(click.ParamType[int]):
-    """The ID of a member, in hexadecimal as `member list` prints it."""
-
-    name = "MEMBER"
-
-    def convert(self, value: object, param: click.Parameter | None, context: click.Context | None) -> int:
-        if isinstance(value, int):
-            return value
-        try:
-            return int(str(value), 16)
-        except ValueError:
-            text = f"bad member ID {value!r}: expected it in hexadecimal; `etcd-pyctl member list` shows it"
-            raise Failure(text, ARGUMENTS) from None
+_HEXADECIMAL = re.compile(r"(0x)?[0-9a-f]+", re.IGNORECASE)
+_LONG_ID = 12
+"""So many hexadecimal digits are an ID. Fewer may be a name, such as db1."""
 
 
-_MEMBER = click.argument("member_id", type=MemberId(), metavar="MEMBER")
+def id_of(settings: Settings, text: str) -> int:
+    """The ID for a name, or for an ID in hexadecimal as `member list` prints it. Raises Failure."""
+    is_number = _HEXADECIMAL.fullmatch(text) is not None
+    if is_number and len(text) >= _LONG_ID:
+        return int(text, 16)
+    with settings.client() as client:
+        members = member_list(client)["members"]
+    named = [int(each["ID"]) for each in members if each["name"] == text != ""]
+    if len(named) == 1 or (is_number and not named):
+        return named[0] if named else int(text, 16)
+    names = ", ".join(f"{each['name'] or '(not started)'} is {each['ID']:x}" for each in members)
+    raise Failure(f"bad member ID {text!r}: expected the name or the ID of one member: {names}", ARGUMENTS)
+
+
+_MEMBER = click.argument("name", metavar="MEMBER")
 _URLS = click.option("--peer-urls", default="", help="URLs of the member for other members, comma-separated.")
 
 
 @click.group()
 def member() -> None:
-    """Members of the cluster: list, add, remove, update, promote. A member is named by its ID.
+    """Members of the cluster: list, add, remove, update, promote, replace. MEMBER is a name or an ID.
 
     \b
     Examples:
       etcd-pyctl member list -w table
       etcd-pyctl member add m4 --peer-urls http://10.0.0.4:2380
     """
+
+
+member.add_command(replace)
 
 
 @member.command("list")
@@ -77,13 +86,14 @@ def add(settings: Settings, *, name: str, more: tuple[str, ...], peer_urls: str,
 @member.command()
 @_MEMBER
 @with_settings
-def remove(settings: Settings, *, member_id: int) -> None:
+def remove(settings: Settings, *, name: str) -> None:
     """Remove a member. Its ID can never return to the cluster.
 
     \b
     Example:
-      etcd-pyctl member remove 8e9e05c52164694d
+      etcd-pyctl member remove m3
     """
+    member_id = id_of(settings, name)
     show_answer(settings, "MemberRemove", {"ID": str(member_id)}, member_id=member_id)
 
 
@@ -91,13 +101,14 @@ def remove(settings: Settings, *, member_id: int) -> None:
 @_MEMBER
 @_URLS
 @with_settings
-def update(settings: Settings, *, member_id: int, peer_urls: str) -> None:
+def update(settings: Settings, *, name: str, peer_urls: str) -> None:
     """Change the URLs of a member for other members.
 
     \b
     Example:
       etcd-pyctl member update 8e9e05c52164694d --peer-urls http://10.0.0.9:2380
     """
+    member_id = id_of(settings, name)
     request = {"ID": str(member_id), "peerURLs": _listed(peer_urls)}
     show_answer(settings, "MemberUpdate", request, member_id=member_id)
 
@@ -105,26 +116,28 @@ def update(settings: Settings, *, member_id: int, peer_urls: str) -> None:
 @member.command()
 @_MEMBER
 @with_settings
-def promote(settings: Settings, *, member_id: int) -> None:
+def promote(settings: Settings, *, name: str) -> None:
     """Give a learner a vote, once it has caught up with the leader.
 
     \b
     Example:
       etcd-pyctl member promote 8e9e05c52164694d
     """
+    member_id = id_of(settings, name)
     show_answer(settings, "MemberPromote", {"ID": str(member_id)}, member_id=member_id)
 
 
 @click.command("move-leader")
-@click.argument("target", type=MemberId(), metavar="MEMBER")
+@_MEMBER
 @with_settings
-def move_leader(settings: Settings, *, target: int) -> None:
+def move_leader(settings: Settings, *, name: str) -> None:
     """Make another member the leader. The present leader must be among the endpoints.
 
     \b
     Example:
       etcd-pyctl --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 move-leader 8e9e05c52164694d
     """
+    target = id_of(settings, name)
     endpoints = settings.listed()
     for endpoint in endpoints:
         status = ask(settings, endpoint, "Status")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from urllib.request import urlopen
 
 from etcd_ctl.commandline import Failure
@@ -11,11 +12,16 @@ from etcd_ctl.settings import Settings
 
 def values(settings: Settings, endpoint: str) -> dict[str, float]:
     """Each metric by its name; those with labels are added up. Raises Failure."""
+    return read(settings, endpoint, parsed)
+
+
+def read(settings: Settings, endpoint: str, parse: Callable[[str], dict[str, float]]) -> dict[str, float]:
+    """Raises Failure."""
     url = f"{settings.url(endpoint)}/metrics"
     try:
         context = settings.tls().context() if url.startswith("https:") else None
         with urlopen(url, timeout=settings.command_timeout_s, context=context) as page:
-            return parsed(page.read().decode())
+            return parse(page.read().decode())
     except (OSError, ValueError) as error:
         raise Failure(f"{url}: {error}") from None
 
@@ -23,8 +29,12 @@ def values(settings: Settings, endpoint: str) -> dict[str, float]:
 def parsed(text: str) -> dict[str, float]:
     """Prometheus' text format: `name{label="value"} number`."""
     found: dict[str, float] = defaultdict(float)
-    for line in text.splitlines():
-        if line and not line.startswith("#"):
-            name, _, value = line.rpartition(" ")
-            found[name.partition("{")[0]] += float(value)
+    for name, value in series(text).items():
+        found[name.partition("{")[0]] += value
     return found
+
+
+def series(text: str) -> dict[str, float]:
+    """By name with labels. Raises ValueError."""
+    lines = (line.rpartition(" ") for line in text.splitlines() if line and not line.startswith("#"))
+    return {name: float(value) for name, _, value in lines}

@@ -15,6 +15,7 @@ from etcd_common.textfiles import MARK
 from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 
 
@@ -24,8 +25,9 @@ from etcd_ctl.settings import Settings, with_settings
     "--file", "begun", type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Begin with this text, such as one that could not be saved.",
 )  # fmt: skip
+@NOTE
 @with_settings
-def edit(settings: Settings, *, key: str, begun: Path | None) -> None:
+def edit(settings: Settings, *, key: str, begun: Path | None, note: str = "") -> None:
     """Open the value of KEY in $VISUAL or $EDITOR, and write it if it was changed.
 
     If the key has changed meanwhile, nothing is written: the command shows the change and keeps your text in
@@ -53,10 +55,11 @@ def edit(settings: Settings, *, key: str, begun: Path | None) -> None:
                 return
             unchanged = compare.mod_revision(key) == (before.mod_revision if before else 0)
             write = ops.put(key, content, ignore_lease=before is not None)
-            done = client.txn([unchanged], [write])
+            done = client.txn([unchanged], [write], note=note)
             if done.succeeded:
                 os.unlink(path)
                 echo(f"saved at revision {done.revision}")
+                warn_of_lost_note(client, note)
                 return
             now = _text(client.get(key))
         except BaseException:

@@ -20,6 +20,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.notes import NOTE
 from etcd_ctl.formats import as_text, show, write
 from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
@@ -144,6 +145,7 @@ def range_request(
 @click.option("--prev-kv", is_flag=True, help="Show the former value.")
 @click.option("--ignore-value", is_flag=True, help="Keep the stored value (only change the lease).")
 @click.option("--ignore-lease", is_flag=True, help="Keep the lease that the key has.")
+@NOTE
 @with_settings
 def put(settings: Settings, /, **options: Any) -> None:
     """Write KEY. Without VALUE the value is read from standard input.
@@ -154,8 +156,8 @@ def put(settings: Settings, /, **options: Any) -> None:
       etcd-pyctl put /app/tls.crt < server.crt
       etcd-pyctl put -- /app/offset -5
     """
-    request = put_request(**options)
-    show_answer(settings, "Put", request)
+    note = options.pop("note")
+    show_answer(settings, "Put", put_request(**options), note=note)
 
 
 def put_request(
@@ -204,6 +206,7 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
 @click.option("--from-key", is_flag=True, help="All keys from KEY on.")
 @click.option("--range", "at_once", is_flag=True, help="Delete the range to RANGE_END without a delay.")
 @click.option("--prev-kv", is_flag=True, help="Show what was deleted.")
+@NOTE
 @with_settings
 def delete(settings: Settings, /, **options: Any) -> None:
     """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
@@ -214,8 +217,8 @@ def delete(settings: Settings, /, **options: Any) -> None:
       etcd-pyctl del --prefix /app/ --prev-kv
       etcd-pyctl del --range /app/a /app/c
     """
-    request = delete_request(**options)
-    show_answer(settings, "DeleteRange", request)
+    note = options.pop("note")
+    show_answer(settings, "DeleteRange", delete_request(**options), note=note)
 
 
 def delete_request(

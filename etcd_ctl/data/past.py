@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import TextIO
 
 import click
 
+from etcd_client import changelog
+from etcd_client.admin.permissions import Span
+from etcd_client.client import Client
 from etcd_client.past import changes, times_of
-from etcd_client.types import Event, EventKind, KeyValue, RangeResult, WatchBatch
+from etcd_client.secrets import Secrets
+from etcd_client.types import Event, EventKind, RangeResult, WatchBatch, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
-from etcd_common.display.streams import echo, styled
-from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.log import byline
+from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.data.watch import message_of
 from etcd_ctl.formats import show, write
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, revision_of
+from etcd_ctl.times import PastTime, local_time, revision_of
 
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
@@ -31,14 +38,15 @@ _TITLES = ("revision", "time", "user", "change", "version", "value")
 @click.option(
     "--audit-log",
     type=click.File(encoding="utf-8", errors="replace"),
-    help="Show a table with the users who made the changes. Each member has a log of its own clients.",
+    help="Show a table, with users from this file: for changes that the store has no author of.",
 )
+@SHOW_SECRETS
 @with_settings
-def history(settings: Settings, *, key: str, audit_log: TextIO | None) -> None:
+def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secrets: bool = False) -> None:
     """Show every version of KEY since the last compaction, with its revision.
 
-    `etcd-pyctl get KEY --rev REVISION` prints one of them as it is. The table has the times that a server of
-    etcd-py has recorded.
+    `etcd-pyctl get KEY --rev REVISION` prints one of them as it is. The table, and the lines on a terminal,
+    have the time, user and note that etcd-py has recorded.
 
     \b
     Examples:
@@ -49,15 +57,40 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None) -> None:
     is_table = settings.write_out == "table" or audit_log is not None
     with settings.client() as client, waiting("reading the history"):
         events = tuple(changes(client, key))
+        is_simple = not is_table and settings.write_out == "simple"
+        if is_table or is_simple:
+            events = _masked(events, secrets_of(client, show_secrets))
         times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
+        # Scripts read the plain lines.
+        recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}
     if is_table:
         authors = {} if audit_log is None else authors_of(audit_log, key)
-        write_table(_TITLES, [row_of(*each, authors) for each in zip(events, times, strict=True)])
-    elif settings.write_out == "simple":
-        write("".join(f"{line}\n" for line in lines_of(events)))
+        authors |= {number: (each.time, each.user) for number, each in recorded.items() if each.time}
+        rows = [row_of(*each, authors) for each in zip(events, times, strict=True)]
+        if any(notes := [each.note if (each := recorded.get(int(row[0]))) else "" for row in rows]):
+            write_table((*_TITLES, "note"), [(*row, note) for row, note in zip(rows, notes, strict=True)])
+        else:
+            write_table(_TITLES, rows)
+    elif is_simple:
+        for event, line in zip(events, lines_of(events), strict=True):
+            change = recorded.get(event.kv.mod_revision)
+            write(f"{line}  # {byline(change)}\n" if change and change.time else f"{line}\n")
     else:
         revision = events[-1].kv.mod_revision if events else 0
         show(settings, "Watch", message_of(WatchBatch(revision, events, 0)))
+
+
+def _masked(events: tuple[Event, ...], secrets: Secrets) -> tuple[Event, ...]:
+    return tuple(
+        replace(each, kv=replace(each.kv, value=secrets.masked(each.kv.key, each.kv.value)))
+        for each in events
+    )
+
+
+def _recorded(client: Client, key: str) -> dict[int, changelog.Change]:
+    if not changelog.records_authors(client):
+        return {}
+    return {each.revision: each for each in changelog.log(client, [Span(to_bytes(key))], keys_only=True)}
 
 
 def row_of(event: Event, time: datetime | None, authors: Mapping[int, Author]) -> tuple[str, ...]:
@@ -65,7 +98,7 @@ def row_of(event: Event, time: datetime | None, authors: Mapping[int, Author]) -
     kv = event.kv
     version = str(kv.version) if event.kind is EventKind.PUT else ""
     time, user = authors.get(kv.mod_revision, (time, ""))
-    shown = "" if time is None else time.astimezone().strftime("%Y-%m-%d %H:%M:%S")
+    shown = "" if time is None else local_time(time)
     return str(kv.mod_revision), shown, user, event.kind.value, version, printable(kv.value)
 
 
@@ -81,10 +114,16 @@ def lines_of(events: tuple[Event, ...]) -> Iterator[str]:
 @click.option(
     "--rev", "revisions", type=int, multiple=True, help="Once or twice: from, and to (default: now)."
 )
-@click.option("--at", "moments", type=PastTime(), multiple=True, help="As --rev, with a time: 10m-ago.")
+@click.option("--at", "times_given", type=PastTime(), multiple=True, help="As --rev, with a time: 10m-ago.")
+@SHOW_SECRETS
 @with_settings
 def diff(
-    settings: Settings, *, prefix: str, revisions: tuple[int, ...], moments: tuple[datetime, ...]
+    settings: Settings,
+    *,
+    prefix: str,
+    revisions: tuple[int, ...],
+    times_given: tuple[datetime, ...],
+    show_secrets: bool = False,
 ) -> None:
     """Compare the keys below PREFIX at two revisions or times, or at one and now.
 
@@ -94,35 +133,22 @@ def diff(
       etcd-pyctl diff --rev 1200 --rev 1300 /app/
       etcd-pyctl diff --at 10m-ago /app/
     """
-    if len(revisions) + len(moments) not in (1, 2):
+    if len(revisions) + len(times_given) not in (1, 2):
         raise Failure("expected --rev or --at, once or twice", ARGUMENTS)
     with settings.client() as client, waiting(f"reading {prefix}"):
-        revisions += tuple(revision_of(client, moment) for moment in moments)
+        revisions += tuple(revision_of(client, moment) for moment in times_given)
         old, new = (client.get_prefix(prefix, revision=revision) for revision in (*revisions, 0)[:2])
-    for line in differences(old, new, revisions[0], revisions[1] if len(revisions) == 2 else new.revision):
-        echo(styled(line, fg=_colour(line)))
+        secrets = secrets_of(client, show_secrets)
+    echo_diff(
+        differences(old, new, revisions[0], revisions[1] if len(revisions) == 2 else new.revision, secrets)
+    )
 
 
-def _colour(line: str) -> str | None:
-    return {"+": "green", "-": "red", "@": "cyan"}.get(line[:1])
-
-
-def differences(old: RangeResult, new: RangeResult, first: int, second: int) -> Iterator[str]:
+def differences(
+    old: RangeResult, new: RangeResult, first: int, second: int, secrets: Secrets | None = None
+) -> Iterator[str]:
     """The lines of a unified diff for each key that is not the same."""
-    before, after = ({kv.key: kv for kv in found.kvs} for found in (old, new))
+    before, after = ({kv.key: kv.value for kv in found.kvs} for found in (old, new))
+    labels = f"revision {first}", f"revision {second}"
     for key in sorted(before.keys() | after.keys()):
-        pair = before.get(key), after.get(key)
-        if _value(pair[0]) != _value(pair[1]):
-            names = [
-                f"{printable(key)} (revision {revision})" if kv else "/dev/null"
-                for kv, revision in zip(pair, (first, second), strict=True)
-            ]
-            yield from unified_diff(_lines(pair[0]), _lines(pair[1]), names[0], names[1], lineterm="")
-
-
-def _value(kv: KeyValue | None) -> bytes | None:
-    return None if kv is None else kv.value
-
-
-def _lines(kv: KeyValue | None) -> list[str]:
-    return [] if kv is None else [printable(line) for line in kv.value.split(b"\n")]
+        yield from difference(key, (before.get(key), after.get(key)), labels, secrets or Secrets())

@@ -15,16 +15,15 @@ from etcd_client.types import to_bytes
 from etcd_common import textfiles
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
-from etcd_common.display.streams import echo, styled
+from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.changes import Change, make, plan, stored, transactions
+from etcd_ctl.data.changes import Change, plan, stored
+from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
 from etcd_ctl.data.files import PARSERS, WRITERS
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
-
-_COLOURS = {"+": "green", "~": "yellow", "-": "red"}
 
 
 @click.command()
@@ -64,8 +63,7 @@ def export(settings: Settings, *, prefix: str, form: str, revision: int, moment:
     help="Whether the keys of the files have --prefix already, where that is not clear.",
 )  # fmt: skip
 @click.option("--prune", is_flag=True, help="Delete the keys below --prefix that are in no file.")
-@click.option("--dry-run", is_flag=True, help="Only show the changes, and check the server's limits.")
-@click.option("--yes", is_flag=True, help="Do not ask before the changes are made.")
+@plan_options
 @with_settings
 def apply(
     settings: Settings,
@@ -76,11 +74,12 @@ def apply(
     dry_run: bool,
     yes: bool,
     kind: str | None = None,
+    note: str = "",
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
     Shows the changes first. A key that changes meanwhile is not overwritten: the command then ends, and can
-    be repeated.
+    be repeated. Up to 1,500 changes are made in one transaction, so that nobody sees a part of them.
 
     \b
     Examples:
@@ -106,31 +105,11 @@ def apply(
                 {kv.key: kv for kv in client.get_prefix(prefix).kvs} if prune else stored(client, wanted)
             )
             changes: list[Change] = list(plan(present, wanted))
-        for change in changes:
-            echo(styled(f"{change.sign} {printable(change.key)}", fg=_COLOURS[change.sign]))
         if not changes:
             echo("the keys are as in the files")
             return
-        if dry_run:
-            _check_limits(client, changes)
-            return
-        if not yes:
-            if not sys.stdin.isatty():
-                text = "without a terminal to confirm the changes: expected --yes or --dry-run"
-                raise Failure(text, ARGUMENTS)
-            click.confirm(f"Make these {len(changes)} changes?", abort=True)
-        with waiting(f"making {len(changes)} changes"):
-            make(client, changes)
-    echo(f"{len(changes)} changes made")
-
-
-def _check_limits(client: Client, changes: list[Change]) -> None:
-    """Raises Failure for a change above a limit. Reviewers often may only read, so that is no failure."""
-    denials: list[bool] = []
-    with waiting(f"checking {len(changes)} changes"):
-        transactions(client, changes, lambda: denials.append(True))
-    if denials:
-        echo("Warning: this user may not make all of these changes", err=True)
+        show_plan(changes)
+        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
 
 
 def _files(path: Path) -> list[Path]:

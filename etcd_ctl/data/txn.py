@@ -13,6 +13,7 @@ from etcd_client.types import Json, base64_text
 from etcd_common.textfiles import MARK, TextError, refuse_wide
 from etcd_ctl.commandline import INPUT, Failure
 from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request
+from etcd_ctl.data.notes import NOTE
 from etcd_ctl.formats import write
 from etcd_ctl.formats.go import unquoted
 from etcd_ctl.output import show_answer
@@ -36,8 +37,9 @@ _TARGETS = {
 
 @click.command()
 @click.option("-i", "--interactive", is_flag=True, help="Say what is expected next.")
+@NOTE
 @with_settings
-def txn(settings: Settings, *, interactive: bool) -> None:
+def txn(settings: Settings, *, interactive: bool, note: str = "") -> None:
     """Make several requests at once, if comparisons hold.
 
     Standard input has three parts, each ended by an empty line: comparisons, requests if all hold, requests
@@ -70,7 +72,7 @@ def txn(settings: Settings, *, interactive: bool) -> None:
         "success": part("success requests (get, put, del):", operation),
         "failure": part("failure requests (get, put, del):", operation),
     }
-    show_answer(settings, "Txn", request)
+    show_answer(settings, "Txn", request, note=note)
 
 
 def input_line() -> str:
@@ -142,6 +144,8 @@ def operation(line: str) -> Json:
         options = command.make_context(name, arguments).params
         if name == "put" and options["value"] is None and not options["ignore_value"]:
             raise Failure("expected a value")
+        if options.get("note"):
+            raise Failure("-m is an option of txn itself")
         return {field: request(**options)}
     except click.ClickException as error:
         raise Failure(f"invalid txn request: {line}; {error.format_message()}", INPUT) from None

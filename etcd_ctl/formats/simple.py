@@ -97,15 +97,18 @@ def _member_add(message: Message, given: dict[str, Any]) -> Iterator[str]:
     member = message["member"]
     learner = " as learner" if member["isLearner"] else ""
     yield f"Member {member['ID']:16x} added{learner} to cluster {message['header']['cluster_id']:16x}"
-    names = [
-        f"{given['name'] if each['ID'] == member['ID'] else each['name']}={url}"
-        for each in message["members"]
-        for url in each["peerURLs"]
-    ]
     yield ""
-    yield f'ETCD_NAME="{given["name"]}"'
-    yield f'ETCD_INITIAL_CLUSTER="{",".join(names)}"'
-    yield f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{given["peer_urls"]}"'
+    yield from start_variables(message["members"], member["ID"], given["name"], given["peer_urls"])
+
+
+def start_variables(members: list[Message], member_id: int, name: str, urls: str = "") -> Iterator[str]:
+    """The settings with which a new member joins. urls: its own, as the user has written them."""
+    pairs = [(each["ID"] == member_id, each["name"], url) for each in members for url in each["peerURLs"]]
+    names = ",".join(f"{name if is_new else other}={url}" for is_new, other, url in pairs)
+    urls = urls or ",".join(url for is_new, _, url in pairs if is_new)
+    yield f'ETCD_NAME="{name}"'
+    yield f'ETCD_INITIAL_CLUSTER="{names}"'
+    yield f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{urls}"'
     yield 'ETCD_INITIAL_CLUSTER_STATE="existing"'
 
 

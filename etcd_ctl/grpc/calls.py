@@ -14,6 +14,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from etcd_client.admin.gateway import methods
+from etcd_client.connection.session import NOTE
 from etcd_client.connection.tls import LiveContext, Tls
 from etcd_client.connection.transport import (
     Answer,
@@ -29,7 +30,7 @@ from etcd_ctl.grpc.connection import INVALID_ARGUMENT, Connection, Options, with
 from etcd_ctl.grpc.messages import document, path_of, request_bytes
 
 _NAMES = {method.path: name for name, method in methods().items()}
-_METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader"}
+_METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader", NOTE: "etcd-py-note"}
 _ALL_WATCHES = "-1"
 """The ID in the answer to a request for progress."""
 

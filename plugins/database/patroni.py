@@ -38,7 +38,7 @@ def servers(view: View, top: str, role: str) -> list[tuple[str, int]]:
     found = [server for name in names if (server := _server(members[name]))]
     if not found:
         why = f"its leader {leader!r} has published no address" if leader else "it has no leader"
-        raise ValueError(f"no server in the cluster {view.resource.prefix}{top}: {why}")
+        raise ValueError(f"no server in the cluster {view.absolute(top)}: {why}")
     return found
 
 

@@ -93,7 +93,7 @@ def _sorted(value: Any) -> Any:
 
 
 def _fail(view: View, key: str, message: str) -> NoReturn:
-    raise RenderError(f"key {view.resource.prefix}{key!r}: {message}")
+    raise RenderError(f"key {view.absolute(key).removesuffix(key)}{key!r}: {message}")
 
 
 __all__ = ["leaves", "parsed", "tree"]

@@ -42,6 +42,8 @@ def main(target: Path) -> None:
     ):
         page = site.new_page(viewport={"width": WIDTH, "height": HEIGHT})
         for name in tour(site, page):
+            if name == "search":
+                continue
             if name == "cluster":
                 fill_charts(site, page)
             page.mouse.move(0, 0)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from etcd_client import Client
 from tests.console.site import Site, button, editor, row, type_value
 from tests.integration.fleet_support import AgentFleet
 from tests.live import wait_until
@@ -49,7 +50,9 @@ def showcase(browser: Browser, folder: Path) -> Iterator[tuple[Site, AgentFleet]
             wait_until(lambda: not site.stored("/_agents/rollout/web/slot/"), "all slots are free")
             for name in fleet.names[1:]:
                 (fleet.hold / name).touch()
-            site.put("/shop/database", json.dumps(DATABASE | {"host": "db4.example.net", "port": 6432}))
+            with Client(urls, user="alice", password="wonderland") as alice:
+                moved = DATABASE | {"host": "db4.example.net", "port": 6432}
+                alice.put("/shop/database", json.dumps(moved), note="db1 is being replaced")
             site.put("/app/value", "upstream 10.0.0.12:8080")
             yield site, fleet
 
@@ -111,6 +114,11 @@ def tour(site: Site, page: Page) -> Iterator[str]:
     yield "plan"
     button(page, "Close").click()
     button(page, "Discard").click()
+    visit("overview", row(page, "/shop/database"))
+    expect(page.get_by_text("Voters that answer: 3 of 3")).to_be_visible()
+    yield "overview"
+    visit("search?text=10.0.0.1", row(page, "/nginx/upstreams/shop/a"))
+    yield "search"
     visit("watch?prefix=/shop/&from=1", row(page, "db4.example.net"))
     yield "watch"
     visit("fleet", row(page, "WAITING_SLOT"))
@@ -121,7 +129,7 @@ def tour(site: Site, page: Page) -> Iterator[str]:
     yield "access"
     visit("leases", row(page, "/services/web/"))
     yield "leases"
-    visit("audit", row(page, "KV/Txn"))
+    visit("audit", row(page, "KV/Put"))
     yield "audit"
     visit("cluster", page.get_by_text("reachable: 3"))
     yield "cluster"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,9 @@ from playwright.sync_api import Browser, expect
 from tests.console.showcase import showcase, tour
 from tests.console.site import Site, assert_accessible, button, confirm, row, type_value
 from tests.integration.fleet_support import AgentFleet
+
+FITS = """[...document.querySelectorAll(".scroll, header > *")]
+    .every((each) => each.scrollWidth <= each.clientWidth + 1)"""
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +34,7 @@ def test_every_view_is_accessible(site: Site, colours: str, width: int) -> None:
     page = site.new_page(color_scheme=colours, viewport={"width": width, "height": 800})
     for _ in tour(site, page):
         assert_accessible(page)
+        assert width > 390 or page.evaluate(FITS), "a table scrolls sideways, or the header overlaps"
     background = "getComputedStyle(document.documentElement).backgroundColor"
     backgrounds = {"light": "rgb(245, 246, 248)", "dark": "rgb(20, 23, 28)"}
     assert page.evaluate(background) == backgrounds.pop(colours)
@@ -44,6 +49,10 @@ def test_chinese(site: Site) -> None:
     expect(page.locator("html")).to_have_attribute("lang", "zh")
     assert_accessible(page)
     confirm(page, "登录", dict(zip(("用户", "密码"), site.login or (), strict=True)))
+    expect(page.get_by_role("heading", name="最近的变更")).to_be_visible()
+    page.get_by_role("link", name="主机群").click()
+    expect(row(page, "等待名额").first).to_contain_text(re.compile(r"\d+ (秒|分钟)"))
+    page.get_by_role("link", name="键", exact=True).click()
     expect(button(page, "新建键")).to_be_visible()
     page.get_by_label("语言").select_option("en")
     expect(button(page, "New key")).to_be_visible()
@@ -58,6 +67,43 @@ def test_a_plan_changes_nothing(site: Site, shown: tuple[Site, AgentFleet]) -> N
     expect(page.get_by_text("+proposed")).to_have_count(len(fleet.names))
     assert not any("proposed" in fleet.content(name) for name in fleet.names)
     assert site.values("/app/") == {b"/app/value": b"upstream 10.0.0.12:8080"}
+
+
+def test_a_key_shows_its_author_and_its_readers(site: Site) -> None:
+    expect(site.open(key="/shop/database").get_by_text("by alice: db1 is being replaced")).to_be_visible()
+    expect(site.open(key="/app/value").get_by_text("Used by app on h00, h01")).to_be_visible()
+
+
+def test_save_asks_after_a_plan_with_refusals(site: Site, shown: tuple[Site, AgentFleet]) -> None:
+    page = site.open(key="/app/value")
+    button(page, "Edit").click()
+    button(page, "Hex").click()
+    type_value(page, "ff")  # no UTF-8
+    button(page, "Plan").click()
+    expect(page.get_by_text(f"refusing the value: {len(shown[1].names)}")).to_be_visible()
+    button(page, "Close").click()
+    button(page, "Save").click()
+    expect(page.get_by_role("dialog")).to_contain_text("these hosts refuse it: h00, h01")
+    button(page, "Cancel").click()
+    assert site.values("/app/") == {b"/app/value": b"upstream 10.0.0.12:8080"}
+
+
+@pytest.mark.parametrize("view", ["watch", "audit"])
+def test_the_traffic_of_agents_is_shown_on_request(site: Site, view: str) -> None:
+    page = site.open(view, **{"from": "1"})
+    expect(row(page, "/app/value").first).to_be_visible()
+    expect(row(page, "/_agents/")).to_have_count(0)
+    page.get_by_label("Show the agents' own traffic").check()
+    expect(row(page, "/_agents/").first).to_be_visible()
+
+
+def test_the_overview_has_a_halted_rollout(site: Site) -> None:
+    page = site.open("overview")
+    expect(row(page, "db1 is being replaced")).to_contain_text("alice")
+    expect(page.get_by_text("Rollout of group web")).to_have_count(0)
+    site.put("/_agents/rollout/other/halt", json.dumps({"host": "h9", "error": "the reload failed"}))
+    expect(page.get_by_text("the reload failed")).to_be_visible()
+    site.ctl("del", "/_agents/rollout/other/halt")
 
 
 def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFleet]) -> None:

@@ -21,9 +21,10 @@ const operation = ({ key, value, seen, lease }: Put) => ({
 /** If it has not succeeded, `present` is the key as it is now; undefined if it does not exist. */
 export async function putUnchanged(
   put: Put,
+  note = "",
 ): Promise<{ succeeded: boolean; revision: bigint; present?: KeyValue }> {
   const failure = [{ request_range: { key: put.key } }];
-  const done = await call("Txn", { compare: [unchanged(put)], success: [operation(put)], failure });
+  const done = await call("Txn", { compare: [unchanged(put)], success: [operation(put)], failure }, { note });
   return {
     succeeded: done.succeeded,
     revision: done.header.revision,
@@ -40,16 +41,20 @@ export async function countKeys(spans: Span[]): Promise<{ count: bigint; revisio
 }
 
 /** Deletes all keys of the spans, or none if one was put after the revision `seen`. */
-export async function deleteUnchanged(spans: Span[], seen: bigint): Promise<void> {
-  const { succeeded } = await call("Txn", {
-    compare: spans.map((span) => ({
-      ...rangeOf(span),
-      target: "MOD",
-      result: "LESS",
-      mod_revision: seen + 1n,
-    })),
-    success: spans.map((span) => ({ request_delete_range: rangeOf(span) })),
-  });
+export async function deleteUnchanged(spans: Span[], seen: bigint, note = ""): Promise<void> {
+  const { succeeded } = await call(
+    "Txn",
+    {
+      compare: spans.map((span) => ({
+        ...rangeOf(span),
+        target: "MOD",
+        result: "LESS",
+        mod_revision: seen + 1n,
+      })),
+      success: spans.map((span) => ({ request_delete_range: rangeOf(span) })),
+    },
+    { note },
+  );
   if (!succeeded) throw new Error(t("A key has changed meanwhile. Nothing was deleted."));
 }
 
@@ -71,14 +76,18 @@ export async function differences(pairs: Pair[]): Promise<Put[]> {
 }
 
 /** One transaction for each portion. The error tells how many keys were written before it. */
-export async function putAll(puts: Put[], onProgress: (done: number) => void): Promise<void> {
+export async function putAll(puts: Put[], onProgress: (done: number) => void, note = ""): Promise<void> {
   let done = 0;
   try {
     for (const portion of portions(puts)) {
-      const { succeeded } = await call("Txn", {
-        compare: portion.map(unchanged),
-        success: portion.map(operation),
-      });
+      const { succeeded } = await call(
+        "Txn",
+        {
+          compare: portion.map(unchanged),
+          success: portion.map(operation),
+        },
+        { note },
+      );
       if (!succeeded) throw new Error(t("A key has changed since the comparison."));
       onProgress((done += portion.length));
     }

@@ -23,10 +23,12 @@ export const hasCode = (error: unknown, code: number) => error instanceof ApiErr
 /** True while the store asks for a user, and the page has no password that it accepts. */
 export const mustSignIn = new Cell(false);
 
+const NOTE = "Grpc-Metadata-etcd-py-note";
 const LIMIT_MS = 30_000;
 const FRESH_TOKEN_MS = 30_000;
 /** They change nothing, so they are repeated at another member. */
-const READS = /^(Range|LeaseLeases|LeaseTimeToLive|MemberList|Status|AuthStatus|(User|Role)(Get|List))$/;
+const READS =
+  /^(Range|Changes|Secrets|LeaseLeases|LeaseTimeToLive|MemberList|Status|AuthStatus|(User|Role)(Get|List))$/;
 const STALE_TOKEN = /invalid auth token|revision of auth store is old|user name is empty/;
 
 let credentials: { name: string; password: string } | undefined;
@@ -36,10 +38,11 @@ let renewing: Promise<void> | undefined;
 
 export const currentToken = () => token;
 
-/** `member`: only this origin is asked. `signal` replaces the usual time limit. */
+/** `member`: only this origin is asked. `signal` replaces the usual time limit. `note`: why a change is made. */
 export interface Options {
   member?: string;
   signal?: AbortSignal;
+  note?: string;
 }
 
 export async function signIn(name: string, password: string): Promise<void> {
@@ -70,7 +73,9 @@ async function attempt(path: string, body: string, used: string, options: Option
   const origin = options.member ?? endpoint.value;
   const limit = options.signal ?? AbortSignal.timeout(LIMIT_MS);
   const signal = options.member ? limit : AbortSignal.any([limit, untilLeft()]);
-  const headers: HeadersInit = used ? { Authorization: used } : {};
+  const headers = new Headers(used ? { Authorization: used } : {});
+  // With some more characters than the server accepts, it says so; a huge header would close the connection.
+  if (options.note) headers.set(NOTE, encodeURIComponent(options.note.slice(0, 1001).toWellFormed()));
   const response = await send(origin, path, { method: "POST", body, headers, signal }).catch(() =>
     noAnswer(origin),
   );

@@ -24,9 +24,8 @@ export async function readKey(key: Bytes, revision = 0n): Promise<KeyValue | und
   return (await call("Range", { key, revision })).kvs[0];
 }
 
-/** All keys of the spans at one revision; 0: the present one. `onPage` may throw to end it. */
-export async function readAll(spans: Span[], revision = 0n, onPage?: (total: number) => void) {
-  const kvs: KeyValue[] = [];
+/** All keys of the spans at one revision; 0: the present one. */
+export async function* pagesOf(spans: Span[], revision = 0n) {
   for (const span of spans) {
     for (let key = span.key, hasMore = true; hasMore;) {
       const found = await call("Range", {
@@ -34,12 +33,21 @@ export async function readAll(spans: Span[], revision = 0n, onPage?: (total: num
         limit: BigInt(PAGE_KEYS),
         revision,
       });
-      kvs.push(...found.kvs);
-      onPage?.(kvs.length);
       revision ||= found.header.revision;
+      yield { kvs: found.kvs, revision };
       hasMore = found.more;
-      if (hasMore) key = after((kvs.at(-1) as KeyValue).key);
+      if (hasMore) key = after((found.kvs.at(-1) as KeyValue).key);
     }
+  }
+}
+
+/** As `pagesOf`, joined. `onPage` may throw to end it. */
+export async function readAll(spans: Span[], revision = 0n, onPage?: (total: number) => void) {
+  const kvs: KeyValue[] = [];
+  for await (const page of pagesOf(spans, revision)) {
+    kvs.push(...page.kvs);
+    onPage?.(kvs.length);
+    revision = page.revision;
   }
   return { kvs, revision };
 }

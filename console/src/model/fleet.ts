@@ -118,6 +118,8 @@ const isApplied = (resource: Resource) =>
 
 export const isWell = (host: Host) => host.isAlive && host.resources.every(isApplied);
 
+export const isReading = ({ keys }: Resource, key: string) =>
+  keys.some((top) => !top || key === top || key.startsWith(`${top}/`));
+
 /** Whether a resource of the host follows this key. */
-export const follows = (host: Host, key: string) =>
-  host.resources.some(({ keys }) => keys.some((top) => !top || key === top || key.startsWith(`${top}/`)));
+export const follows = (host: Host, key: string) => host.resources.some((each) => isReading(each, key));

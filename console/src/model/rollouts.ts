@@ -112,3 +112,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
         });
   return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
 }
+
+/** It does not go on without a person. */
+export const needsAttention = ({ halt, rollouts }: Group) =>
+  !!halt || rollouts.some(({ state }) => state !== "done" && state !== "in progress");

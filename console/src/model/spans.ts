@@ -57,6 +57,12 @@ export function within(spans: Span[], wanted: Span): Span[] {
     .filter((span) => span.key < span.end);
 }
 
+/** The parts of `spans` that are not in `gap`. */
+export const without = (spans: Span[], gap: Span): Span[] => [
+  ...within(spans, { key: NUL, end: gap.key }),
+  ...within(spans, { key: gap.end, end: END }),
+];
+
 /** "/app/db", "/app/…" for a prefix, "[a, c)" for another range. */
 export function describe(span: Span): string {
   if (span.key === NUL && span.end === END) return "…";

@@ -1,5 +1,7 @@
 /** Numbers for people, with their units. */
 
+import { t } from "../strings";
+
 export const count = (number: number | bigint) => number.toLocaleString("en");
 
 /** IDs of members and leases, as etcdctl writes them. */
@@ -15,9 +17,9 @@ export function size(sizeBytes: number | bigint): string {
 }
 
 const UNITS = [
-  [86400, "d", 3600, "h"],
-  [3600, "h", 60, "min"],
-  [60, "min", 1, "s"],
+  [86400, "{n} d", 3600, "{n} h"],
+  [3600, "{n} h", 60, "{n} min"],
+  [60, "{n} min", 1, "{n} s"],
 ] as const;
 
 /** "42 s", "3 min 12 s", "12 d 4 h". */
@@ -25,9 +27,10 @@ export function duration(seconds: number): string {
   const whole = Math.max(0, Math.round(seconds));
   for (const [unitS, unit, partS, part] of UNITS) {
     const rest = Math.floor((whole % unitS) / partS);
-    if (whole >= unitS) return `${Math.floor(whole / unitS)} ${unit}${rest ? ` ${rest} ${part}` : ""}`;
+    if (whole >= unitS)
+      return t(unit, { n: Math.floor(whole / unitS) }) + (rest ? ` ${t(part, { n: rest })}` : "");
   }
-  return `${whole} s`;
+  return t("{n} s", { n: whole });
 }
 
 /** "2026-12-22 10:00:00" in the browser's time zone. */

@@ -49,6 +49,13 @@ export const Field = ({ label, children }: { label: string; children: ComponentC
   </label>
 );
 
+/** In a dialog: why a change is made. */
+export const NoteField = ({ suggestion }: { suggestion?: string }) => (
+  <Field label={t("Note")}>
+    <input name="note" defaultValue={suggestion} />
+  </Field>
+);
+
 export function Section(props: { title: string; actions?: ComponentChildren; children: ComponentChildren }) {
   return (
     <section class="card">
@@ -73,7 +80,7 @@ interface TableProps<T> {
   empty?: string;
 }
 
-/** Draws PAGE_ROWS rows, and more on request. It scrolls sideways on a narrow page. */
+/** Draws PAGE_ROWS rows, and more on request. On a telephone the cells of a row wrap, each under its head. */
 export function Table<T>({ label, heads, items, children, keyOf, empty }: TableProps<T>) {
   const [most, setMost] = useState(PAGE_ROWS);
   if (!items.length) return <p class="quiet">{empty ?? t("None.")}</p>;
@@ -90,8 +97,8 @@ export function Table<T>({ label, heads, items, children, keyOf, empty }: TableP
         <tbody>
           {items.slice(0, most).map((item) => (
             <tr key={keyOf(item)}>
-              {children(item).map((cell) => (
-                <td>{cell}</td>
+              {children(item).map((cell, at) => (
+                <td data-head={heads[at]}>{cell}</td>
               ))}
             </tr>
           ))}

@@ -5,7 +5,7 @@ import { Cell } from "../model/cell";
 
 function parse() {
   const [path = "", query] = location.hash.split(/\?(.*)/s);
-  return { view: path.replace(/^#\/?/, "") || "keys", query: new URLSearchParams(query) };
+  return { view: path.replace(/^#\/?/, "") || "overview", query: new URLSearchParams(query) };
 }
 
 export const place = new Cell(parse());

@@ -6,12 +6,16 @@ import type { Event } from "../api/generated";
 import { readable } from "../api/keys";
 import { watch } from "../api/watch";
 import { type Bytes, slice, unescaped } from "../model/bytes";
-import { below, type Span } from "../model/spans";
+import type { Mask } from "../model/secrets";
+import { below, type Span, without } from "../model/spans";
 import { count, moment, size } from "../model/units";
 import { t } from "../strings";
 import { useCell, useLoad, useNowS } from "../ui/hooks";
 import { Badge, Literal, Problem, Setting, Table, Wait } from "../ui/parts";
 import { go, keyLink, place } from "../ui/place";
+import { isRevealed, readMask, Reveal } from "../ui/secrets";
+import { AgentsChoice } from "./fleet/AgentsChoice";
+import { agentsPrefixes } from "./fleet/hosts";
 
 const KEPT_CHANGES = 1000;
 const SHOWN_BYTES = 100;
@@ -25,9 +29,14 @@ type Change = {
   key: Bytes;
   revision: bigint;
   start: Bytes;
+  /** The same without secrets. */
+  masked: Bytes;
   sizeBytes: number;
   timeMs: number;
 };
+
+/** A slice would keep the whole value in memory. */
+const startOf = (value: Bytes) => atob(btoa(slice(value, 0, SHOWN_BYTES + 1))) as Bytes;
 
 /** The latest changes, and how many there were. */
 class Log {
@@ -35,7 +44,7 @@ class Log {
   total = 0;
   #seconds = new Map<number, Record<Event["type"], number>>();
 
-  add(events: Event[], timeMs: number) {
+  add(events: Event[], timeMs: number, mask: Mask) {
     const second = Math.floor(timeMs / 1000);
     const counts = this.#seconds.get(second) ?? { PUT: 0, DELETE: 0 };
     this.#seconds.set(second, counts);
@@ -43,13 +52,12 @@ class Log {
     for (const { type } of events) counts[type]++;
     this.total += events.length;
     for (const { type, kv } of events.slice(-KEPT_CHANGES)) {
-      // A slice would keep the whole value in memory.
-      const start = atob(btoa(slice(kv.value, 0, SHOWN_BYTES + 1))) as Bytes;
       this.changes.push({
         type,
         key: kv.key,
         revision: kv.mod_revision,
-        start,
+        start: startOf(kv.value),
+        masked: startOf(mask(kv.key, kv.value)),
         sizeBytes: kv.value.length,
         timeMs,
       });
@@ -69,15 +77,19 @@ class Log {
 export function Watch() {
   const { query } = useCell(place);
   const [prefix, from] = [query.get("prefix") ?? "", query.get("from") ?? ""];
+  const showsAgents = query.has("agents");
   const positions = useLoad(async () => {
-    const spans = readable(below(unescaped(prefix)));
+    const hidden = agentsPrefixes().filter(
+      (each) => !showsAgents && !unescaped(`${prefix}/`).startsWith(each),
+    );
+    const spans = hidden.map(below).reduce(without, readable(below(unescaped(prefix))));
     if (!spans[0]) throw new Error(t("You may not read any key with this prefix."));
     if (!/^([1-9]\d{0,17})?$/.test(from)) throw new Error(t("Expected a revision."));
     const { revision } = (await call("Range", { key: spans[0].key, count_only: true })).header;
     const next = from ? BigInt(from) : revision + 1n;
     if (next > revision + 1n) throw new Error(t("The store is only at revision {revision}.", { revision }));
-    return spans.map((span) => ({ span, next }));
-  }, [prefix, from]);
+    return { positions: spans.map((span) => ({ span, next })), mask: await readMask() };
+  }, [prefix, from, showsAgents]);
   return (
     <section class="card" aria-label={t("Watch")}>
       <div class="bar">
@@ -95,13 +107,15 @@ export function Watch() {
           value={from}
           onSet={(from) => go({ from })}
         />
+        <AgentsChoice />
       </div>
-      <Wait of={positions}>{(found) => <Changes key={`${from} ${prefix}`} positions={found} />}</Wait>
+      <Wait of={positions}>{(found) => <Changes key={`${showsAgents} ${from} ${prefix}`} {...found} />}</Wait>
     </section>
   );
 }
 
-function Changes({ positions }: { positions: Position[] }) {
+function Changes({ positions, mask }: { positions: Position[]; mask: Mask }) {
+  const isShown = useCell(isRevealed);
   const [log, setLog] = useState(() => new Log());
   const [isPaused, setPaused] = useState(false);
   const [error, setError] = useState<Error>();
@@ -117,7 +131,7 @@ function Changes({ positions }: { positions: Position[] }) {
         from: position.next,
         onEvents(events) {
           position.next = (events.at(-1) as Event).kv.mod_revision + 1n;
-          log.add(events, Date.now());
+          log.add(events, Date.now(), mask);
           timer ??= setTimeout(() => ((timer = undefined), redraw({})), REDRAW_MS);
         },
         onError: (failure) => (setError(failure), setPaused(true)),
@@ -135,6 +149,7 @@ function Changes({ positions }: { positions: Position[] }) {
           {isPaused ? t("Resume") : t("Pause")}
         </button>
         <button onClick={() => setLog(new Log())}>{t("Clear")}</button>
+        {!isShown && changes.some(({ start, masked }) => start !== masked) && <Reveal />}
         <span class="quiet">
           {t("Changes: {count}; {puts} puts/s, {deletions} deletions/s", rates)}
           {log.total > KEPT_CHANGES &&
@@ -149,14 +164,14 @@ function Changes({ positions }: { positions: Position[] }) {
         keyOf={({ revision, key }) => `${revision} ${key}`}
         empty={t("Waiting for changes.")}
       >
-        {({ type, key, revision, start, sizeBytes, timeMs }) => [
+        {({ type, key, revision, start, masked, sizeBytes, timeMs }) => [
           String(revision),
           moment(timeMs).slice(11),
           <Badge tone={type === "PUT" ? "good" : "bad"}>{type}</Badge>,
           <a href={keyLink(key)}>
             <Literal of={key} />
           </a>,
-          <Literal of={start} most={SHOWN_BYTES} />,
+          <Literal of={isShown ? start : masked} most={SHOWN_BYTES} />,
           type === "PUT" && size(sizeBytes),
         ]}
       </Table>

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from etcd_server.transport.answers import Headers, HttpAnswer, error_text, header_of
+from etcd_server.transport.connections import NOTE
 
 ANY = frozenset({"*"})
 _ORIGIN = re.compile(r"https?://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?")
@@ -63,7 +64,10 @@ class AccessRules:
         origin = header_of(headers, "origin")
         if origin and not _is_same(origin, headers) and origin in self.member_origins():
             # Without this, a browser does not present its client certificate to another member.
-            return [*_permitting(origin), ("Access-Control-Allow-Credentials", "true")]
+            return [
+                *_permitting(origin, f", grpc-metadata-{NOTE}"),
+                ("Access-Control-Allow-Credentials", "true"),
+            ]
         if "*" in self.cors:
             return _permitting("*")
         return _permitting(origin) if origin in self.cors else []
@@ -87,9 +91,9 @@ class AccessRules:
         return bool(is_safe_name and _is_same(origin, headers)) or origin in self.member_origins()
 
 
-def _permitting(origin: str) -> Headers:
+def _permitting(origin: str, more_headers: str = "") -> Headers:
     return [
-        ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+        ("Access-Control-Allow-Headers", f"accept, content-type, authorization{more_headers}"),
         ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
         ("Access-Control-Allow-Origin", origin),
     ]

@@ -197,6 +197,7 @@ class Collector:
             database_size=engine.machine.database.size_bytes,
             database_in_use=engine.machine.database.size_in_use_bytes,
             pages_checked=measured.pages_checked,
+            exported_unix_s=measured.exported_unix_s,
             all_sound_unix_s=measured.all_sound_unix_s,
         )
 

@@ -41,6 +41,7 @@ class Measurements:
     """Copies of the state, for members that are far behind and for backups."""
     export: Histogram = field(default_factory=_histogram(DISK_BUCKETS_S))
     """Conversions of the state to a file of etcd."""
+    exported_unix_s: float = 0.0
     _copying: threading.Lock = field(default_factory=threading.Lock)
     release: Histogram = field(default_factory=_histogram(DEFRAGMENTATION_BUCKETS_S))
     """Steps that return free pages to the file system."""
@@ -78,6 +79,7 @@ class Measurements:
         self.copied(took_s)
         with self._copying:
             self.export.observe(writing_s)
+            self.exported_unix_s = time.time()
 
     def run_release(self, release: Callable[[], object]) -> object:
         """Run a step that returns free pages to the file system, and measure it."""

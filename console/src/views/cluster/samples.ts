@@ -27,7 +27,8 @@ const INTERVAL_MS = 2000;
 const LIMIT_MS = 4000;
 const KEPT_S = 600;
 
-async function observe(member: Located): Promise<Observed> {
+/** `wanted`: the names of metrics. */
+export async function observe(member: Located, wanted: string[]): Promise<Observed> {
   const { origin } = member;
   if (!origin) return member;
   const signal = AbortSignal.timeout(LIMIT_MS);
@@ -38,7 +39,6 @@ async function observe(member: Located): Promise<Observed> {
   ]);
   // Another member may answer at this URL.
   if (status.status === "rejected" || status.value.header.member_id !== member.ID) return member;
-  const wanted = CHARTS.map(({ metric }) => metric);
   const sample = page.status === "fulfilled" ? parseSample(page.value, wanted, Date.now() / 1000) : undefined;
   const release = version.status === "fulfilled" ? version.value.etcdpy : undefined;
   return { ...member, status: status.value, sample, release };
@@ -56,7 +56,8 @@ function valuesOf(before?: Sample, now?: Sample): (number | null)[] {
 async function sample(): Promise<void> {
   const { members: former, points } = cluster.value;
   try {
-    const members = await Promise.all((await readMembers()).map(observe));
+    const wanted = CHARTS.map(({ metric }) => metric);
+    const members = await Promise.all((await readMembers()).map((member) => observe(member, wanted)));
     const before = (id: bigint) => former?.find(({ ID }) => ID === id)?.sample;
     const values = new Map(members.map(({ ID, sample }) => [ID, valuesOf(before(ID), sample)]));
     const timeS = Date.now() / 1000;

@@ -8,17 +8,11 @@ import { below } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { useCell, useFollow, useNowS } from "../../ui/hooks";
-import { Badge, Section, Setting, Table, type Tone, Wait } from "../../ui/parts";
+import { Badge, Section, Setting, Table, Wait } from "../../ui/parts";
 import { agentsPrefix, servicesPrefix } from "../../ui/place";
 import { prefixOf, useHosts } from "./hosts";
 import { Rollout } from "./Rollout";
-
-const TONES = new Map<string, Tone>([
-  ["APPLIED", "good"],
-  ["APPLYING", "plain"],
-  ["FAILED", "bad"],
-  ["ROLLED_BACK", "bad"],
-]);
+import { State } from "./State";
 
 export function Fleet() {
   useCell(agentsPrefix);
@@ -101,11 +95,11 @@ function Hosts({ hosts }: { hosts: Host[] }) {
           </div>,
           host.group,
           resource?.name,
-          resource && <Badge tone={TONES.get(resource.state) ?? "warn"}>{resource.state}</Badge>,
+          resource && <State of={resource.state} />,
           !!resource?.sinceS && duration(nowS - resource.sinceS),
           resource?.revision,
           <span class="literal">{resource?.hash.slice(0, 8)}</span>,
-          <span class="long">{resource && notesOf(resource)}</span>,
+          resource && notesOf(resource) && <span class="long">{notesOf(resource)}</span>,
         ]}
       </Table>
     </Section>

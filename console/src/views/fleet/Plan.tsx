@@ -12,11 +12,10 @@ import { t } from "../../strings";
 import { Dialog } from "../../ui/dialogs";
 import { useFollow, useLoad } from "../../ui/hooks";
 import { Problem, Wait } from "../../ui/parts";
-import { prefixOf, useHosts } from "./hosts";
+import { named, prefixOf, useHosts } from "./hosts";
 
 const REQUEST_TTL_S = 60n;
 const SHOWN_ANSWERS = 50;
-const SHOWN_HOSTS = 20;
 
 /** Returns the ID of the request, which is that of its lease. */
 async function request(name: Bytes, value: Bytes): Promise<bigint> {
@@ -28,15 +27,15 @@ async function request(name: Bytes, value: Bytes): Promise<bigint> {
   return ID;
 }
 
-function named(hosts: string[]): string {
-  const more =
-    hosts.length > SHOWN_HOSTS
-      ? ` ${t("and {count} more", { count: count(hosts.length - SHOWN_HOSTS) })}`
-      : "";
-  return hosts.slice(0, SHOWN_HOSTS).join(", ") + more;
+interface Props {
+  name: Bytes;
+  value: Bytes;
+  /** Gets the hosts that have refused the value so far. */
+  onRefusals(hosts: string[]): void;
+  onClose(): void;
 }
 
-export function PlanDialog({ name, value, onClose }: { name: Bytes; value: Bytes; onClose(): void }) {
+export function PlanDialog({ name, value, onRefusals, onClose }: Props) {
   const asked = useLoad(() => request(name, value), []);
   const hosts = useHosts();
   const found = useFollow(below(prefixOf("plan/answer")));
@@ -63,6 +62,7 @@ export function PlanDialog({ name, value, onClose }: { name: Bytes; value: Bytes
   const isRefusal = (answer: Bytes) => Number(resourcesOf(answer).some(({ error }) => error));
   equal.sort(([one], [other]) => isRefusal(other) - isRefusal(one));
   const refusing = equal.filter(([answer]) => isRefusal(answer)).flatMap(([, names]) => names);
+  onRefusals(refusing);
 
   return (
     <Dialog title={t("What this value would change")} isWide onClose={onClose}>

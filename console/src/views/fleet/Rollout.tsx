@@ -11,6 +11,7 @@ import { t } from "../../strings";
 import { ask } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
 import { Badge, Field, Section, type Tone } from "../../ui/parts";
+import { stateName } from "./State";
 
 const SHOWN_INCIDENTS = 10;
 const TONES: Record<State, Tone> = {
@@ -109,7 +110,8 @@ export function Rollout({ group }: { group: Group }) {
           <span class="quiet">{t("Canaries")}</span>
           {canaries.map((host) => (
             <Badge tone={isWell(host) ? "good" : "warn"}>
-              <bdi>{host.name}</bdi>: {[...new Set(host.resources.map(({ state }) => state))].join(", ")}
+              <bdi>{host.name}</bdi>:{" "}
+              {[...new Set(host.resources.map(({ state }) => stateName(state)))].join(", ")}
             </Badge>
           ))}
         </div>

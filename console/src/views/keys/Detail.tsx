@@ -7,6 +7,7 @@ import type { KeyValue } from "../../api/generated";
 import { user } from "../../api/identity";
 import { readable, readKey } from "../../api/keys";
 import { type Bytes, escaped, toArray } from "../../model/bytes";
+import type { Host } from "../../model/fleet";
 import { contains, single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
 import { formatted, type Mode, modeOf } from "../../model/values";
@@ -14,13 +15,15 @@ import { t } from "../../strings";
 import { Code } from "../../ui/Code";
 import { ask, notify } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
-import { download, Literal, Problem, Wait } from "../../ui/parts";
+import { download, Literal, NoteField, Problem, Wait } from "../../ui/parts";
+import { Reveal, useMasking } from "../../ui/secrets";
+import { LastChange, Readers } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
 import { Editor, ModeChoice } from "./Editor";
 import { History } from "./History";
 
 /** `revision` 0 is the present. */
-export function Detail({ name, revision }: { name: Bytes; revision: bigint }) {
+export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigint; hosts: Host[] }) {
   const [showsHistory, setShowsHistory] = useState(false);
   const present = useFollow(single(name));
   const past = useLoad(async () => (revision ? [await readKey(name, revision)] : []), [revision]);
@@ -54,19 +57,22 @@ export function Detail({ name, revision }: { name: Bytes; revision: bigint }) {
         </div>
       </div>
       {content()}
+      <Readers name={name} hosts={hosts} />
     </section>
   );
 }
 
 function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; mayWrite: boolean }) {
   const [wanted, setWanted] = useState<Mode>();
+  const masking = useMasking();
   const shown = useMemo(() => {
-    if (!stored) return undefined;
-    const { text, mode } = editable(stored.value, wanted ?? modeOf(name, stored.value));
-    return { text: formatted(text, mode), mode };
-  }, [stored, wanted]);
+    if (!stored || !masking.value) return undefined;
+    const value = masking.value.mask(name, stored.value);
+    const { text, mode } = editable(value, wanted ?? modeOf(name, value));
+    return { text: formatted(text, mode), mode, isMasked: value !== stored.value };
+  }, [stored, wanted, masking.value]);
 
-  if (!stored || !shown) {
+  if (!stored) {
     return (
       <div class="bar">
         <span class="quiet">{t("This key does not exist.")}</span>
@@ -74,12 +80,14 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
       </div>
     );
   }
+  if (!shown) return <Wait of={masking}>{() => null}</Wait>;
   const facts = [
     [t("Size"), size(stored.value.length)],
     [t("Version"), String(stored.version)],
     [t("Created at revision"), String(stored.create_revision)],
     [t("Changed at revision"), String(stored.mod_revision)],
     [t("Lease"), stored.lease ? <LeaseFact id={stored.lease} /> : "–"],
+    [t("Last change"), <LastChange stored={stored} />],
   ];
   return (
     <>
@@ -91,10 +99,13 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
           </div>
         ))}
       </dl>
-      <Code {...shown} label={t("Value")} />
+      <Code text={shown.text} mode={shown.mode} label={t("Value")} />
       <div class="bar">
         {mayWrite && (
-          <button class="primary" onClick={() => beginDraft(name, stored, shown.mode)}>
+          <button
+            class="primary"
+            onClick={() => beginDraft(name, stored, shown.isMasked ? modeOf(name, stored.value) : shown.mode)}
+          >
             {t("Edit")}
           </button>
         )}
@@ -102,6 +113,7 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
           {t("Download")}
         </button>
         {mayWrite && <button onClick={() => askToDelete(stored)}>{t("Delete")}</button>}
+        {shown.isMasked && <Reveal />}
         <span class="grow" />
         <ModeChoice mode={shown.mode} onChoose={setWanted} />
       </div>
@@ -123,9 +135,14 @@ function askToDelete({ key, mod_revision }: KeyValue) {
     title: t("Delete this key?"),
     action: t("Delete"),
     isDangerous: true,
-    children: <Literal of={key} />,
-    async run() {
-      await deleteUnchanged([single(key)], mod_revision);
+    children: (
+      <>
+        <Literal of={key} />
+        <NoteField />
+      </>
+    ),
+    async run(field) {
+      await deleteUnchanged([single(key)], mod_revision, field("note"));
       keysChanged.value++;
       notify(t("Deleted. The history has the value until the next compaction."));
     },

@@ -1,6 +1,6 @@
 /** Editing a value. Saving is a compare-and-swap; a concurrent change is shown beside the draft. */
 
-import { useMemo, useState } from "preact/hooks";
+import { useMemo, useRef, useState } from "preact/hooks";
 import { putUnchanged } from "../../api/changes";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
@@ -8,8 +8,9 @@ import { type Bytes, EMPTY } from "../../model/bytes";
 import { formatted, type Mode, modeOf, MODES, problemOf, textOf, valueOf } from "../../model/values";
 import { t } from "../../strings";
 import { Code, Diff } from "../../ui/Code";
-import { act, notify, show } from "../../ui/dialogs";
+import { act, ask, notify, show } from "../../ui/dialogs";
 import { Field, Problem, Upload } from "../../ui/parts";
+import { named } from "../fleet/hosts";
 import { PlanDialog } from "../fleet/Plan";
 import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
 
@@ -43,6 +44,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   const [conflict, setConflict] = useState<{ theirs?: KeyValue }>();
   const [error, setError] = useState<Error>();
   const [isSaving, setSaving] = useState(false);
+  const refused = useRef<{ value: Bytes; hosts: string[] }>(undefined);
   const problem = useMemo(
     () => (draft.text ? problemOf(draft.text, draft.mode) : ""),
     [draft.text, draft.mode],
@@ -54,12 +56,15 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   async function save() {
     const [saved, bytes] = [typed(), value()];
     const lease = await leaseOf(saved);
-    const { succeeded, present, revision } = await putUnchanged({
-      key: name,
-      value: bytes,
-      seen: saved.seen,
-      lease,
-    });
+    const { succeeded, present, revision } = await putUnchanged(
+      {
+        key: name,
+        value: bytes,
+        seen: saved.seen,
+        lease,
+      },
+      saved.note,
+    );
     if (!succeeded) {
       setConflict({ theirs: present });
       if (saved.lease === "new") await call("LeaseRevoke", { ID: lease });
@@ -73,6 +78,20 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   }
 
   function submit() {
+    const { text, mode } = typed();
+    const hosts = refused.current?.hosts ?? [];
+    if (!hosts.length || (mode === "hex" && problemOf(text, mode)) || refused.current?.value !== value())
+      return write();
+    ask({
+      title: t("Save a value that hosts refuse?"),
+      action: t("Save anyway"),
+      isDangerous: true,
+      children: <p>{t("The plan has shown that these hosts refuse it: {hosts}", { hosts: named(hosts) })}</p>,
+      run: async () => write(),
+    });
+  }
+
+  function write() {
     if (isSaving) return;
     setSaving(true);
     setError(undefined);
@@ -108,7 +127,14 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   }
 
   const plan = async (proposed: Bytes) =>
-    show((onClose) => <PlanDialog name={name} value={proposed} onClose={onClose} />);
+    show((onClose) => (
+      <PlanDialog
+        name={name}
+        value={proposed}
+        onRefusals={(hosts) => (refused.current = { value: proposed, hosts })}
+        onClose={onClose}
+      />
+    ));
   return (
     <div
       class="stack"
@@ -148,6 +174,9 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
             />
           </Field>
         )}
+        <Field label={t("Note")}>
+          <input value={draft.note ?? ""} onInput={(event) => change({ note: event.currentTarget.value })} />
+        </Field>
         <span class="grow" />
         <ModeChoice mode={draft.mode} onChoose={(mode) => act(async () => change(editable(value(), mode)))} />
       </div>

@@ -4,6 +4,7 @@ import { useMemo, useState } from "preact/hooks";
 import { putUnchanged } from "../../api/changes";
 import type { KeyValue } from "../../api/generated";
 import { readKey, timesOf, type Version, versionsOf } from "../../api/keys";
+import { authorsOf } from "../../api/log";
 import { type Bytes, EMPTY } from "../../model/bytes";
 import { moment } from "../../model/units";
 import { formatted, modeOf, textOf } from "../../model/values";
@@ -12,6 +13,7 @@ import { Diff } from "../../ui/Code";
 import { ask, notify } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { Badge, Table, Wait } from "../../ui/parts";
+import { Reveal, useMasking } from "../../ui/secrets";
 import { editable, keysChanged } from "./drafts";
 
 const PAGE_VERSIONS = 20;
@@ -22,7 +24,11 @@ async function latestVersions(name: Bytes, most: number) {
   let step = await source.next();
   for (; !step.done && versions.length < most; step = await source.next()) versions.push(step.value);
   const times = await timesOf(versions.map(({ revision }) => revision));
-  const rows = versions.map((version, index) => ({ ...version, timeMs: times[index] }));
+  const authors = await authorsOf(name, versions.at(-1)?.revision ?? 0n, versions[0]?.revision ?? 0n);
+  const rows = versions.map((version, index) => {
+    const { time, user, note } = authors.get(version.revision) ?? {};
+    return { ...version, timeMs: time ? Number(time) * 1000 : times[index], user, note };
+  });
   return { rows, hasMore: !step.done, isCompacted: step.value === true };
 }
 
@@ -63,13 +69,15 @@ export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyV
             {left && right && <Comparison name={name} left={left} right={right} />}
             <Table
               label={t("History")}
-              heads={[t("Revision"), t("Time"), t("From"), t("To"), t("Action")]}
+              heads={[t("Revision"), t("Time"), t("User"), t("Note"), t("From"), t("To"), t("Action")]}
               items={rows}
               keyOf={(row) => String(row.revision)}
             >
               {(row) => [
                 String(row.revision),
                 row.timeMs ? moment(row.timeMs) : "–",
+                row.user,
+                row.note && <bdi class="long">{row.note}</bdi>,
                 radio("left", row, t("From")),
                 radio("right", row, t("To")),
                 !row.readableAt ? (
@@ -97,20 +105,35 @@ function Comparison({ name, left, right }: { name: Bytes; left: Version; right: 
     () => Promise.all([valueAt(name, left), valueAt(name, right)]),
     [left.revision, right.revision],
   );
+  const masking = useMasking();
   const shown = useMemo(() => {
-    const both = values.value ?? [EMPTY, EMPTY];
+    const both = (values.value ?? [EMPTY, EMPTY]).map((value) => masking.value?.mask(name, value) ?? EMPTY);
+    const isMasked = both.some((value, at) => value !== values.value?.[at]);
     const mode = both.some((value) => textOf(value, "text") === undefined)
       ? "hex"
-      : modeOf(name, both[1] || both[0]);
+      : modeOf(name, both[1] || both[0] || EMPTY);
     const texts = both.map((value) => editable(value, mode).text);
     const indented = texts.map((text) => formatted(text, mode));
     // Values that differ only in their layout must not look equal.
-    return { mode, texts: indented[0] === indented[1] ? texts : indented };
-  }, [values.value]);
+    return { mode, isMasked, texts: indented[0] === indented[1] ? texts : indented };
+  }, [values.value, masking.value]);
   const side = ({ revision }: Version, text = "") => ({ label: `${t("Revision")} ${revision}`, text });
   return (
     <Wait of={values}>
-      {() => <Diff mode={shown.mode} left={side(left, shown.texts[0])} right={side(right, shown.texts[1])} />}
+      {() => (
+        <Wait of={masking}>
+          {() => (
+            <>
+              <Diff mode={shown.mode} left={side(left, shown.texts[0])} right={side(right, shown.texts[1])} />
+              {shown.isMasked && (
+                <div>
+                  <Reveal />
+                </div>
+              )}
+            </>
+          )}
+        </Wait>
+      )}
     </Wait>
   );
 }
@@ -121,11 +144,14 @@ function askToRestore(name: Bytes, version: Version, seen: bigint, onDone: () =>
     action: t("Restore"),
     children: <p>{t("Its value is put as a new revision. The key keeps the lease that it has now.")}</p>,
     async run() {
-      const { succeeded, revision } = await putUnchanged({
-        key: name,
-        value: await valueAt(name, version),
-        seen,
-      });
+      const { succeeded, revision } = await putUnchanged(
+        {
+          key: name,
+          value: await valueAt(name, version),
+          seen,
+        },
+        `restore of revision ${version.revision}`,
+      );
       onDone();
       if (!succeeded) throw new Error(t("A key has changed since the comparison."));
       keysChanged.value++;

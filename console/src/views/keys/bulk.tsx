@@ -10,7 +10,7 @@ import { count } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog, notify } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
-import { Badge, download, Field, Literal, Problem, Table, Upload, Wait } from "../../ui/parts";
+import { Badge, download, Field, Literal, NoteField, Problem, Table, Upload, Wait } from "../../ui/parts";
 import { keysChanged } from "./drafts";
 
 interface Props {
@@ -28,9 +28,9 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
   const spans = marked.flatMap(readable);
   const counted = useLoad(() => countKeys(spans), []);
 
-  async function run() {
+  async function run(field: (name: string) => string) {
     if (!counted.value) throw new Error(t("The keys have not been counted yet."));
-    await deleteUnchanged(spans, counted.value.revision).catch((error) => {
+    await deleteUnchanged(spans, counted.value.revision, field("note")).catch((error) => {
       counted.reload();
       throw error;
     });
@@ -44,6 +44,7 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
       <Wait of={counted}>
         {(found) => <p>{t("Keys to delete: {count}", { count: count(found.count) })}</p>}
       </Wait>
+      <NoteField />
     </Dialog>
   );
 }
@@ -92,9 +93,9 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
     setPuts(await differences(pairs));
   }
 
-  async function write(all: Put[]) {
+  async function write(all: Put[], note: string) {
     try {
-      await putAll(all, onProgress);
+      await putAll(all, onProgress, note);
       notify(t("Keys written: {done} of {total}.", { done: all.length, total: all.length }));
     } catch (error) {
       setPuts(undefined);
@@ -111,7 +112,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
       action={puts ? t("Write") : t("Compare")}
       isWide
       staysOpen={!puts}
-      run={() => (puts ? write(puts) : compare())}
+      run={(field) => (puts ? write(puts, field("note")) : compare())}
       onClose={onClose}
     >
       <Field label={t("Keys and values, as one mapping in JSON or YAML")}>
@@ -130,6 +131,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
             onInput={(event) => (setPrefix(event.currentTarget.value), setPuts(undefined))}
           />
         </Field>
+        <NoteField />
         <Upload
           label={t("Upload")}
           onFile={(content) => {

@@ -13,6 +13,7 @@ export interface Draft {
   lease: "keep" | "none" | "new" | "existing";
   /** Seconds for a new lease, the ID of an existing one. */
   leaseText: string;
+  note?: string;
 }
 
 export const drafts = new Cell<ReadonlyMap<Bytes, Draft>>(new Map());

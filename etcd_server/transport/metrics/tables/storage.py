@@ -102,6 +102,13 @@ class DiskMetrics:
             "Pages of the databases that the search for damage has verified.",
         ),
     ]
+    exported_unix_s: Annotated[
+        float,
+        Gauge(
+            "etcdpy_snapshot_saved_timestamp_seconds",
+            "Unix time at which a client last received a snapshot; 0: not since the start.",
+        ),
+    ]
     all_sound_unix_s: Annotated[
         float,
         Gauge(

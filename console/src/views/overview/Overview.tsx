@@ -1,0 +1,28 @@
+/** The first page: what is wrong, the rollouts that need a person, and the latest changes. */
+
+import { groupsOf, needsAttention } from "../../model/rollouts";
+import { below } from "../../model/spans";
+import { useFollow } from "../../ui/hooks";
+import { Problem } from "../../ui/parts";
+import { prefixOf, useHosts } from "../fleet/hosts";
+import { Rollout } from "../fleet/Rollout";
+import { Health } from "./Health";
+import { LatestChanges } from "./LatestChanges";
+
+export function Overview() {
+  const hosts = useHosts();
+  const rollouts = useFollow(below(prefixOf("rollout")));
+  const groups = groupsOf(prefixOf("rollout"), rollouts.value ?? [], hosts.value ?? []);
+  return (
+    <>
+      <div class="tiles">
+        <Health />
+        {groups.filter(needsAttention).map((group) => (
+          <Rollout key={group.top} group={group} />
+        ))}
+      </div>
+      <Problem error={rollouts.error ?? hosts.error} />
+      <LatestChanges />
+    </>
+  );
+}

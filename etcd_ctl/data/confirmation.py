@@ -1,0 +1,61 @@
+"""What `apply` and `revert` do with their plan: show it, check it, ask, and make it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import click
+
+from etcd_client.client import Client
+from etcd_common.display import printable
+from etcd_common.display.progress import waiting
+from etcd_common.display.streams import echo, styled
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data.changes import Change, make, transactions
+from etcd_ctl.data.notes import NOTE, warn_of_lost_note
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+COLOURS = {"+": "green", "~": "yellow", "-": "red"}
+_DRY_RUN = click.option(
+    "--dry-run", is_flag=True, help="Only show the changes, and check the server's limits."
+)
+_YES = click.option("--yes", is_flag=True, help="Do not ask before the changes are made.")
+
+
+def plan_options(command: F) -> F:
+    return _DRY_RUN(_YES(NOTE(command)))
+
+
+def show_plan(changes: Sequence[Change]) -> None:
+    for change in changes:
+        echo(styled(f"{change.sign} {printable(change.key)}", fg=COLOURS[change.sign]))
+
+
+def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") -> None:
+    """Raises click.Abort, and Failure if nobody can be asked."""
+    if not yes:
+        if not sys.stdin.isatty():
+            raise Failure(f"without a terminal to confirm the changes: expected {otherwise}", ARGUMENTS)
+        click.confirm(question, abort=True)
+
+
+def carry_out(client: Client, changes: Sequence[Change], *, dry_run: bool, yes: bool, note: str) -> None:
+    """Raises Failure. Reviewers often may only read, so in a dry run that is no failure."""
+    denials: list[bool] = []
+    with waiting(f"checking {len(changes)} changes"):
+        parts = transactions(client, changes, (lambda: denials.append(True)) if dry_run else None)
+    if denials:
+        echo("Warning: this user may not make all of these changes", err=True)
+    elif len(parts) > 1:
+        echo(
+            f"Warning: these changes need {len(parts)} transactions; agents can see a part of them", err=True
+        )
+    if not dry_run:
+        confirm(f"Make these {len(changes)} changes?", yes=yes)
+        with waiting(f"making {len(changes)} changes"):
+            make(client, parts, note)
+        echo(f"{len(changes)} changes made")
+        warn_of_lost_note(client, note)

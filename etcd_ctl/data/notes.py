@@ -1,0 +1,31 @@
+"""The option `-m`: why a change is made."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import click
+
+from etcd_client.calls import check_note
+from etcd_client.client import Client
+from etcd_client.errors import EtcdError
+from etcd_common.display.streams import echo
+
+
+def _checked(context: click.Context, option: click.Parameter, note: str) -> str:
+    """Before an editor is opened, or a plan is made."""
+    check_note(note)
+    return note
+
+
+NOTE = click.option("-m", "--message", "note", default="", callback=_checked, help="Why: a note for `log`.")
+
+
+def warn_of_lost_note(client: Client, note: str) -> None:
+    """After a change, which no failure here may put in doubt."""
+    if note:
+        from etcd_client.changelog import records_authors  # most commands have no note
+
+        with suppress(EtcdError):
+            if not records_authors(client):
+                echo("Warning: the note was not kept: that needs etcd-py 0.2.0 or newer", err=True)

@@ -1,0 +1,164 @@
+"""The command `revert`: a new change that undoes earlier ones. It reads their log, not the whole prefix."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+
+import click
+
+from etcd_client import changelog
+from etcd_client.admin.permissions import Span
+from etcd_client.client import Client
+from etcd_client.errors import Compacted
+from etcd_client.types import Event, EventKind, KeyValue
+from etcd_common.display import printable
+from etcd_common.display.progress import waiting
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.completion import complete_key
+from etcd_ctl.data.changes import plan, stored
+from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
+from etcd_ctl.data.log import PATCH, byline
+from etcd_ctl.data.readable import readable_spans
+from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.value_diff import difference, echo_diff
+from etcd_ctl.settings import Settings, with_settings
+from etcd_ctl.times import PastTime, revision_of
+
+_NAMED = 20
+"""Of the keys that are left as they are."""
+
+
+@click.command()
+@click.argument("prefix", default="", shell_complete=complete_key)
+@click.option("--to", "target", metavar="REVISION|TIME", help="Undo all changes after this: 1200, 10m-ago.")
+@click.option("--change", type=click.IntRange(2), metavar="REVISION", help="Undo this one change.")
+@click.option("--skip-changed", is_flag=True, help="With --change: leave the keys that were changed since.")
+@PATCH
+@SHOW_SECRETS
+@plan_options
+@with_settings
+def revert(
+    settings: Settings,
+    *,
+    prefix: str,
+    target: str | None,
+    change: int | None,
+    skip_changed: bool,
+    patch: bool,
+    show_secrets: bool,
+    dry_run: bool,
+    yes: bool,
+    note: str,
+) -> None:
+    """Undo changes below PREFIX, by a new change that can be reverted too.
+
+    Shows the plan first. Nothing is changed if a key was changed after --change, or after the plan. Keys with
+    a lease stay as they are. Up to 1,500 changes are made in one transaction.
+
+    \b
+    Examples:
+      etcd-pyctl revert /app/ --change 1204
+      etcd-pyctl revert /app/ --to 10m-ago -p --dry-run
+    """
+    if (target is None) == (change is None):
+        raise Failure("expected either --to or --change; `etcd-pyctl log` shows the revisions", ARGUMENTS)
+    if target is not None and not prefix:
+        raise Failure("--to needs a PREFIX, such as /app/", ARGUMENTS)
+    with settings.client(lasting=True) as client:
+        with waiting("reading the changes"):
+            spans = readable_spans(settings, client, prefix)
+            first = change or _revision(client, spans, target or "") + 1
+            undone = _net_effect(client, spans, first, change or 0)
+            if change and not undone:
+                raise Failure(f"revision {change} has changed no key below {prefix or '/'}; see `log`")
+            present = stored(client, undone)
+        _leave_out(undone, [key for key, each in undone.items() if _has_lease(each, present)], "has a lease")
+        if changed := [key for key, each in undone.items() if change and _has_changed(each, present)]:
+            if not skip_changed:
+                raise _conflict(client, changed, first)
+            _leave_out(undone, changed, "was changed since")
+        wanted = {key: each.prev_kv.value for key, each in undone.items() if each.prev_kv}
+        changes = list(plan({key: kv for key, kv in present.items() if key in undone}, wanted))
+        if not changes:
+            echo("there is nothing to revert")
+            return
+        show_plan(changes)
+        secrets = secrets_of(client, show_secrets or not patch)
+        for each in changes if patch else ():
+            values = each.before.value if each.before else None, wanted.get(each.key)
+            echo_diff(difference(each.key, values, ("now", f"revision {first - 1}"), secrets))
+        if not note and changelog.records_authors(client):
+            note = f"revert of revision {change}" if change else f"revert to revision {first - 1}"
+        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
+
+
+def _revision(client: Client, spans: Sequence[Span], target: str) -> int:
+    """For --to. A time that `log` shows includes its change."""
+    if target.isascii() and target.isdigit():
+        now = client.range(spans[0].key, count_only=True).revision
+        if not 1 <= int(target) <= now:
+            raise Failure(f"--to {target}: expected a revision from 1 to {now}, or a time", ARGUMENTS)
+        return int(target)
+    moment: datetime = PastTime().convert(target, None, None)
+    for change in changelog.log(client, spans, keys_only=True):
+        if change.time is None:
+            break
+        if change.time <= moment:
+            return change.revision
+    return revision_of(client, moment)
+
+
+def _net_effect(client: Client, spans: Sequence[Span], first: int, last: int) -> dict[bytes, Event]:
+    """For each key its last event of these revisions, with the value before all of them as `prev_kv`."""
+    found: dict[bytes, Event] = {}
+    try:
+        for change in changelog.log(client, spans, min_revision=first, max_revision=last):
+            for event in change.events:
+                latest = found.get(event.kv.key, event)
+                found[event.kv.key] = Event(latest.kind, latest.kv, event.prev_kv)
+    except Compacted as error:
+        raise Failure(f"{error.text}; older values are only in backups: see `etcd-pyutl backup`") from None
+    return found
+
+
+def _has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
+    return any(kv and kv.lease for kv in (event.prev_kv, present.get(event.kv.key)))
+
+
+def _has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
+    """Whether the key is neither as the change left it, nor as it was before."""
+    now, before, after = present.get(event.kv.key), event.prev_kv, event.kv
+    values = (after.value if event.kind is EventKind.PUT else None, before.value if before else None)
+    return (now.value if now else None) not in values
+
+
+def _leave_out(undone: dict[bytes, Event], keys: Sequence[bytes], reason: str) -> None:
+    for key in keys:
+        del undone[key]
+    _name_some([f"{printable(key)} {reason}: it stays as it is" for key in sorted(keys)], len(keys))
+
+
+def _conflict(client: Client, keys: Sequence[bytes], revision: int) -> Failure:
+    spans = [Span(key) for key in sorted(keys)[:_NAMED]]
+    last: dict[bytes, changelog.Change] = {}
+    for change in changelog.log(client, spans, min_revision=revision + 1, keys_only=True):
+        last = {event.kv.key: change for event in change.events} | last
+    _name_some(
+        (
+            f"{printable(key)} was changed at revision {each.revision} {byline(each)}"
+            for key, each in sorted(last.items())
+        ),
+        len(keys),
+    )
+    return Failure(
+        f"{len(keys)} of the keys were changed after revision {revision}; nothing was changed; "
+        f"--skip-changed reverts the others, --to {revision - 1} also the later changes"
+    )
+
+
+def _name_some(lines: Iterable[str], count: int) -> None:
+    if count:
+        more = [f"and {count - _NAMED} more"] if count > _NAMED else []
+        echo(*list(lines)[:_NAMED], *more, err=True)

@@ -1,0 +1,34 @@
+"""Two values of a key as a unified diff, without secrets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from etcd_client.secrets import Secrets
+from etcd_common.display import printable
+from etcd_common.display.streams import echo, styled
+from etcd_common.textfiles.differences import unified_diff
+
+
+def difference(
+    key: bytes, values: tuple[bytes | None, bytes | None], labels: tuple[str, str], secrets: Secrets
+) -> Iterator[str]:
+    """values: before and after; None: there is no such key. labels: what each is."""
+    if values[0] == values[1]:
+        return
+    names = [
+        "/dev/null" if value is None else f"{printable(key)} ({label})"
+        for value, label in zip(values, labels, strict=True)
+    ]
+    old, new = (
+        [] if value is None else list(map(printable, secrets.masked(key, value).split(b"\n")))
+        for value in values
+    )
+    yield from unified_diff(old, new, names[0], names[1], lineterm="")
+    if old and new and secrets.parts(key, values[0] or b"") != secrets.parts(key, values[1] or b""):
+        yield f"# {printable(key)}: a secret has changed; --show-secrets shows it"
+
+
+def echo_diff(lines: Iterable[str]) -> None:
+    for line in lines:
+        echo(styled(line, fg={"+": "green", "-": "red", "@": "cyan"}.get(line[:1])))

@@ -1,0 +1,83 @@
+"""Masking, the placeholders of layers, and the spans that a user may read. Pure."""
+
+import json
+import random
+from pathlib import Path
+
+import pytest
+
+from etcd_client.admin.permissions import Permission, Span, readable
+from etcd_client.layers import expanded
+from etcd_client.secrets import Secrets
+
+# The console's tests read them too.
+CASES = json.loads((Path(__file__).parents[2] / "data/secrets.json").read_text())
+WORDS = ("password", "a", 'pass"word', '"password": 1', "é\\", "}", "")
+
+
+@pytest.mark.parametrize(("key", "value", "shown"), CASES["values"])
+def test_what_is_masked(key: str, value: str, shown: str) -> None:
+    assert Secrets(CASES["declared"]).masked(key.encode(), value.encode()) == shown.encode()
+
+
+def document(draw: random.Random, depth: int):
+    if not depth or draw.random() < 0.3:
+        return draw.choice((*WORDS, 1.5, None, True))
+    items = [document(draw, depth - 1) for _ in range(draw.randrange(4))]
+    return items if draw.random() < 0.3 else {draw.choice(WORDS): each for each in items}
+
+
+def without_passwords(value):
+    if isinstance(value, dict):
+        return {
+            name: "***" if name == "password" else without_passwords(each) for name, each in value.items()
+        }
+    return list(map(without_passwords, value)) if isinstance(value, list) else value
+
+
+def test_exactly_the_fields_of_any_document_are_masked() -> None:
+    draw, secrets = random.Random(1), Secrets({"/k": ["password"]})
+    for _ in range(2000):
+        value, form = (
+            document(draw, 4),
+            {"indent": draw.choice((None, 1)), "ensure_ascii": draw.random() < 0.5},
+        )
+        masked = secrets.masked(b"/k", json.dumps(value, **form).encode())
+        assert masked.decode() == json.dumps(without_passwords(value), **form)
+
+
+def test_placeholders() -> None:
+    assert expanded("/a/%{env}/%H/5%%", "web/1", {"env": "%H"}) == "/a/%25H/web%2F1/5%"
+    for wrong, text in (
+        ("/%{zone}", "has no value; labels: env"),
+        ("/%h", "expected %H"),
+        ("/%{env", "not '%{'"),
+    ):
+        with pytest.raises(ValueError, match=text):
+            expanded(wrong, "web1", {"env": "a"})
+
+
+def test_any_text_is_expanded_or_refused() -> None:
+    draw, refused = random.Random(1), 0
+    for _ in range(2000):
+        layer = "".join(draw.choices(("%", "{", "}", "H", "env", "/", "\n"), k=draw.randrange(8)))
+        assert expanded(layer.replace("%", "%%"), "h", {}) == layer
+        try:
+            assert expanded(layer, "../h", {"env": "a/b"}).count("/") == layer.count("/")
+        except ValueError:
+            refused += 1
+    assert 0 < refused < 2000
+
+
+def test_readable_spans_have_exactly_the_permitted_keys_once() -> None:
+    draw, keys = random.Random(1), [bytes([letter]) for letter in b"abcdefg"]
+
+    def span() -> Span:
+        return Span(draw.choice(keys), draw.choice((*keys, b"", b"\0")))
+
+    for _ in range(2000):
+        granted = [Permission(draw.choice(("read", "write", "readwrite")), span()) for _ in range(3)]
+        spans = readable(granted, wanted := span())
+        for key in keys:
+            may = key in wanted and any(key in each.span and each.permits("read") for each in granted)
+            assert sum(key in each for each in spans) == may
