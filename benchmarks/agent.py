@@ -2,6 +2,7 @@
 
 An agent follows a server; both are new and on the same disk. Rows:
 
+    peer                     one template with 10, 1,000 and 10,000 keys, beside confd (`agent_peer.py`)
     latency-1, latency-1000  from the response of a put until the file of its resource has the value, and
                              until its reload has run, with one resource and with a thousand, `wait` 0
     coalesced                reloads of a resource with `wait` 100 ms to 1 s after 100 puts within a second
@@ -27,9 +28,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
+from shutil import which
 
+from benchmarks import agent_peer
 from benchmarks.loads import load
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, memory, running
 from etcd_client import Client, ops
@@ -43,7 +46,11 @@ FILES = 5000
 FILES_LIMIT_S = 5.0
 BURST = 100
 SETTLE_S = (0.1, 1.0)
-ROWS = ("latency", "coalesced", "idle", "for-each", "watchers")
+ONE_FILE_LIMIT_S = 0.1
+START_LIMIT_S = 0.3
+PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
+"""The targets for confd's figure divided by the agent's, by size."""
+ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "watchers")
 
 _AGENT = """\
 nodes = ["{url}"]
@@ -65,7 +72,6 @@ _FOR_EACH = """\
 [resource]
 prefix = "/bench/each"
 keys = ["/items"]
-wait = {{ min = "100ms", max = "2s" }}
 [[template]]
 contents = "{{{{ item.value }}}}"
 for_each = "/items/*"
@@ -218,10 +224,10 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
         for at in range(0, count, 100):
             agent.client.txn(success=[ops.put(key, value) for key in keys[at : at + 100]])
 
-    def applied(figure: str, begun_s: float, revision: int) -> Line:
+    def applied(figure: str, begun_s: float, revision: int, limit_s: float = FILES_LIMIT_S) -> Line:
         agent.wait(lambda: agent.revision("each") >= revision, f"revision {revision} is not applied")
         took_s = time.monotonic() - begun_s
-        return Line("for-each", figure, f"{took_s:.2f} s", f"< {FILES_LIMIT_S:.0f} s", took_s < FILES_LIMIT_S)
+        return Line("for-each", figure, f"{took_s:.2f} s", f"< {limit_s:g} s", took_s < limit_s)
 
     def settle() -> None:
         """Wait until the pass has also tidied up, so that the next figure does not include that."""
@@ -235,7 +241,7 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
         yield applied(f"{count} new files, with the agent's start", begun_s, 1)
         settle()
         revision = agent.client.put(keys[0], "second").revision
-        yield applied(f"1 of {count} files changed", time.monotonic(), revision)
+        yield applied(f"1 of {count} files changed", time.monotonic(), revision, ONE_FILE_LIMIT_S)
         settle()
         # The agent is paused, so that it finds all transactions at once.
         os.kill(agent.pid, signal.SIGSTOP)
@@ -245,6 +251,27 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
         yield applied(f"{count} files changed", time.monotonic(), revision)
         if any(agent.content(key.rpartition("/")[2]) != "third" for key in keys):
             raise BenchError("for-each: a file does not have the last value")
+
+
+def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iterator[Line]:
+    """Without confd, only the agent's figures."""
+    titles = {"start_s": "start to the file", "change_s": "put to file", "cpu_s": "CPU for a change"}
+    for at, size in enumerate(agent_peer.SIZES):
+        ours = agent_peer.measure(str(program), server, size, changes)._asdict()
+        theirs = agent_peer.measure(confd, server, size, changes)._asdict() if confd else {}
+        for name, value in ours.items():
+            show = _ms if name in titles else "{:.0f} MiB".format
+            line = Line(f"peer-{size}", titles.get(name, "memory"), show(value))
+            if theirs:
+                ratio = theirs[name] / value
+                line = replace(line, figure=f"{line.figure}; confd {show(theirs[name])}, ratio {ratio:.2f}")
+                if name in PEER_RATIOS:
+                    line = replace(
+                        line, wanted=f"≥ {PEER_RATIOS[name][at]}", reached=ratio >= PEER_RATIOS[name][at]
+                    )
+            if (name, at) == ("start_s", 0):
+                line = replace(line, wanted=f"≤ {_ms(START_LIMIT_S)}", reached=value <= START_LIMIT_S)
+            yield line
 
 
 def watchers(server: Server) -> Iterator[Line]:
@@ -284,6 +311,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
     binaries = [Binary.of(one) for one in options.server]
     rows = set(options.rows)
     with running(binaries[0], folder) as server:
+        if "peer" in rows:
+            yield from peer(program, options.against, server, max(1, options.puts // 10))
         if "latency" in rows:
             with _agent(program, server, 1) as agent:
                 yield from latency(agent, options.puts)
@@ -310,6 +339,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--server", nargs="+", default=servers, metavar="PROGRAM", help="the first is what the agent follows"
     )
+    parser.add_argument("--against", default=which("confd"), metavar="CONFD", help="default: that on PATH")
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="the default is all")
     parser.add_argument("--puts", type=int, default=300, metavar="N", help="of each latency row")
     parser.add_argument("--idle-s", type=float, default=20.0, metavar="S", help="how long to look on")
@@ -324,7 +354,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with tempfile.TemporaryDirectory(dir=directory, prefix="bench-agent-") as folder:
             for line in _rows(options, Path(folder)):
                 reached = {None: "", True: "yes", False: "no"}[line.reached]
-                text = f"{line.row:<14} {line.figure:<44} {line.value:>12}  {line.wanted:>9}  {reached}"
+                text = f"{line.row:<14} {line.figure:<48} {line.value:>12}  {line.wanted:>9}  {reached}"
                 print(text.rstrip(), flush=True)
                 lines.append(line)
     except BenchError as error:

@@ -12,7 +12,7 @@ be lost with it. A file is sent from disk to disk by a POST to "/etcd-py/snapsho
 Python. Outgoing links and files are identified by numbers that the caller chooses, incoming ones by an `id`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 # A connection, as one object that all events of the connection share: what the argument `connection` of
@@ -247,3 +247,13 @@ class Wire:
         """Call `stop_accepting`, wait up to `grace_s` (without the interpreter lock) until everything sent is
         written, frames included, and open calls have ended; then close all connections and end the threads.
         Accepted links and running file transfers end at once; partial files are removed."""
+
+class JsonWriter:
+    """Writes serialised protobuf messages as the JSON of proto3. Thread-safe."""
+
+    def __init__(self, messages: list[list[tuple[int, str, int, dict[int, str], int, bool, bool]]]) -> None:
+        """The fields of each message, in the order of the output: number, name, type as in descriptor.proto,
+        the names of an enum's values, the position of a message in this list, repeated, with presence."""
+    def write(self, message: int, parts: Sequence[bytes]) -> bytes:
+        """message: its position. parts: each with whole fields. A long one is written without the
+        interpreter lock. Raises ValueError if it is malformed."""

@@ -1,6 +1,6 @@
 //! Sockets, HTTP/1.1 and HTTP/2 on one port, and gRPC framing, for a server whose requests are answered in Python.
 //!
-//! The crate knows nothing of etcd: it parses no protobuf and interprets no key. Requests leave it in batches through
+//! The crate knows nothing of etcd: it has none of its messages, and interprets no key. Requests leave it in batches through
 //! [`hub::inbox::Inbox`], answers enter it in batches through [`hub::registry::Registry`]. Its threads never take the
 //! Python interpreter lock: Rust events become Python objects inside `Wire.poll`, under the lock its caller holds.
 //! The module `python` is the only one that knows Python; unit tests are compiled without it, so that they need no
@@ -10,6 +10,7 @@
 
 mod http;
 mod hub;
+mod json;
 mod net;
 mod peers;
 #[cfg(not(test))]

@@ -38,7 +38,7 @@ from etcd_server.transport.http.websocket import WebSocketExchange
 from etcd_server.transport.metrics.calls import Arrival
 from etcd_server.transport.port import CLIENT, PEER
 
-LARGE_ANSWER_BYTES = 64 * 1024
+LARGE_ANSWER_BYTES = 512 * 1024
 """Answers of at least this size are converted to JSON in another thread."""
 
 TIME_IS_UP = "context deadline exceeded"

@@ -30,10 +30,9 @@ from etcd_server.transport.http.protojson import (
     TooManyValues,
     WrongJson,
     dump,
-    dump_message,
     parse,
-    to_object,
     values,
+    written,
 )
 
 _PREFIX = "/v3/"
@@ -91,14 +90,9 @@ def next_request(path: str, body: bytes, max_message_bytes: int) -> Message:
 
 
 def answer(rpc: Rpc, response: Response) -> HttpAnswer:
-    """The answer to a unary call. response: the serialised message, or parts of it with whole fields.
-
-    Each part is parsed alone, because parsing holds the interpreter lock.
-    """
-    message = rpc.response()
-    for part in response if isinstance(response, tuple) else (response,):
-        message.MergeFromString(part)
-    return HttpAnswer(200, [JSON, _FROM_GRPC], dump_message(message))
+    """The answer to a unary call. response: the serialised message, or parts of it with whole fields."""
+    parts = response if isinstance(response, tuple) else (response,)
+    return HttpAnswer(200, [JSON, _FROM_GRPC], written(rpc.response, parts))
 
 
 def failure(error: EtcdError) -> HttpAnswer:
@@ -114,7 +108,7 @@ STREAM_HEADERS: Headers = [JSON, _FROM_GRPC]
 
 def frame(rpc: Rpc, response: bytes) -> bytes:
     """A message of a stream as one line."""
-    return dump({"result": to_object(rpc.response.FromString(response))}) + b"\n"
+    return b'{"result":%b}\n' % written(rpc.response, (response,))
 
 
 def error_frame(error: EtcdError) -> bytes:

@@ -1,7 +1,9 @@
 """Converts protobuf messages to the JSON of etcd's gateway, and JSON to messages.
 
 Output: field names as in the .proto files, 64-bit integers as strings, bytes as base64, enums by name, fields
-with their zero value omitted. Input: the same, and everything else that grpc-gateway accepts (its JSONPb
+with their zero value omitted. The wire writes it, from the serialised message.
+
+Input: the same, and everything else that grpc-gateway accepts (its JSONPb
 marshaller in etcd <= 3.5, protojson since 3.6): lowerCamel names, integers as numbers, base64 in the URL
 alphabet or without padding, enums by number, null for an absent field, unknown fields. Like protojson, it
 refuses a repeated key, a field under both of its names, and two fields of one oneof, because all but one of
@@ -16,16 +18,16 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator, Mapping
+from base64 import b64decode
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from types import MappingProxyType
-from typing import Any, Never, TypeVar, cast
+from typing import Never, TypeVar, cast
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from etcd_server.api.methods import GATEWAY_PATHS
+from etcd_server.transport._wire import JsonWriter
 
 M = TypeVar("M", bound=Message)
 
@@ -53,22 +55,10 @@ def parse(kind: type[M], value: object) -> M:
     return message
 
 
-def to_object(message: Message) -> dict[str, object]:
-    """Convert a message to an object for `dump`, its fields in the order of their numbers."""
-    return {
-        field.name: [field.write(item) for item in value] if field.is_repeated else field.write(value)
-        for field, value in _present(message)
-    }
-
-
-def _present(message: Message) -> Iterator[tuple[_Field, Any]]:
-    """The fields of the output, and their values."""
-    for field in _WRITTEN[message.DESCRIPTOR.full_name]:
-        if field.has_presence:
-            if message.HasField(field.name):
-                yield field, getattr(message, field.name)
-        elif value := getattr(message, field.name):
-            yield field, value
+def written(kind: type[Message], parts: Sequence[bytes]) -> bytes:
+    """The JSON of a serialised message, its fields in the order of their numbers. parts: each has whole
+    fields. Raises ValueError if it is malformed."""
+    return _WRITER.write(_POSITIONS[kind.DESCRIPTOR.full_name], parts)
 
 
 def values(text: bytes) -> Iterator[object]:
@@ -129,25 +119,6 @@ def dump(value: object) -> bytes:
     """JSON without spaces, as etcd writes it."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
-
-def dump_message(message: Message) -> bytes:
-    """The same as `dump(to_object(message))`, but converted in pieces. This limits the memory, and the time
-    for which the interpreter lock is held, if a field has many elements."""
-    pieces = [b"{"]
-    for position, (field, value) in enumerate(_present(message)):
-        pieces += (b"," if position else b"", dump(field.name), b":")
-        if field.is_repeated:
-            for start in range(0, len(value), _PIECE):
-                items = [field.write(item) for item in value[start : start + _PIECE]]
-                pieces += (b"," if start else b"[", dump(items)[1:-1])
-            pieces.append(b"]")
-        else:
-            pieces.append(dump(field.write(value)))
-    pieces.append(b"}")
-    return b"".join(pieces)  # Unlike other copies, a large join releases the lock.
-
-
-_PIECE = 200
 
 # --- JSON to messages ---------------------------------------------------------------------------------------
 
@@ -263,6 +234,14 @@ def _read_string(value: object, where: str) -> str:
 def _read_bytes(value: object, where: str) -> bytes:
     if not isinstance(value, str):
         raise _expected(where, "a base64 string", value)
+    try:
+        return binascii.a2b_base64(value, strict_mode=True)
+    except ValueError:
+        return _read_unusual_base64(value, where)
+
+
+def _read_unusual_base64(value: str, where: str) -> bytes:
+    """In the URL alphabet, without padding, or in several lines."""
     has_url_alphabet = "-" in value or "_" in value
     text = value.translate(_TO_STANDARD_ALPHABET)
     if not text.endswith("="):
@@ -288,27 +267,12 @@ def _read_enum(numbers: Mapping[str, int]) -> Callable[[object, str], int]:
     return read
 
 
-# --- messages to JSON ---------------------------------------------------------------------------------------
-
-
-def _write_bytes(value: bytes) -> str:
-    return b64encode(value).decode("ascii")
-
-
-def _write_enum(names: Mapping[int, str]) -> Callable[[int], object]:
-    return lambda number: names.get(number, number)
-
-
-def _as_it_is(value: object) -> object:
-    return value
-
-
 # --- the fields of all messages ---------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class _Field:
-    """The conversion of one field.
+    """How one field is read.
 
     place: the name of the oneof that the field belongs to, or its own name. read: None for a message.
     """
@@ -316,56 +280,56 @@ class _Field:
     name: str
     place: str
     is_repeated: bool
-    has_presence: bool
     read: Callable[[object, str], object] | None
-    write: Callable[[Any], object]
 
 
-_SCALARS: Mapping[int, tuple[Callable[[object, str], object], Callable[[Any], object]]] = MappingProxyType(
-    {
-        FieldDescriptor.TYPE_INT64: (_read_integer(-(2**63), 2**63 - 1), str),
-        FieldDescriptor.TYPE_UINT64: (_read_integer(0, 2**64 - 1), str),
-        FieldDescriptor.TYPE_UINT32: (_read_integer(0, 2**32 - 1), _as_it_is),
-        FieldDescriptor.TYPE_BOOL: (_read_bool, _as_it_is),
-        FieldDescriptor.TYPE_STRING: (_read_string, _as_it_is),
-        FieldDescriptor.TYPE_BYTES: (_read_bytes, _write_bytes),
-    }
-)
+_SCALARS: Mapping[int, Callable[[object, str], object]] = {
+    FieldDescriptor.TYPE_INT64: _read_integer(-(2**63), 2**63 - 1),
+    FieldDescriptor.TYPE_UINT64: _read_integer(0, 2**64 - 1),
+    FieldDescriptor.TYPE_UINT32: _read_integer(0, 2**32 - 1),
+    FieldDescriptor.TYPE_BOOL: _read_bool,
+    FieldDescriptor.TYPE_STRING: _read_string,
+    FieldDescriptor.TYPE_BYTES: _read_bytes,
+}
 
 
 def _field(descriptor: FieldDescriptor) -> _Field:
-    read: Callable[[object, str], object] | None
-    write: Callable[[Any], object]
-    if descriptor.message_type is not None:
-        read, write = None, to_object
-    elif descriptor.enum_type is not None:
-        numbers = {value.name: value.number for value in descriptor.enum_type.values}
-        read, write = _read_enum(numbers), _write_enum({number: name for name, number in numbers.items()})
-    else:
-        read, write = _SCALARS[descriptor.type]
+    read = None
+    if descriptor.enum_type is not None:
+        read = _read_enum({value.name: value.number for value in descriptor.enum_type.values})
+    elif descriptor.message_type is None:
+        read = _SCALARS[descriptor.type]
     oneof = descriptor.containing_oneof
-    place = descriptor.name if oneof is None else oneof.name
-    return _Field(descriptor.name, place, descriptor.is_repeated, descriptor.has_presence, read, write)
+    return _Field(
+        descriptor.name, descriptor.name if oneof is None else oneof.name, descriptor.is_repeated, read
+    )
 
 
-def _tables() -> tuple[Mapping[str, Mapping[str, _Field]], Mapping[str, tuple[_Field, ...]]]:
-    """For each message of the gateway: its fields by each of their JSON names, and by ascending number."""
-    read: dict[str, dict[str, _Field]] = {}
-    written: dict[str, tuple[_Field, ...]] = {}
+def _described(field: FieldDescriptor) -> tuple[int, str, int, dict[int, str], int, bool, bool]:
+    """For JsonWriter."""
+    names = {value.number: value.name for value in field.enum_type.values} if field.enum_type else {}
+    message = _POSITIONS[field.message_type.full_name] if field.message_type else 0
+    return field.number, field.name, field.type, names, message, field.is_repeated, field.has_presence
+
+
+def _messages() -> dict[str, Descriptor]:
+    """Those of the gateway, and all within them."""
+    found: dict[str, Descriptor] = {}
     kinds = [kind for rpc in GATEWAY_PATHS.values() for kind in (rpc.request, rpc.response)]
     # The type stubs have two classes for descriptors; at run time there is one.
     waiting = [cast(Descriptor, kind.DESCRIPTOR) for kind in kinds]
     while waiting:
         message = waiting.pop()
-        if message.full_name in written:
-            continue
-        fields = {field.number: _field(field) for field in message.fields}
-        written[message.full_name] = tuple(fields[number] for number in sorted(fields))
-        read[message.full_name] = {
-            name: fields[field.number] for field in message.fields for name in (field.name, field.json_name)
-        }
-        waiting.extend(field.message_type for field in message.fields if field.message_type is not None)
-    return MappingProxyType(read), MappingProxyType(written)
+        if message.full_name not in found:
+            found[message.full_name] = message
+            waiting.extend(field.message_type for field in message.fields if field.message_type is not None)
+    return found
 
 
-_READ, _WRITTEN = _tables()
+_MESSAGES = _messages()
+_POSITIONS = {name: position for position, name in enumerate(_MESSAGES)}
+_READ = {
+    full_name: {name: _field(field) for field in message.fields for name in (field.name, field.json_name)}
+    for full_name, message in _MESSAGES.items()
+}
+_WRITER = JsonWriter([sorted(map(_described, message.fields)) for message in _MESSAGES.values()])

@@ -1,6 +1,8 @@
 """The JSON of random messages of every type of the gateway, compared with protobuf's json_format."""
 
 import json
+import random
+from contextlib import suppress
 from typing import Any
 
 from google.protobuf import json_format
@@ -10,7 +12,7 @@ from hypothesis import strategies as st
 
 from etcd_server.api.methods import GATEWAY_PATHS
 from etcd_server.api.proto import kv_pb2, rpc_pb2
-from etcd_server.transport.http.protojson import dump, dump_message, parse, to_object, values
+from etcd_server.transport.http.protojson import parse, values, written
 
 KINDS = sorted(
     {kind for rpc in GATEWAY_PATHS.values() for kind in (rpc.request, rpc.response)},
@@ -55,11 +57,15 @@ def messages(draw: st.DrawFn, kind: type[Message], depth: int = 4) -> Message:
 ANY = st.sampled_from(KINDS).flatmap(messages)
 
 
+def json_of(message: Message) -> bytes:
+    return written(type(message), [message.SerializeToString()])
+
+
 @given(ANY)
 @settings(max_examples=400, deadline=None)
 def test_the_encoder_equals_that_of_protobuf(message: Message) -> None:
     expected = json_format.MessageToDict(message, preserving_proto_field_name=True)
-    assert to_object(message) == expected
+    assert json.loads(json_of(message)) == expected
 
 
 @given(ANY, st.booleans())
@@ -72,22 +78,33 @@ def test_the_decoder_equals_that_of_protobuf_for_both_styles_of_names(
     assert parse(type(message), value) == message
 
 
-@given(ANY)
-@settings(max_examples=100, deadline=None)
-def test_encoding_in_parts_has_the_same_result(message: Message) -> None:
-    assert dump_message(message) == dump(to_object(message))
+def test_parts_are_merged_as_by_a_parser() -> None:
+    """The server joins its responses from parts, whose fields have any order and may be zero."""
+    kvs = [kv_pb2.KeyValue(key=b"%d" % number, mod_revision=number) for number in range(30_000)]
+    parts = [
+        rpc_pb2.RangeResponse(kvs=kvs[:20], count=1, header={"revision": 5}).SerializeToString(),
+        b"\x18\x00\xf8\x01\x07",  # more is false, and an unknown field
+        rpc_pb2.RangeResponse(kvs=kvs[20:], count=2, header={"cluster_id": 1}).SerializeToString(),
+    ]
+    assert written(rpc_pb2.RangeResponse, parts) == json_of(rpc_pb2.RangeResponse.FromString(b"".join(parts)))
 
 
-def test_many_elements_are_encoded_in_parts() -> None:
-    kvs = [kv_pb2.KeyValue(key=b"%d" % number, mod_revision=number) for number in range(1_001)]
-    message = rpc_pb2.RangeResponse(kvs=kvs, count=1_001)
-    assert dump_message(message) == dump(to_object(message))
+@given(ANY, st.randoms(use_true_random=False))
+@settings(max_examples=200, deadline=None)
+def test_damaged_bytes_are_refused_or_give_json(message: Message, draw: random.Random) -> None:
+    damaged = bytearray(message.SerializeToString())
+    at = draw.randint(0, len(damaged))
+    damaged[at : at + draw.randint(0, 2)] = draw.randbytes(draw.randint(1, 3))
+    text = b"{}"
+    with suppress(ValueError):
+        text = written(type(message), [bytes(damaged)])
+    assert isinstance(json.loads(text), dict)
 
 
 @given(st.lists(ANY, max_size=4))
 @settings(max_examples=100, deadline=None)
 def test_messages_one_after_another(several: list[Message]) -> None:
-    body = b"\n".join(dump(to_object(message)) for message in several)
+    body = b"\n".join(json_of(message) for message in several)
     again = [parse(type(m), value) for m, value in zip(several, values(body), strict=True)]
     assert again == several
 
@@ -95,5 +112,5 @@ def test_messages_one_after_another(several: list[Message]) -> None:
 @given(ANY)
 @settings(max_examples=100, deadline=None)
 def test_the_output_is_valid_json_without_spaces(message: Message) -> None:
-    written = dump(to_object(message))
-    assert json.dumps(json.loads(written), ensure_ascii=False, separators=(",", ":")).encode() == written
+    text = json_of(message)
+    assert json.dumps(json.loads(text), ensure_ascii=False, separators=(",", ":")).encode() == text

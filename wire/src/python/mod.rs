@@ -4,6 +4,7 @@
 
 mod arguments;
 mod events;
+mod json_writer;
 mod replies;
 mod turns;
 
@@ -396,5 +397,6 @@ fn _wire(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add(name, value)?;
     }
     module.add("WireError", module.py().get_type::<WireError>())?;
+    module.add_class::<json_writer::JsonWriter>()?;
     module.add_class::<Wire>()
 }

@@ -1,0 +1,125 @@
+"""The rows of `make bench-agent` that confd has too: one template that lists all keys of a prefix.
+
+Both programs follow the same server, one after the other, with their default settings and without a check or
+a reload. CPU time and memory (PSS) include helper processes. A change is timed from the start of its put.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.servers import MIB, BenchError, Server
+from etcd_client import Client, ops
+
+SIZES = (10, 1000, 10_000)
+_LOOK_S, _LIMIT_S = 0.0002, 60.0
+_STARTS = 5
+
+
+class Figures(NamedTuple):
+    start_s: float
+    change_s: float
+    cpu_s: float
+    memory_mib: float
+
+
+def _agent(program: str, folder: Path, url: str, prefix: str) -> list[str]:
+    (folder / "agent.toml").write_text(
+        f'nodes = ["{url}"]\nstate_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\n'
+    )
+    resource = f'[resource]\nkeys = ["{prefix}"]\n[[template]]\nsrc = "t"\ndest = "{folder}/out"\n'
+    (folder / "conf.d/r.toml").write_text(resource)
+    loop = (
+        f'{{% for each in gets("{prefix}/*") %}}\n{{{{ each.key }}}} {{{{ each.value }}}}\n{{% endfor %}}\n'
+    )
+    (folder / "templates/t").write_text(loop)
+    return [program, "--config", f"{folder}/agent.toml", "run"]
+
+
+def _confd(program: str, folder: Path, url: str, prefix: str) -> list[str]:
+    (folder / "conf.d/r.toml").write_text(
+        f'[template]\nkeys = ["{prefix}"]\nsrc = "t"\ndest = "{folder}/out"\n'
+    )
+    (folder / "templates/t").write_text(
+        f'{{{{range gets "{prefix}/*"}}}}{{{{.Key}}}} {{{{.Value}}}}\n{{{{end}}}}'
+    )
+    (folder / "confd.toml").touch()
+    places = ("-config-file", f"{folder}/confd.toml", "-confdir", str(folder))
+    return [program, *places, "-backend", "etcdv3", "-node", url, "-watch"]
+
+
+def _family(pid: int) -> Iterator[Path]:
+    """The folders in /proc of a process and its descendants."""
+    yield (folder := Path(f"/proc/{pid}"))
+    for children in folder.glob("task/*/children"):
+        with suppress(OSError):  # the thread has ended
+            for child in children.read_text().split():
+                yield from _family(int(child))
+
+
+def _cpu_s(pid: int) -> float:
+    """By the clocks of the processes, which are exact, unlike the ticks in /proc."""
+    return sum(time.clock_gettime((~int(each.name) << 3) | 2) for each in _family(pid))
+
+
+def _pss_mib(pid: int) -> float:
+    texts = ((each / "smaps_rollup").read_text() for each in _family(pid))
+    return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in texts) * 1024 / MIB
+
+
+def _seconds_until(is_so: Callable[[], bool], begun_s: float, what: str) -> float:
+    while not is_so():
+        if time.monotonic() > begun_s + _LIMIT_S:
+            raise BenchError(f"not within {_LIMIT_S:g} s: {what}")
+        time.sleep(_LOOK_S)
+    return time.monotonic() - begun_s
+
+
+def _changes(client: Client, keys: list[str], out: Path, pid: int, count: int) -> tuple[float, float]:
+    """The median time until the file is replaced, and the mean CPU time."""
+    times, before_s = [], _cpu_s(pid)
+    for number in range(count):
+        key, value, inode = keys[number * 7919 % len(keys)], f"value-{time.time_ns()}", out.stat().st_ino
+        begun_s = time.monotonic()
+        client.put(key, value)
+        times.append(_seconds_until(lambda: out.stat().st_ino != inode, begun_s, f"{out} changes"))  # noqa: B023
+        if f"{key} {value}\n" not in (text := out.read_text()) or text.count("\n") != len(keys):
+            raise BenchError(f"{out} lacks a key, or its new value")
+        time.sleep(0.02 + times[-1])  # the rest of the pass belongs to this change
+    return statistics.median(times), (_cpu_s(pid) - before_s) / count
+
+
+def measure(program: str, server: Server, size: int, changes: int) -> Figures:
+    """program: confd, if its name says so. Each start is that of a new host."""
+    configure = _confd if "confd" in os.path.basename(program) else _agent
+    keys, starts = [f"/list{size}/{number:05}" for number in range(size)], []
+    with Client(server.url) as client:
+        for at in range(0, size, 100):
+            client.txn(success=[ops.put(key, "10.0.0.1:8080 weight=1") for key in keys[at : at + 100]])
+        for number in range(_STARTS):
+            with tempfile.TemporaryDirectory(dir=server.data_dir.parent) as name:
+                folder = Path(name).resolve()
+                for part in ("conf.d", "templates"):
+                    (folder / part).mkdir()
+                command, begun_s = configure(program, folder, server.url, f"/list{size}"), time.monotonic()
+                with subprocess.Popen(
+                    command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+                ) as process:
+                    try:
+                        starts.append(_seconds_until((folder / "out").exists, begun_s, f"{program} starts"))
+                        if number == _STARTS - 1:
+                            time.sleep(1.0)
+                            change = _changes(client, keys, folder / "out", process.pid, changes)
+                            memory_mib = _pss_mib(process.pid)
+                    finally:
+                        process.terminate()
+    return Figures(statistics.median(starts), *change, memory_mib)
