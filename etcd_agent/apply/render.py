@@ -92,8 +92,9 @@ class Renderer:
 
         @jinja2.pass_context
         def checked(context: jinja2.runtime.Context, value: Any) -> Any:
-            syntax = syntaxes.get(context.name or "")
-            return printed(value) if syntax is None else syntax.check(printed(value))
+            if context.name in syntaxes:
+                return syntaxes[context.name].check(printed(value))
+            return value if type(value) is str else printed(value)
 
         self._environment = Sandbox(
             loader=jinja2.ChoiceLoader([_PluginLoader(packaged, delimiter=":"), _Loader(template_dir)]),

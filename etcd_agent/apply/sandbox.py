@@ -9,7 +9,7 @@ of its text.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from functools import partial
 from typing import Any
 
@@ -18,8 +18,10 @@ from jinja2.runtime import Context
 from jinja2.sandbox import SandboxedEnvironment
 
 from etcd_agent.errors import RenderError
+from etcd_agent.store.keyspace import Pair
 
 _PLAIN = (str, int, float, bool)
+_TEXTS_OF_PAIR = frozenset(("key", "value", "Key", "Value"))
 ADDRESS = re.compile(r" at 0x[0-9a-f]{6,16}>")
 
 
@@ -50,7 +52,13 @@ class Sandbox(SandboxedEnvironment):
         """The arguments that are bound to a function are the agent's, and all templates share them."""
         return not isinstance(obj, partial) and super().is_safe_attribute(obj, attr, value)
 
+    def make_globals(self, d: MutableMapping[str, Any] | None) -> MutableMapping[str, Any]:
+        """Each rendering copies them, which takes far longer from Jinja2's ChainMap."""
+        return {**self.globals, **(d or {})}
+
     def getattr(self, obj: Any, attribute: str) -> Any:
+        if type(obj) is Pair and attribute in _TEXTS_OF_PAIR:  # the tests below took half of a loop's time
+            return getattr(obj, attribute)
         return _ordered(super().getattr(obj, attribute))
 
     def getitem(self, obj: Any, argument: Any) -> Any:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent.disk.files import FileSystem
-from etcd_agent.disk.manifest import Content, content_from, fields_of
+from etcd_agent.disk.manifest import Content, content_from, json_line
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
 
@@ -60,9 +60,8 @@ class Generations:
             about = {"mode": state.mode, "uid": state.uid, "gid": state.gid, "attributes": attributes}
             index.append({"dest": dest, "size": len(state.content), **about})
         document = {"content": generation.content, "applied_at": generation.applied_at, "files": index}
-        line = json.dumps(document, default=fields_of).encode()
         path = f"{self._directory}/{generation.number}{_SUFFIX}"
-        self._files.write_private(path, b"".join((line, b"\n", *contents)))
+        self._files.write_private(path, b"".join((json_line(document), *contents)))
 
     def read(self, number: int) -> Generation:
         """Raises FilesError if the generation is missing or damaged."""

@@ -20,6 +20,7 @@ import enum
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 FORMAT = 2
@@ -67,7 +68,7 @@ class Bad:
         return self.error.startswith(_BY_HAND)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Content:
     """A complete set of a resource's files and the store revision that they were rendered from.
 
@@ -82,11 +83,15 @@ class Content:
     files: Mapping[str, FileRecord] = field(default_factory=dict)
     keys: Mapping[str, int] = field(default_factory=dict)
 
+    @cached_property
+    def as_json(self) -> bytes:
+        """Kept, because it grows with the keys and is saved six times in two applies."""
+        return json.dumps(fields_of(self), default=fields_of).encode()
+
 
 def changed_keys(before: Content, after: Content) -> tuple[str, ...]:
     """The keys that were put or deleted between two contents, sorted."""
-    keys = before.keys.keys() | after.keys.keys()
-    return tuple(sorted(key for key in keys if before.keys.get(key) != after.keys.get(key)))
+    return tuple(sorted({key for key, _ in before.keys.items() ^ after.keys.items()}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,15 +130,24 @@ class Manifest:
 
 
 def to_json(manifest: Manifest) -> bytes:
-    return json.dumps({"format": FORMAT, **fields_of(manifest)}, default=fields_of).encode() + b"\n"
+    return json_line({"format": FORMAT, **fields_of(manifest)})
+
+
+def json_line(document: Mapping[str, Any]) -> bytes:
+    """One line of JSON. Its values may be dataclasses."""
+    parts: list[bytes] = []
+    for name, value in document.items():
+        text = value.as_json if isinstance(value, Content) else json.dumps(value, default=fields_of).encode()
+        parts += (b", " if parts else b"{", json.dumps(name).encode(), b": ", text)
+    return b"".join((*parts, b"}\n"))
 
 
 def fields_of(value: Any) -> dict[str, Any]:
-    """The fields of a dataclass with slots, also as ``default`` of ``json.dumps``.
+    """The fields of a dataclass, also as ``default`` of ``json.dumps``.
 
     ``dataclasses.asdict`` copies everything below them, which takes much longer.
     """
-    return {name: getattr(value, name) for name in value.__slots__}
+    return {name: getattr(value, name) for name in value.__dataclass_fields__}
 
 
 def from_json(data: bytes) -> Manifest:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Protocol
 
 from etcd_agent.errors import AgentError
@@ -59,7 +60,7 @@ class Snapshot:
     @property
     def data_revision(self) -> int:
         """The newest change among these keys. Unlike ``revision``, it increases only with one of them."""
-        return max((entry.mod_revision for entry in self.entries.values()), default=0)
+        return max(map(attrgetter("mod_revision"), self.entries.values()), default=0)
 
 
 NO_KEYS = Snapshot(0, 1, {})

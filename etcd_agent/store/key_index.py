@@ -56,12 +56,13 @@ class KeyIndex:
             self._found[pattern] = tuple(sorted(filter(matcher(pattern), self._candidates(pattern))))
         return self._found.get(pattern, ())
 
-    def _candidates(self, pattern: str) -> set[str]:
+    def _candidates(self, pattern: str) -> Iterable[str]:
+        """Each once. They keep their order, which is mostly the sorted one already."""
         head, *others = literals(pattern)
         best = _Span(self._keys, _starting(self._keys, head))
         if len(best.positions) > _FEW_KEYS:
             best = min((best, *self._by_words(others)), key=lambda span: len(span.positions))
-        return set(best.keys[best.positions.start : best.positions.stop])
+        return dict.fromkeys(best.keys[best.positions.start : best.positions.stop])
 
     def _by_words(self, texts: Sequence[str]) -> Iterator[_Span]:
         """For each word in the texts that follow wildcards: the keys that may have it."""

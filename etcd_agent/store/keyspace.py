@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from etcd_agent.errors import RenderError
@@ -126,6 +126,9 @@ class Pair(NamedTuple):
     @property
     def Value(self) -> str:
         return self.value
+
+
+_new_pair = partial(tuple.__new__, Pair)  # without the Python code of Pair's constructor
 
 
 class View:
@@ -243,7 +246,8 @@ class View:
         ``*`` and ``?`` stop at a slash, as in confd. Empty is no error.
         """
         self._watched_pattern(pattern)
-        return [Pair(key, self._text(key, self._entries[key])) for key in self.matching(pattern)]
+        keys, entries = self.matching(pattern), self._entries
+        return list(map(_new_pair, [(key, self._text(key, entries[key])) for key in keys]))
 
     def getvs(self, pattern: str) -> list[str]:
         """The values whose keys match, sorted, as in confd."""
