@@ -294,7 +294,7 @@ _SCALARS: Mapping[int, Callable[[object, str], object]] = {
 
 
 def _field(descriptor: FieldDescriptor) -> _Field:
-    read = None
+    read: Callable[[object, str], object] | None = None
     if descriptor.enum_type is not None:
         read = _read_enum({value.name: value.number for value in descriptor.enum_type.values})
     elif descriptor.message_type is None:

@@ -89,6 +89,10 @@ class V2Keys(Service):
     # --- reads and changes --------------------------------------------------------------------------------
 
     def keys(self, calls: Calls) -> None:
+        with self._state.machine.database.reading():
+            self._take(calls)
+
+    def _take(self, calls: Calls) -> None:
         state = self._state
         refused = state.refuses_growth()
         for call_id, request, caller in calls:
