@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_client.admin.gateway import call
 from etcd_common.display.progress import waiting
-from etcd_ctl.data.notes import warn_of_lost_note
 from etcd_ctl.formats import show, write
+from etcd_ctl.notes import warn_of_lost_note
 
 if TYPE_CHECKING:
     from etcd_ctl.settings import Settings

@@ -28,7 +28,7 @@ from etcd_agent import errors as agent_errors
 from etcd_agent.cli import main as agent_cli
 from etcd_agent.cli import support as cli_support
 from etcd_agent.config.agent_file import load
-from etcd_agent.config.resource_file import load_resource
+from etcd_agent.config.resource_file import ResourceDefaults, load_resource
 from etcd_agent.config.toml_table import Table
 from etcd_agent.hooks.specs import AgentSpecs
 from etcd_ctl import commandline
@@ -205,7 +205,7 @@ def settings_read(monkeypatch: pytest.MonkeyPatch, folder: Path, resource: str) 
     (folder / "agent.toml").write_text('[reloads.NAME]\ncmd = "true"')
     if resource:
         (folder / "web.toml").write_text(resource)
-        load_resource(str(folder / "web.toml"))
+        load_resource(str(folder / "web.toml"), ResourceDefaults(host_id="web1"))
     else:
         load(str(folder / "agent.toml"))
     return asked

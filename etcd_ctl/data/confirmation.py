@@ -14,7 +14,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.changes import Change, make, transactions
-from etcd_ctl.data.notes import NOTE, warn_of_lost_note
+from etcd_ctl.notes import NOTE, warn_of_lost_note
 
 F = TypeVar("F", bound=Callable[..., Any])
 

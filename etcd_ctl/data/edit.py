@@ -15,7 +15,7 @@ from etcd_common.textfiles import MARK
 from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.notes import NOTE, warn_of_lost_note
+from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 
 

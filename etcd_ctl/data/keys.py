@@ -20,8 +20,8 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.notes import NOTE
 from etcd_ctl.formats import as_text, show, write
+from etcd_ctl.notes import NOTE
 from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen

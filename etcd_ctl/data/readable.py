@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from etcd_client.admin.permissions import Span, readable
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
@@ -15,8 +17,8 @@ def readable_spans(settings: Settings, client: Client, prefix: str) -> list[Span
     """Raises PermissionDenied if there is none."""
     wanted = Span(*prefix_of(prefix))
     try:
-        # Revision 1 has no keys to count.
-        client.range(wanted.key, wanted.range_end, limit=1, keys_only=True, revision=1)
+        with suppress(Compacted):  # revision 1 has no keys to count, and permissions are checked first
+            client.range(wanted.key, wanted.range_end, limit=1, keys_only=True, revision=1)
     except PermissionDenied:
         name, users = settings.user_name(), Users(client)
         roles = users.roles_of(name) if name else ()
@@ -25,6 +27,4 @@ def readable_spans(settings: Settings, client: Client, prefix: str) -> list[Span
             raise
         echo(f"Only what {name} may read: {', '.join(map(str, spans))}", err=True)
         return spans
-    except Compacted:
-        pass
     return [wanted]

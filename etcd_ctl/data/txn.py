@@ -13,9 +13,9 @@ from etcd_client.types import Json, base64_text
 from etcd_common.textfiles import MARK, TextError, refuse_wide
 from etcd_ctl.commandline import INPUT, Failure
 from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request
-from etcd_ctl.data.notes import NOTE
 from etcd_ctl.formats import write
 from etcd_ctl.formats.go import unquoted
+from etcd_ctl.notes import NOTE
 from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
 

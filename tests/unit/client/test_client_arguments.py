@@ -74,6 +74,8 @@ def test_a_wrong_argument_is_named(function: Callable[..., Any], name: str) -> N
     parameters = inspect.signature(function).parameters.values()
     needed = [each.name for each in parameters if each.default is each.empty and each.name != "options"]
     given = {each: RIGHT.get(each) for each in needed}
+    if function is LiveConfig:  # it needs a prefix or layers
+        given |= {} if name == "layers" else {"prefix": "/a"}
     if "client" in given:
         given["client"] = fake_client(FakeTransport(), A)
     with pytest.raises(TypeError, match=rf"^{name}: expected .*, got .*Wrong$"):

@@ -5,7 +5,7 @@ import pytest
 from etcd_server.transport.http.access import ANY, AccessRules
 
 CORS = [
-    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+    ("Access-Control-Allow-Headers", "accept, content-type, authorization, grpc-metadata-etcd-py-note"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
 ]
 

@@ -43,6 +43,7 @@ ETCD_PY = [
     "etcdpy_failed_logins_total",
     "etcdpy_internal_errors_total",
     "etcdpy_member_version",
+    "etcdpy_snapshot_saved_timestamp_seconds",
     "etcdpy_streams_reset_total",
     "etcdpy_tls_certificate_days_left",
     "etcdpy_tls_handshakes_refused_total",
