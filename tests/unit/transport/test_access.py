@@ -5,7 +5,7 @@ import pytest
 from etcd_server.transport.http.access import ANY, AccessRules
 
 CORS = [
-    ("Access-Control-Allow-Headers", "accept, content-type, authorization, grpc-metadata-etcd-py-note"),
+    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
 ]
 
@@ -80,7 +80,8 @@ def test_the_consoles_of_members_may_send_requests_to_each_other() -> None:
     headers = [("host", "m1:2379"), ("origin", "https://m2.example")]
     assert rules.answer("POST", headers, over_tls=True) is None
     assert rules.headers(headers) == [
-        *CORS,
+        ("Access-Control-Allow-Headers", "accept, content-type, authorization, grpc-metadata-etcd-py-note"),
+        CORS[1],
         ("Access-Control-Allow-Origin", "https://m2.example"),
         ("Access-Control-Allow-Credentials", "true"),
     ]
