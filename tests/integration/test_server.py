@@ -377,10 +377,10 @@ etcd_server.runtime.disk_maintenance.CHECKPOINT_INTERVAL_S = 1.0
 LOOP_HAS_A_BUG = """
 from etcd_server.machine.apply import Machine
 apply = Machine.apply
-def failing(self, index, term, commands):
+def failing(self, index, term, commands, time_s):
     if any(command.put.key == b"poison" for command in commands):
         raise ZeroDivisionError("a mistake")
-    return apply(self, index, term, commands)
+    return apply(self, index, term, commands, time_s)
 Machine.apply = failing
 """
 
