@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from etcd_client.certificates.issue import Use
 from etcd_server.api import errors
 from etcd_server.api.methods import METHODS, Kind
-from etcd_server.api.proto import auth_pb2, election_pb2, lock_pb2, rpc_pb2
+from etcd_server.api.proto import auth_pb2, election_pb2, history_pb2, lock_pb2, rpc_pb2
 from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.member.engine import SERVED
 from tests.conformance.cases_auth import CASES
@@ -58,6 +58,7 @@ SAMPLES: Mapping[str, Message] = {
     "KV/DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"k\0"),
     "KV/Txn": rpc_pb2.TxnRequest(success=[put_op(b"k", lease=7)]),
     "Watch/Watch": rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")),
+    "History/Changes": history_pb2.ChangesRequest(ranges=[history_pb2.KeyRange(key=b"k")]),
     "Lease/LeaseGrant": rpc_pb2.LeaseGrantRequest(TTL=600),
     "Lease/LeaseRevoke": rpc_pb2.LeaseRevokeRequest(ID=7),
     "Lease/LeaseKeepAlive": rpc_pb2.LeaseKeepAliveRequest(ID=7),
@@ -81,6 +82,7 @@ SAMPLES: Mapping[str, Message] = {
 
 OF_CALLERS: Mapping[str, frozenset[str]] = {
     "reading the range": frozenset({READER}),
+    "reading the ranges": frozenset({READER}),
     "reading the range, as long as the stream runs": frozenset({READER}),
     "reading the range, as long as the watch runs": frozenset({READER}),
     "reading all keys of all leases": frozenset({READER}),
