@@ -377,7 +377,7 @@ etcd_server.runtime.disk_maintenance.CHECKPOINT_INTERVAL_S = 1.0
 LOOP_HAS_A_BUG = """
 from etcd_server.machine.apply import Machine
 apply = Machine.apply
-def failing(self, index, term, commands, time_s):
+def failing(self, index, term, commands, time_s=0):
     if any(command.put.key == b"poison" for command in commands):
         raise ZeroDivisionError("a mistake")
     return apply(self, index, term, commands, time_s)
