@@ -201,9 +201,8 @@ def _lines(config: AgentConfig, found: Explanation) -> Iterator[str]:
         if resource.trigger:
             yield f"  it is applied only when {resource.trigger} is put"
         for name, (*hidden, last) in islice(resource.layers.items(), _MOST_KEYS):
-            yield f"  {printable(name)} comes from {last}" + f", instead of {', '.join(hidden)}" * bool(
-                hidden
-            )
+            instead = f", instead of {', '.join(hidden)}" if hidden else ""
+            yield f"  {printable(name)} comes from {last}{instead}"
         if len(resource.layers) > _MOST_KEYS:
             yield f"  and {len(resource.layers) - _MOST_KEYS} more keys; --json lists all"
         for template in resource.templates:

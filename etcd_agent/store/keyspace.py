@@ -170,10 +170,8 @@ class View:
 
     def absolute(self, key: str) -> str:
         """The name in the store: with layers, that in the layer which gives the value, or keys below it."""
-        entries, names = (
-            self._snapshot.entries,
-            [prefix + key for prefix in reversed(self._resource.prefixes)],
-        )
+        entries = self._snapshot.entries
+        names = [prefix + key for prefix in reversed(self._resource.prefixes)]
         if len(names) == 1:
             return names[0]
         above = (name for name in names if any(in_subtree(each, name) for each in entries))
@@ -247,7 +245,7 @@ class View:
         """
         self._watched_pattern(pattern)
         keys, entries = self.matching(pattern), self._entries
-        return list(map(_new_pair, [(key, self._text(key, entries[key])) for key in keys]))
+        return [_new_pair((key, self._text(key, entries[key]))) for key in keys]
 
     def getvs(self, pattern: str) -> list[str]:
         """The values whose keys match, sorted, as in confd."""

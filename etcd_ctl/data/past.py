@@ -145,10 +145,10 @@ def diff(
 
 
 def differences(
-    old: RangeResult, new: RangeResult, first: int, second: int, secrets: Secrets | None = None
+    old: RangeResult, new: RangeResult, first: int, second: int, secrets: Secrets
 ) -> Iterator[str]:
     """The lines of a unified diff for each key that is not the same."""
     before, after = ({kv.key: kv.value for kv in found.kvs} for found in (old, new))
     labels = f"revision {first}", f"revision {second}"
     for key in sorted(before.keys() | after.keys()):
-        yield from difference(key, (before.get(key), after.get(key)), labels, secrets or Secrets())
+        yield from difference(key, (before.get(key), after.get(key)), labels, secrets)

@@ -24,7 +24,7 @@ class StateReader:
         self.path = path
         self._connection = connection
         self._keys = KeyTables(connection)
-        self._facts = SmallTables(connection)
+        self._small = SmallTables(connection)
         self.v2 = V2Tables(connection, self._keys.limit)
 
     @classmethod
@@ -41,7 +41,7 @@ class StateReader:
         with translated(self.path):
             self._connection.execute("BEGIN")
             try:
-                yield self._keys, self._facts.meta()
+                yield self._keys, self._small.meta()
             finally:
                 self._connection.execute("ROLLBACK")
 

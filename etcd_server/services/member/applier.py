@@ -93,7 +93,7 @@ class Applier:
         state = self._state
         header, answers = state.header, state.turn.effects.answers
         for waiter, outcome in zip(state.proposals.pop(proposal_id), outcomes, strict=False):
-            # The common case, a successful call, does not use `core.answer`: each put passes here.
+            # The common case, a successful call, does not use `state.answer`: each put passes here.
             if type(waiter) is int and type(outcome) is tuple:
                 answers.append((waiter, header(outcome[0]) + outcome[1]))
             else:

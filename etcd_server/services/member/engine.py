@@ -619,7 +619,7 @@ class Engine:
 
     def transfer_leadership(self) -> bool:
         """If this member is the leader, begin to transfer the leadership to the voter with the most entries.
-        Returns whether a transfer was begun; it is complete when `core.is_leader` is False."""
+        Returns whether a transfer was begun; it is complete when `state.is_leader` is False."""
         if not self.state.is_leader:
             return False
         status, peers = self.node.status, self.state.peers
