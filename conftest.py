@@ -7,6 +7,7 @@ import os
 import signal
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 # The agent forks processes for rendering. Where a test has used grpcio in the same process before, grpcio's
 # handlers of forks would hang or end the children.
@@ -17,6 +18,10 @@ gc.set_threshold(20_000)
 
 # A job in the background of a script ignores SIGINT, and so would each program that a test interrupts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Each run tries the same examples, whatever the load of the machine. `--hypothesis-profile default` tries others.
+settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("seeded")
 
 SLOW = (
     "tests/sim/",

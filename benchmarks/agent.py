@@ -220,9 +220,9 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
     """``count`` files of one template. The agent has no resources yet, and is started and ended here."""
     keys = [f"/bench/each/items/{number:05}" for number in range(count)]
 
-    def put_all(value: str) -> None:
-        for at in range(0, count, 100):
-            agent.client.txn(success=[ops.put(key, value) for key in keys[at : at + 100]])
+    def put_all(value: str) -> int:
+        batches = ([ops.put(key, value) for key in keys[at : at + 100]] for at in range(0, count, 100))
+        return max(agent.client.txn(success=batch).revision for batch in batches)
 
     def applied(figure: str, begun_s: float, revision: int, limit_s: float = FILES_LIMIT_S) -> Line:
         agent.wait(lambda: agent.revision("each") >= revision, f"revision {revision} is not applied")
@@ -245,8 +245,7 @@ def for_each(agent: Agent, count: int) -> Iterator[Line]:
         settle()
         # The agent is paused, so that it finds all transactions at once.
         os.kill(agent.pid, signal.SIGSTOP)
-        put_all("third")
-        revision = agent.client.put(keys[0], "third").revision
+        revision = put_all("third")
         os.kill(agent.pid, signal.SIGCONT)
         yield applied(f"{count} files changed", time.monotonic(), revision)
         if any(agent.content(key.rpartition("/")[2]) != "third" for key in keys):

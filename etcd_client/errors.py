@@ -15,6 +15,7 @@
     ├── NotNow                     nothing was done (or it was a read): the same request may succeed later
     │   ├── Unreachable            no endpoint accepted a connection
     │   ├── Unavailable            no leader, leader changed, server stopping, request timed out
+    │   │   ├── AtLearner          the member is a learner; also a FailedPrecondition, as etcd's code says
     │   │   └── TimedOut           a recipe has waited for its `timeout_s`
     │   ├── Conflict               a key that a transaction has read was changed before its commit
     │   ├── TooManyRequests
@@ -134,6 +135,10 @@ class Unavailable(NotNow):
     """The server cannot serve at present (no leader, stopping), or a read got no answer in time."""
 
 
+class AtLearner(Unavailable, FailedPrecondition):
+    """The member is a learner, which serves little; a voter can do the call."""
+
+
 class TimedOut(Unavailable):
     """A lock, a barrier or a queue was waited for as long as `timeout_s` allows."""
 
@@ -208,6 +213,7 @@ _BY_TEXT: tuple[tuple[str, type[EtcdError]], ...] = (
     ("required revision is a future revision", FutureRevision),
     ("database space exceeded", NoSpace),
     ("no space left on device", NoSpace),
+    ("rpc not supported for learner", AtLearner),
     # etcd gives these the code InvalidArgument; what is wrong is who asks.
     ("invalid user ID or password", Unauthenticated),
     ("user name is empty", Unauthenticated),

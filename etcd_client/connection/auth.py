@@ -21,7 +21,14 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from etcd_client.connection.runtime import THREADS, Condition, Runtime
-from etcd_client.errors import EtcdError, FailedPrecondition, Unauthenticated, Unavailable, Unsupported
+from etcd_client.errors import (
+    AtLearner,
+    EtcdError,
+    FailedPrecondition,
+    Unauthenticated,
+    Unavailable,
+    Unsupported,
+)
 from etcd_client.types import Json
 
 logger = logging.getLogger(__name__)
@@ -95,6 +102,8 @@ class Tokens:
         body = {"name": credentials.user, "password": credentials.current_password()}
         try:
             token = (await ask(AUTHENTICATE, body)).get("token")
+        except AtLearner:
+            return ""  # it issues no token; a voter that refuses the call for that is asked for one
         except (FailedPrecondition, Unsupported) as error:
             if not self._told:
                 self._told = True

@@ -38,6 +38,7 @@ from etcd_client.connection.transport import (
 )
 from etcd_client.errors import (
     UNKNOWN,
+    AtLearner,
     BadAnswer,
     Closed,
     EtcdError,
@@ -306,6 +307,8 @@ class BaseSession:
                     last = error if last is None or _weight(error) >= _weight(last) else last
                     if endpoint and isinstance(error, Unreachable):
                         raise  # the question is about this member, and that is the answer
+                    if len(endpoints) == 1 and isinstance(error, AtLearner):
+                        raise  # only a person can promote it
                     if not endpoint:
                         await self.rotate_async(target, deadline - self.clock())
                 else:
@@ -493,8 +496,10 @@ class _Attempt:
 
 
 def _weight(error: EtcdError) -> int:
-    """How much an error tells: what a server answered, that one was reached, that none was."""
-    return 2 if error.code is not None else 0 if isinstance(error, Unreachable) else 1
+    """How much an error tells: what a voter answered, that a server was reached, that none was."""
+    if isinstance(error, Unreachable):
+        return 0
+    return 1 if error.code is None or isinstance(error, AtLearner) else 2
 
 
 def decode(content: bytes, endpoint: str) -> Json:

@@ -50,6 +50,7 @@ def doctor(settings: Settings, *, as_json: bool, hashes: bool, rollout_prefix: s
       etcd-pyctl --user root doctor
     """
     settings = settings.with_password()
+    as_json = as_json or settings.write_out == "json"
     with settings.client(lasting=True) as client, waiting("examining the cluster"):
         try:
             cluster = Cluster(survey(client), time.time())
@@ -58,12 +59,14 @@ def doctor(settings: Settings, *, as_json: bool, hashes: bool, rollout_prefix: s
             text = f"the cluster does not serve: {error}"
             found = [Finding(CRITICAL, "quorum", text, "systemctl start etcd-py  # on the stopped members")]
         except EtcdError as error:
+            if as_json:
+                _show_json(Cluster((), time.time(), unchecked=[f"all: {reason(error)}"]), [], UNKNOWN)
             raise Failure(told(error), UNKNOWN) from error
         else:
             _examine(settings, client, cluster, hashes=hashes, rollout_prefix=rollout_prefix)
             found = findings(cluster)
     status = max((2 if each.level == CRITICAL else 1 for each in found), default=0)
-    (_show_json if as_json or settings.write_out == "json" else _show)(cluster, found, status)
+    (_show_json if as_json else _show)(cluster, found, status)
     raise SystemExit(status)
 
 
@@ -167,7 +170,7 @@ def _show(cluster: Cluster, found: list[Finding], status: int) -> None:
 def _show_json(cluster: Cluster, found: list[Finding], status: int) -> None:
     write_json(
         {
-            "status": ("ok", "warning", "critical")[status],
+            "status": ("ok", "warning", "critical", "unknown")[status],
             "survives_failures": max(cluster.survives, 0),
             "findings": [each._asdict() for each in found],
             "not_checked": sorted(cluster.unchecked),

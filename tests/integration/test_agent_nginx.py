@@ -316,7 +316,7 @@ def test_no_request_fails_while_traffic_moves(world: World) -> None:
     try:
         for backend in (world.two, world.one, world.two):
             world.client.put("/demo/nginx/upstreams/app/servers/a", backend.address)
-            world.wait_answer(backend.name)
+            wait_for(lambda name=backend.name: answers[-1:] == [name], f"the load reaches {backend.name}")
     finally:
         stop.set()
         thread.join(60)

@@ -102,7 +102,8 @@ def test_faults_of_keys_and_settings(cluster: Patient) -> None:
                 cluster.findings() == {"warning rollout"} and "bad" in cluster.report["findings"][0]["text"]
             )
             client.txn(success=[ops.delete_prefix("/_agents/")])
-        assert run_ctl(cluster.leader().url, "doctor", "--user", "root:wrong").returncode == 3
+        refused = run_ctl(cluster.leader().url, "doctor", "--json", "--user", "root:wrong")
+        assert refused.returncode == 3 and json.loads(refused.stdout)["status"] == "unknown"
         as_user = run_ctl(cluster.leader().url, "doctor", "--user", "app:app's password")
         assert (
             as_user.returncode == 0

@@ -220,6 +220,8 @@ class Links:
         self.sent, self.received = Traffic(), Traffic()
         """Frames with entries of the log."""
         self._incoming: dict[int, int] = {}  # id of an accepted link: the member at its other end
+        self._announced: dict[int, Release | None] = {}  # by the same id, oldest first
+        self._releases: list[tuple[int, Release | None]] = []
         self._rejected: dict[int, Rejection] = {}  # by member ID, latest last: each one is logged once
         self._rejection_log = SparingLog()
         self._connected: list[tuple[int, bool]] = []
@@ -255,7 +257,7 @@ class Links:
             self._open(link)
         for link_id, member_id in list(self._incoming.items()):
             if not self._is_known(member_id):
-                del self._incoming[link_id]
+                del self._incoming[link_id], self._announced[link_id]
                 self._port.refuse_link(link_id, *self._rejection(member_id))
 
     def _handshake(self, link: Link) -> Handshake:
@@ -348,12 +350,12 @@ class Links:
         member_id, rejection = handshake.member_id, self.check(handshake)
         if rejection is None:
             self._rejected.pop(member_id, None)
-            self._incoming[link_id] = member_id
+            self._incoming[link_id], self._announced[link_id] = member_id, handshake.release
             self._port.accept_link(link_id)
             if self._origins and handshake.introduction:
                 self._origins.accepted(link_id, handshake.introduction)
             batch.versions += ((member_id, handshake.version),)
-            batch.releases += ((member_id, handshake.release),)
+            self._releases.append((member_id, handshake.release))
             return
         self._port.refuse_link(link_id, *rejection)
         if self._rejected.get(member_id) != rejection:
@@ -424,7 +426,7 @@ class Links:
                 self._end_badly(link_id, message.sender, reason)
 
     def _end_badly(self, link_id: int, member_id: int, reason: str) -> None:
-        if self._incoming.pop(link_id, None) is None:
+        if not self.ended(link_id):
             return
         self.received_failures[member_id] = self.received_failures.get(member_id, 0) + 1
         self._port.refuse_link(link_id, 400, reason)
@@ -433,7 +435,15 @@ class Links:
 
     def ended(self, link_id: int) -> bool:
         """An accepted link has ended; False when the ID is not that of an accepted link."""
-        return self._incoming.pop(link_id, None) is not None
+        member_id = self._incoming.pop(link_id, None)
+        if member_id is None:
+            return False
+        gone = self._announced.pop(link_id)
+        # Another host may have announced an older release in its name, which would get it no more entries.
+        left = [self._announced[other] for other, sender in self._incoming.items() if sender == member_id]
+        if left and left[-1] != gone:
+            self._releases.append((member_id, left[-1]))
+        return True
 
     # --- state of the links ---------------------------------------------------------------------------------
 
@@ -442,6 +452,9 @@ class Links:
         self._handled, self._received = self._received, []
         if self._origins:
             self._origins.keep_marks(self._incoming)
+        if self._releases:
+            batch.releases += tuple(self._releases)
+            self._releases = []
         if self._connected:
             batch.connected += tuple(self._connected)
             self._connected = []

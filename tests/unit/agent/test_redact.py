@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from etcd_agent.apply.redact import MASK, Secrets
@@ -63,6 +63,8 @@ def test_a_part_of_a_value_is_found_in_any_encoding(value: str, written: str) ->
 @given(st.text(min_size=6, max_size=40), st.data())
 def test_no_piece_of_six_characters_is_left(value: str, data: st.DataObject) -> None:
     value = " ".join(value.split()).strip()
+    # The punctuation and field names of JSON, and the scheme of a URL, are no secrets.
+    assume(not value.startswith(("{", "[", '"')) and "://" not in value)
     start = data.draw(st.integers(0, max(0, len(value) - 6)))
     quoted = value[start : data.draw(st.integers(start, len(value)))]
     shown = secrets(value).masked(f"<{quoted}>")

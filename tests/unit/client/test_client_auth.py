@@ -53,6 +53,14 @@ def test_one_token_serves_many_calls() -> None:
     assert transport.requests[0][1:] == (AUTHENTICATE, {"name": "app", "password": "secret"})
 
 
+def test_a_voter_issues_the_token_if_the_first_endpoint_is_a_learner(caplog: Any) -> None:
+    learner = refused(9, "etcdserver: rpc not supported for learner")
+    nobody = refused(3, "etcdserver: user name is empty")
+    transport = FakeTransport(a=[learner, learner], b=[nobody, token("t1"), ok(9)])
+    assert client_of(transport, A, B).put("k", "1").revision == 9
+    assert carried(transport)[-1] == "t1" and not caplog.records
+
+
 @pytest.mark.parametrize("refusal", [EXPIRED, OLD])
 def test_a_write_refused_for_its_token_is_sent_once_more(refusal: Any) -> None:
     transport = FakeTransport(a=[token("t1"), refusal, token("t2"), ok(9)])

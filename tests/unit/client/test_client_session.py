@@ -64,6 +64,17 @@ def test_the_error_of_an_endpoint_that_answers_is_reported() -> None:
             fake_session(transport, *endpoints).call("/v3/kv/put", {}, repeatable=False)
 
 
+@pytest.mark.parametrize("code", [9, 14])
+def test_a_learner_is_skipped_if_there_is_another_endpoint(code: int) -> None:
+    """etcd 3.4 answers with the second code."""
+    learner = refused(code, "etcdserver: rpc not supported for learner")
+    transport = FakeTransport(a=[learner, learner], b=[ok(revision=9)])
+    assert fake_client(transport).put("k", "v").revision == 9
+    with pytest.raises(errors.FailedPrecondition, match="learner"):
+        fake_client(transport, A).put("k", "v")
+    assert transport.asked == "aba"
+
+
 def test_a_call_for_one_member_that_cannot_be_reached() -> None:
     transport = FakeTransport(b=[ConnectFailed("Connection refused")])
     with pytest.raises(errors.Unreachable):

@@ -78,6 +78,7 @@ class World:
         handshake = Handshake(**{**said, **differs})
         self.batch = Batch()
         self.links.asked(link_id, handshake.to_headers(), self.batch)
+        self.links.take_news(self.batch)
         *_, answer = self.port.take()
         return answer
 
@@ -166,6 +167,16 @@ def test_a_member_is_accepted_and_its_version_is_reported(world: World) -> None:
     assert world.batch.releases == ((PEER, None),)
     assert world.ask(71, release=Release("0.2.0", 2)) == ("accept", 71)
     assert world.batch.releases[-1] == (PEER, Release("0.2.0", 2))
+
+
+def test_the_release_of_a_link_counts_only_while_it_is_open(world: World) -> None:
+    new = Release("0.2.0", 3)
+    world.ask(70, release=new)
+    world.ask(71)
+    for link_id, expected in ((71, ((PEER, new),)), (70, ())):
+        assert world.links.ended(link_id)
+        world.links.take_news(batch := Batch())
+        assert batch.releases == expected
 
 
 def test_others_are_refused(world: World, caplog: pytest.LogCaptureFixture) -> None:
