@@ -19,8 +19,10 @@ gc.set_threshold(20_000)
 # A job in the background of a script ignores SIGINT, and so would each program that a test interrupts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Each run tries the same examples, whatever the load of the machine. `--hypothesis-profile default` tries others.
-settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Each run tries the same examples, whatever the machine's load. `--hypothesis-profile default` tries others.
+settings.register_profile(
+    "seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("seeded")
 
 SLOW = (
