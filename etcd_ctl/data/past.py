@@ -65,10 +65,10 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secr
         recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}
     if is_table:
         authors = {} if audit_log is None else authors_of(audit_log, key)
-        for number, each in recorded.items():
+        for number, made in recorded.items():
             # A user in the audit log says more than a change without one.
-            if each.time and (each.user or number not in authors):
-                authors[number] = (each.time, each.user)
+            if made.time and (made.user or number not in authors):
+                authors[number] = (made.time, made.user)
         rows = [row_of(*each, authors) for each in zip(events, times, strict=True)]
         if any(notes := [each.note if (each := recorded.get(int(row[0]))) else "" for row in rows]):
             write_table((*_TITLES, "note"), [(*row, note) for row, note in zip(rows, notes, strict=True)])
