@@ -14,7 +14,7 @@ checkIntervals).
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -314,45 +314,40 @@ def _delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> bytes:
 # --- transactions ---------------------------------------------------------------------------------
 
 
-class _Branch(NamedTuple):
-    """The result of a txn's compares, and the operations that they select.
+_Operations = list[tuple[str, Any]]
+"""The name of each operation in RequestOp, with its request; that of a nested txn is its _Branch."""
 
-    operations: the name of each in RequestOp, with its request; that of a nested txn is its _Branch.
-    """
+
+class _Branch(NamedTuple):
+    """The result of a txn's compares, and the operations that they select."""
 
     succeeded: bool
-    operations: list[tuple[str, Any]]
+    operations: _Operations
 
 
-def _choose(store: Store, request: rpc_pb2.TxnRequest) -> _Branch:
+def _choose(store: Store, request: rpc_pb2.TxnRequest, flat: _Operations) -> _Branch:
+    """Adds the selected operations to `flat` in order, with those of nested txns in their place."""
     succeeded = True
     for compare in request.compare[:]:
         if not compare_holds(store, compare):
             succeeded = False
             break
-    operations: list[tuple[str, Any]] = []
+    operations: _Operations = []
     for operation in (request.success if succeeded else request.failure)[:]:
         kind = operation.WhichOneof("request")
         if kind == "request_txn":
-            operations.append((kind, _choose(store, operation.request_txn)))
+            operations.append((kind, _choose(store, operation.request_txn, flat)))
         elif kind is not None:
-            operations.append((kind, getattr(operation, kind)))
+            selected = kind, getattr(operation, kind)
+            operations.append(selected)
+            flat.append(selected)
     return _Branch(succeeded, operations)
 
 
-def _flat(branch: _Branch) -> Iterator[tuple[str, Any]]:
-    """All selected operations in order, including those of nested txns."""
-    for kind, request in branch.operations:
-        if kind == "request_txn":
-            yield from _flat(request)
-        else:
-            yield kind, request
-
-
-def _check(store: Store, branch: _Branch, lease_exists: LeaseExists) -> None:
+def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> None:
     """Check all operations. If several have errors, the first one is raised, as in etcd 3.6."""
     deletions, put_keys = [], []
-    for kind, request in _flat(branch):
+    for kind, request in operations:
         match kind:
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
@@ -376,8 +371,9 @@ def apply_txn(store: Store, request: rpc_pb2.TxnRequest, lease_exists: LeaseExis
     without changing anything.
     """
     store.operations.txns += 1
-    branch = _choose(store, request)
-    _check(store, branch, lease_exists)
+    flat: _Operations = []
+    branch = _choose(store, request, flat)
+    _check(store, flat, lease_exists)
     body = _execute(store, branch)
     return store.writer.finish(), body
 
@@ -387,8 +383,9 @@ def read_txn(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
     FutureRevision, Compacted."""
     store.operations.txns += 1
     try:
-        branch = _choose(store, request)
-        _check(store, branch, lambda lease_id: False)
+        flat: _Operations = []
+        branch = _choose(store, request, flat)
+        _check(store, flat, lambda lease_id: False)
         return _execute(store, branch)
     finally:
         store.writer.flush()  # It forgets the rows of the compares.
@@ -396,7 +393,7 @@ def read_txn(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
 
 def _execute(store: Store, branch: _Branch) -> bytes:
     """The response without its header. Each element of `responses` is a ResponseOp."""
-    parts = [integer_field(2, branch.succeeded)]
+    writer, parts = store.writer, [integer_field(2, branch.succeeded)]
     for kind, request in branch.operations:
         match kind:
             case "request_put":
@@ -408,7 +405,7 @@ def _execute(store: Store, branch: _Branch) -> bytes:
             case _:
                 number, body = 4, _execute(store, request)
         # As in etcd, the response of a nested txn has an empty header.
-        revision = 0 if kind == "request_txn" else store.writer.open_revision
+        revision = 0 if kind == "request_txn" else writer.open_revision
         parts += _response_start(number, revision, len(body)), body
     return b"".join(parts)
 

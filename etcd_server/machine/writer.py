@@ -20,6 +20,9 @@ from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
 from etcd_server.storage.tables.changes import NO_AUTHOR, Author
 from etcd_server.storage.tables.keys import CurrentRow, KeyTables, Rows
 
+_named = tuple.__new__
+"""Makes a named tuple in a third of the time that its constructor, which is Python, takes."""
+
 
 def serialize(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:
     """A mvccpb.KeyValue with the value as its last field, so that it can be cut off."""
@@ -102,9 +105,9 @@ class Writer:
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Set a key. lease: 0 for none; otherwise it must exist."""
-        rows, main = self._rows, self.revision + 1
-        packed = pack(main, len(self._events))
-        former = self.current(key)
+        rows, known, events, main = self._rows, self._known, self._events, self.revision + 1
+        packed = pack(main, len(events))
+        former = known[key] if key in known else self._tables.current(key)
         if former is None:
             previous, create, version = 0, main, 1
             rows.created.append((key, packed, create, version, lease))
@@ -114,10 +117,11 @@ class Writer:
             rows.updated.append((packed, version, lease, key))
         kv = serialize(key, create, main, version, lease, value)
         rows.revisions.append((packed, previous, len(value), kv))
-        self._known[key] = CurrentRow(packed, create, version, lease)
-        self._events.append(Event(PUT, key, packed, kv, previous))
-        self._operations.puts += 1
-        self._operations.put_bytes += len(kv)
+        known[key] = _named(CurrentRow, (packed, create, version, lease))
+        events.append(_named(Event, (PUT, key, packed, kv, previous)))
+        operations = self._operations
+        operations.puts += 1
+        operations.put_bytes += len(kv)
 
     def delete(self, live: Sequence[tuple[bytes, CurrentRow]]) -> None:
         """Delete live keys in the given order. live: each key with its row, as `Store.tables` has them."""
