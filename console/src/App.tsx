@@ -97,7 +97,7 @@ export function App() {
         <strong class="brand">
           <img src={icon} alt="" width={22} height={22} /> etcd-py
         </strong>
-        <nav class="grow">
+        <nav>
           {VIEWS.map((each) => (
             <a href={link(each.name)} aria-current={each.name === name ? "page" : undefined}>
               {t(each.title)}

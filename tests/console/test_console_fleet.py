@@ -35,6 +35,7 @@ def test_every_view_is_accessible(site: Site, colours: str, width: int) -> None:
     for _ in tour(site, page):
         assert_accessible(page)
         assert width > 390 or page.evaluate(FITS), "a table scrolls sideways, or the header overlaps"
+    assert width == 390 or page.locator("header").bounding_box()["height"] < 60, "the header has two lines"
     background = "getComputedStyle(document.documentElement).backgroundColor"
     backgrounds = {"light": "rgb(245, 246, 248)", "dark": "rgb(20, 23, 28)"}
     assert page.evaluate(background) == backgrounds.pop(colours)
