@@ -11,11 +11,11 @@ from zlib import crc32
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.interchange.archive import Rebuilt, rebuild
 from etcd_server.raft.messages import Entry, EntryKind
+from etcd_server.storage import snapshot
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.claim import Claim
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
-from etcd_server.storage.snapshots import snapshot
 from tests.unit.machine.machines import Lab
 
 Keys = list[tuple[bytes, bytes, int]]

@@ -41,12 +41,12 @@ from etcd_server.services.turn.events import (
     whole,
 )
 from etcd_server.services.turn.state import OWN_RELEASE, Settings
+from etcd_server.storage import snapshot
 from etcd_server.storage.database import StateDatabase
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.storage.maintenance import StateMaintenance
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
-from etcd_server.storage.snapshots.install import Installation, Plan
 from tests.member import CALLER
 
 CLUSTER_ID = 0xC1

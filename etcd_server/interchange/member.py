@@ -16,13 +16,12 @@ import apsw
 from etcd_server.interchange.archive import apply_entry
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry
-from etcd_server.storage import raftlog
+from etcd_server.storage import raftlog, snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.files import abandon
 from etcd_server.storage.encryption import DataKey, check_key, is_encrypted, open_file, use_key
 from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
 
 _PAGE_BYTES = 4 << 20
 

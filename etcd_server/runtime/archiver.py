@@ -27,7 +27,7 @@ from etcd_server.storage.archive.segments import Record
 from etcd_server.storage.archive.source import LogReader
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.snapshots.snapshot import SnapshotFile
+from etcd_server.storage.snapshot import SnapshotFile
 from etcd_server.transport.metrics.tables.storage import ArchiveMetrics
 
 log = logging.getLogger("etcd_server")

@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable
 
 from etcd_server.runtime.reports import Post, start_thread
-from etcd_server.storage.checks.scrub import Scrub
 from etcd_server.storage.directory.datadir import DataDirectory
+from etcd_server.storage.scrub import Scrub
 
 log = logging.getLogger("etcd_server")
 

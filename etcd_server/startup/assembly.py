@@ -54,10 +54,10 @@ from etcd_server.storage.directory.reserve import Reserve
 from etcd_server.storage.directory.upgrade import is_of_former_format
 from etcd_server.storage.encryption import DataKey, check_available
 from etcd_server.storage.errors import StorageError, opening, translated
+from etcd_server.storage.install import Installation, recover
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.revision_times import RevisionTimes
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots.install import Installation, recover
 from etcd_server.transport.grpc import MESSAGE_OVERHEAD_BYTES, Transport
 from etcd_server.transport.guard import Guard
 from etcd_server.transport.http.access import AccessRules

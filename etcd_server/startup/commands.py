@@ -175,9 +175,9 @@ def _discover(config: Config) -> int:
 
 def _verify(command_line: CommandLine, words: Sequence[str]) -> int:
     """Check the given data directory, or by default the one from the settings."""
-    from etcd_server.storage.checks.verify import verify
     from etcd_server.storage.encryption import DataKey
     from etcd_server.storage.errors import StorageError
+    from etcd_server.storage.verify import verify
 
     if command_line.is_set("help"):
         return _server(command_line)

@@ -7,7 +7,7 @@ state as a snapshot.
 
 Every state is written by `load` from a file of etcd, so that the same state gives the same tables and the
 same log, whatever its source was. It is written beside its place and installed by a plan
-(`storage/snapshots/install.py`); temporary files are in the data directory, too. After an error the directory
+(`storage/install.py`); temporary files are in the data directory, too. After an error the directory
 is empty again. A crash leaves either a member that the next start of the server completes, or a part, with
 which no server starts; a repeated restore replaces it.
 """
@@ -30,15 +30,15 @@ from etcd_server.interchange.wal import changes_after, replay
 from etcd_server.raft.messages import HardState
 from etcd_server.startup.bootstrap import BootstrapError, FirstEntries, first_entries
 from etcd_server.startup.identify import settle
+from etcd_server.storage import snapshot
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.directory.datadir import HARMLESS, DataDirectory
 from etcd_server.storage.directory.files import make_private
 from etcd_server.storage.directory.filesystem import failures_of
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.directory.origin import Origin, write_origin
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.storage.raftlog import RaftLog
-from etcd_server.storage.snapshots import snapshot
-from etcd_server.storage.snapshots.install import Installation, Plan
 from etcd_server.storage.tables.small import MemberRow
 from etcd_server.version import CLUSTER_VERSION
 

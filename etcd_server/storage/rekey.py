@@ -17,9 +17,9 @@ from etcd_server.storage.directory.files import abandon
 from etcd_server.storage.directory.filesystem import failures_of
 from etcd_server.storage.encryption import DataKey, check_available
 from etcd_server.storage.errors import DiskFull, UnknownFormat, WrongKey, damaged, opening, translated
+from etcd_server.storage.install import pending_plan
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots.install import pending_plan
-from etcd_server.storage.snapshots.snapshot import remove
+from etcd_server.storage.snapshot import remove
 
 _MARGIN_BYTES = 16 << 20
 

@@ -14,13 +14,13 @@ from click.testing import CliRunner
 
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.turn.events import SnapshotRequest
-from etcd_server.storage.checks.scrub import Scrub
-from etcd_server.storage.checks.verify import verify
+from etcd_server.storage import snapshot
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.encryption import DataKey, is_available, use_key
 from etcd_server.storage.errors import DamagedFile, WrongKey
-from etcd_server.storage.snapshots import snapshot
+from etcd_server.storage.scrub import Scrub
 from etcd_server.storage.sql import QueryFailed, query
+from etcd_server.storage.verify import verify
 from etcd_server.transport.peer.snapshots import Copied, Inspected
 from etcd_server.utl.sql import sql
 from tests.encryption.members import KEYS, MARK, Member, legible, make

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.directory import rekey_plan
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.encryption import DataKey, is_available
 from etcd_server.storage.errors import DiskFull, WrongKey
 from etcd_server.storage.rekey import defragment, rekey
+from etcd_server.storage.verify import verify
 from tests.encryption.members import KEYS, legible, make
 
 if not is_available():

@@ -17,13 +17,13 @@ from pathlib import Path
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.reserve import Reserve
 from etcd_server.storage.maintenance import StateMaintenance, cut_log
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
+from etcd_server.storage.verify import verify
 
 ROUNDS = 8
 ALL = 1 << 40

@@ -22,15 +22,15 @@ from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.startup.identify import known, settle
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.errors import StorageError, translated
+from etcd_server.storage.install import recover
 from etcd_server.storage.maintenance import StateMaintenance
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots.install import recover
+from etcd_server.storage.verify import verify
 
 FLIPS = int(os.environ.get("FLIPS", "12"))
 PAGE_BYTES = 4096

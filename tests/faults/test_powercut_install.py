@@ -15,12 +15,12 @@ import pytest
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState
+from etcd_server.storage import snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import StorageError
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
-from etcd_server.storage.snapshots.install import Installation, Plan
 from tests.faults.simdisk import SimulatedDisk
 
 SEEDS = 200

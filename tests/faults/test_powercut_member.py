@@ -21,9 +21,9 @@ from etcd_server.api.errors import EtcdError
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.services.turn.events import Batch
-from etcd_server.storage.checks.verify import verify_files
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.maintenance import StateMaintenance
+from etcd_server.storage.verify import verify_files
 from tests.faults.simdisk import SimulatedDisk
 from tests.live import COMPACT, DELETE, GRANT, LEASES, PUT, RANGE, REVOKE, TXN, WATCH, watch_request
 from tests.member import Member

@@ -43,9 +43,9 @@ from etcd_server.services.turn.reads import Group, Reads
 from etcd_server.services.turn.state import MemberState
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import SyncFailed
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import last_of, pack
-from etcd_server.storage.snapshots.install import Installation, Plan
 from etcd_server.storage.tables.small import SmallTables
 
 Plant = Callable[[], Any]

@@ -45,14 +45,14 @@ from etcd_server.services.turn.events import (
     whole,
 )
 from etcd_server.services.turn.state import Settings
+from etcd_server.storage import snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.errors import DiskFull, StorageError
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.storage.maintenance import StateMaintenance
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.reading import StateReader
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
-from etcd_server.storage.snapshots.install import Installation, Plan
 from tests.member import CALLER
 from tests.sim.invariants import Invariants
 from tests.sim.world import Violation

@@ -13,10 +13,10 @@ import apsw
 import pytest
 
 from etcd_server.storage import raftlog
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.directory.datadir import FORMAT
 from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.schema import STATE_SCHEMA_VERSION
+from etcd_server.storage.verify import verify
 from tests import markdown
 from tests.live import ROOT, LiveServer
 from tests.stored import content

@@ -16,7 +16,7 @@ from etcd_server.runtime.snapshots.backups import BackupRead, Backups
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.turn.events import Batch, Effects, ReceivedSnapshot
 from etcd_server.storage.database import StateDatabase
-from etcd_server.storage.snapshots.install import Installation, Plan
+from etcd_server.storage.install import Installation, Plan
 from etcd_server.transport.peer.snapshots import Copied, Inspected, SnapshotFiles
 
 log = logging.getLogger("etcd_server")

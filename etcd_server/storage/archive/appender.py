@@ -23,7 +23,7 @@ from etcd_server.storage.archive.segments import TIME_ONLY, Label, Record, Write
 from etcd_server.storage.archive.survey import Survey
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 from etcd_server.storage.errors import DamagedFile, StorageError
-from etcd_server.storage.snapshots.snapshot import SnapshotFile
+from etcd_server.storage.snapshot import SnapshotFile
 
 SEGMENT_BYTES = 64 * 1024 * 1024
 _ID_BYTES = 16

@@ -23,10 +23,10 @@ from typing import NamedTuple
 
 from etcd_server.storage.archive import manifest
 from etcd_server.storage.archive.segments import TIME_ONLY, Record, read, scan
-from etcd_server.storage.checks.verify import problems_of_state
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.snapshots.snapshot import SnapshotFile, inspect
+from etcd_server.storage.snapshot import SnapshotFile, inspect
+from etcd_server.storage.verify import problems_of_state
 
 REQUEST, LOCK = "create", "lock"
 UNFINISHED_BASE = "base.part"

@@ -25,7 +25,7 @@ from etcd_server.raft.messages import Snapshot
 from etcd_server.services.member.engine import Engine
 from etcd_server.services.turn.events import Batch, ReceivedSnapshot, SnapshotRequest
 from etcd_server.storage.encryption import KEY_BYTES, DataKey, how_to_install, is_available
-from etcd_server.storage.snapshots.snapshot import Contents, SnapshotFile
+from etcd_server.storage.snapshot import Contents, SnapshotFile
 from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.metrics.histograms import (
     DISK_BUCKETS_S,

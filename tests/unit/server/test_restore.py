@@ -16,11 +16,11 @@ from etcd_server.startup.bootstrap import BootstrapError, first_entries
 from etcd_server.startup.restore import Restored, restore
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bolt.writer import write
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, StorageError
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION, last_of
+from etcd_server.storage.verify import verify
 from tests.unit.machine.machines import Lab
 from tests.unit.storage.test_export import exported, fill
 

@@ -16,12 +16,11 @@ from etcd_server.interchange.load import Source
 from etcd_server.startup.assembly import look_over
 from etcd_server.startup.bootstrap import first_entries
 from etcd_server.startup.restore import new_directory, restore
-from etcd_server.storage import bulk
+from etcd_server.storage import bulk, snapshot
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.origin import read_origin
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.snapshots import snapshot
 from etcd_server.utl.options import new_member
 from tests import markdown
 from tests.unit.machine.machines import Lab

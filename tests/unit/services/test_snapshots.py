@@ -15,8 +15,8 @@ from etcd_server.raft.messages import AppendResponse, InstallSnapshot, Snapshot
 from etcd_server.raft.progress import ProgressState
 from etcd_server.services.member.snapshots import RETRY_S
 from etcd_server.services.turn.events import Batch, ReceivedSnapshot
-from etcd_server.storage.checks.verify import verify_files
-from etcd_server.storage.snapshots import snapshot
+from etcd_server.storage import snapshot
+from etcd_server.storage.verify import verify_files
 from tests.cluster import Cluster, ClusterMember
 
 PUT = "/etcdserverpb.KV/Put"

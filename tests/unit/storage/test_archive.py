@@ -10,10 +10,10 @@ import pytest
 
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.interchange.archive import last_change, ranges, rebuild
+from etcd_server.storage import snapshot
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.folder import NotInArchive
 from etcd_server.storage.archive.segments import TIME_ONLY, Record, Writer, read
-from etcd_server.storage.snapshots import snapshot
 from tests.unit.machine.machines import Lab
 
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from etcd_server.interchange.archive import check
+from etcd_server.storage import snapshot
 from etcd_server.storage.archive import manifest
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.folder import NotInArchive
 from etcd_server.storage.errors import StorageError
-from etcd_server.storage.snapshots import snapshot
 from tests.archives import Member, flip, keys_of, record_ends, restored
 
 REFUSED = "of another cluster, or of this one before it was restored"

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from etcd_server.storage import snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import FORMAT, FORMAT_1, DataDirectory
 from etcd_server.storage.directory.reserve import START_SIZE_BYTES, Reserve
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, DiskFailed, UnknownFormat
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
 
 
 def test_a_new_directory_is_private_and_complete(tmp_path: Path) -> None:

@@ -14,7 +14,6 @@ import pytest
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import Entry, EntryKind, HardState
-from etcd_server.storage.checks.verify import verify
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory import journal_link
 from etcd_server.storage.directory.datadir import FORMAT, FORMAT_1, DataDirectory
@@ -25,6 +24,7 @@ from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.rekey import defragment
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.sql import query
+from etcd_server.storage.verify import verify
 from tests.unit.storage.rows import run
 
 FILES = ("raft.db", "state.db")

@@ -18,12 +18,12 @@ from etcd_server.runtime.reports import Failed
 from etcd_server.runtime.scrub import Scrubber
 from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.services.turn.events import SnapshotRequest
-from etcd_server.storage.checks.scrub import Scrub
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.errors import DamagedFile
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
+from etcd_server.storage.scrub import Scrub
 from tests.unit.storage.rows import entries
 
 PAGE_BYTES = 4096

@@ -19,15 +19,15 @@ from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.confchange import Configuration
 from etcd_server.raft.messages import Entry, EntryKind, HardState
-from etcd_server.storage.checks.verify import verify
+from etcd_server.storage import snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 from etcd_server.storage.errors import DamagedFile, DiskFailed, DiskFull, StorageError, UnknownFormat
+from etcd_server.storage.install import Installation, Plan, pending_plan, recover
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
-from etcd_server.storage.snapshots.install import Installation, Plan, pending_plan, recover
+from etcd_server.storage.verify import verify
 from tests.unit.storage.rows import run
 
 TERM = 3

@@ -16,7 +16,7 @@ from click import ClickException
 from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.revision_times import RevisionTimes
-from etcd_server.storage.snapshots.snapshot import make
+from etcd_server.storage.snapshot import make
 from etcd_server.storage.sql import VIEWS, QueryFailed, query
 from etcd_server.utl.sql import sql, write
 from tests.unit.machine.auth_commands import READWRITE, add_role, add_user

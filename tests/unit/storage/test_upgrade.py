@@ -13,14 +13,13 @@ from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.messages import HardState
 from etcd_server.storage import database as state
-from etcd_server.storage import raftlog
-from etcd_server.storage.checks.verify import verify_files
+from etcd_server.storage import raftlog, snapshot
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory import upgrade
 from etcd_server.storage.errors import DamagedFile, DiskFull
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
-from etcd_server.storage.snapshots import snapshot
+from etcd_server.storage.verify import verify_files
 from tests.unit.storage.rows import entries, run
 
 FORMER_STATE_SCHEMA = STATE_SCHEMA.replace(",\n    guard INTEGER NOT NULL DEFAULT 90", "")

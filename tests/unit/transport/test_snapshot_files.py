@@ -13,7 +13,7 @@ from etcd_server.raft.confchange import Configuration
 from etcd_server.raft.messages import Snapshot
 from etcd_server.services.turn.events import Batch, ReceivedSnapshot, SnapshotRequest
 from etcd_server.storage.encryption import DataKey, is_available
-from etcd_server.storage.snapshots.snapshot import Contents, SnapshotFile
+from etcd_server.storage.snapshot import Contents, SnapshotFile
 from etcd_server.transport.peer.links import Handshake, Rejection
 from etcd_server.transport.peer.snapshots import (
     ENCRYPTED_ONLY,

@@ -28,7 +28,7 @@ from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, FileSyste
 from etcd_server.storage.directory.reserve import Reserve
 from etcd_server.storage.errors import DiskFull, StorageError, UnknownFormat, damaged
 from etcd_server.storage.raftlog import RaftLog
-from etcd_server.storage.snapshots.snapshot import inspect, remove
+from etcd_server.storage.snapshot import inspect, remove
 
 FORMAT = 1
 

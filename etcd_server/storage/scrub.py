@@ -16,11 +16,11 @@ import os
 
 import apsw
 
-from etcd_server.storage.checks.verify import damage_in_use, problems_of_log, problems_of_state
 from etcd_server.storage.directory.files import PAGE_SIZE_BYTES
 from etcd_server.storage.encryption import key_of
 from etcd_server.storage.errors import DamagedFile, DiskFailed, damaged, translated
 from etcd_server.storage.extensions.checksums import vfs_or_checksums
+from etcd_server.storage.verify import damage_in_use, problems_of_log, problems_of_state
 
 # SQLite places its locks in this page and never writes to it.
 _LOCK_PAGE = 0x4000_0000 // PAGE_SIZE_BYTES

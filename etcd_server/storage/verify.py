@@ -34,6 +34,7 @@ from etcd_server.storage.encryption import DataKey
 from etcd_server.storage.errors import StorageError, opening
 from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.extent import Extent
+from etcd_server.storage.install import pending_plan
 from etcd_server.storage.schema import (
     FIRST_VERSION_WITH_AUTH,
     FIRST_VERSION_WITH_V2,
@@ -41,7 +42,6 @@ from etcd_server.storage.schema import (
     last_of,
     main_revision,
 )
-from etcd_server.storage.snapshots.install import pending_plan
 
 Found = TypeVar("Found")
 
