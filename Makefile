@@ -33,7 +33,7 @@ test-upgrade: setup-test ## rolling upgrades from earlier commits, and going bac
 
 check: setup-test ## style, types and imports
 	@$(PYTHON) -m ruff check . && $(PYTHON) -m ruff format --check . && $(PYTHON) -m mypy && .venv/bin/lint-imports
-	@cd console && npm run --silent check
+	@. scripts/toolchains.sh && cd console && npm run --silent check
 
 sim: setup-test ## simulate whole clusters: SEED=n, or SEEDS=a..b
 	@$(PYTHON) -m tests.sim.run $(or $(SEED),$(SEEDS),1..40) $(ARGS)

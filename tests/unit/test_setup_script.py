@@ -56,3 +56,17 @@ def test_without_a_new_enough_rust_it_gives_the_command(tmp_path: Path, programs
     line = setup(tmp_path, **programs)
     assert "Rust 1." in line
     assert line.endswith(f"; run: {cure}")
+
+
+def test_the_checks_use_the_node_js_that_the_setup_has_installed(tmp_path: Path) -> None:
+    for name in ("Makefile", "scripts/toolchains.sh", "wire/Cargo.toml", "console/package.json"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    for name in ("bin/python", "bin/lint-imports", "node/bin/npm"):
+        program = tmp_path / ".venv" / name
+        program.parent.mkdir(parents=True, exist_ok=True)
+        program.write_text(f'#!/bin/sh\necho {name} "$@"\n')
+        program.chmod(0o755)
+    command = ["make", "--old-file", "setup-test", "check"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert "node/bin/npm run --silent check" in done.stdout, done.stderr
