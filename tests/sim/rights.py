@@ -64,7 +64,8 @@ class Rights:
                     not request.prev_kv or self.may_read(user, request.key, request.range_end)
                 )
             case rpc_pb2.LeaseRevokeRequest():
-                return all(self.may_write(user, key) for key in keys_of_lease(request.ID))
+                is_known = not self.is_enabled or user in self.readable
+                return is_known and all(self.may_write(user, key) for key in keys_of_lease(request.ID))
             case rpc_pb2.TxnRequest():
                 parts = [
                     getattr(op, op.WhichOneof("request") or "") for op in (*request.success, *request.failure)

@@ -254,6 +254,15 @@ def test_a_violation_of_each_of_the_nine_properties_is_found(name: str) -> None:
     assert caught.value.check == f"watch {name}"
 
 
+def test_only_a_compaction_excuses_the_first_of_two_changes_in_a_revision() -> None:
+    gone = changed(b"a", 2, 0, deleted=True)
+    for deliveries in (sent(FIRST, gone), sent(gone)):
+        check_watch([session(deliveries)], Truth([FIRST, gone], 2, {2}))
+    for deliveries, compactions in ((sent(gone), {1}), (sent(FIRST), {2})):
+        with pytest.raises(Violation):
+            check_watch([session(deliveries)], Truth([FIRST, gone], 2, compactions))
+
+
 def test_a_watch_that_ends_early_is_not_reliable() -> None:
     with pytest.raises(Violation, match="4 of 5 events") as caught:
         check_watch([session(sent(FIRST), sent(SECOND, OTHER), sent(GONE))], TRUTH)

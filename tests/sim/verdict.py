@@ -49,6 +49,7 @@ class Replay:
     roles: Roles = field(default_factory=Roles)
     index_of: dict[int, int] = field(default_factory=dict)
     """Main revision -> index of its entry."""
+    compactions: set[int] = field(default_factory=set)
 
 
 def check_run(world: World, invariants: Invariants, history: History, hosts: Sequence[Host]) -> None:
@@ -63,7 +64,7 @@ def check_run(world: World, invariants: Invariants, history: History, hosts: Seq
         )
     check_owners(history.operations, replay.model)
     check_privacy(history, replay.roles.history, replay.index_of)
-    truth = Truth(as_watchers_see(replay.model), replay.model.revision)
+    truth = Truth(as_watchers_see(replay.model), replay.model.revision, replay.compactions)
     for sessions in history.watches:
         for session in sessions:
             session.may_lack_previous = replay.model.compacted > 0
@@ -140,7 +141,8 @@ def _perform(replay: Replay, record: Record, kind: str, request: Any) -> Any:
             case "txn":
                 return model.txn(request)
             case "compaction":
-                return model.compact(request.revision)
+                model.compact(request.revision)
+                return replay.compactions.add(request.revision)
             case "lease_grant":
                 return model.grant(request.ID, request.TTL)
             case "lease_revoke":

@@ -17,7 +17,7 @@ events are those of the plain model after it has applied the log.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from etcd_server.api.proto import kv_pb2, rpc_pb2
@@ -28,10 +28,11 @@ from tests.sim.world import Violation
 
 @dataclass(frozen=True, slots=True)
 class Truth:
-    """All events of the log, in order, and the last revision."""
+    """All events of the log, in order, the last revision, and the revisions of all compactions."""
 
     events: Sequence[Event]
     revision: int
+    compactions: Collection[int] = ()
 
 
 def check_watch(sessions: Sequence[WatchSession], truth: Truth) -> None:
@@ -82,6 +83,9 @@ def check_session(session: WatchSession, truth: Truth) -> None:
         for event in truth.events
         if event.revision >= start and wanted(request, event.kv.key, is_deletion=event.is_deletion)
     ]
+    if start in truth.compactions:
+        gone = _superseded_within(start, truth, received)
+        expected = [event for event in expected if event not in gone]
     _compare(session, received, expected, bookmark)
     if session.is_current and not compacted and start and len(received) < len(expected):
         raise Violation(
@@ -89,6 +93,15 @@ def check_session(session: WatchSession, truth: Truth) -> None:
             f"{len(received)} of {len(expected)} events came; "
             f"next {_expected_text(expected[len(received)])}, {_where(session)}",
         )
+
+
+def _superseded_within(revision: int, truth: Truth, received: Sequence[kv_pb2.Event]) -> list[Event]:
+    """The events that a compaction at `revision` has removed: as in etcd, it keeps only the last change of a
+    key that one txn changes twice."""
+    events = [event for event in truth.events if event.revision == revision]
+    last = {event.kv.key: event for event in events}
+    came = [event.kv for event in received]
+    return [event for event in events if event is not last[event.kv.key] and event.kv not in came]
 
 
 def _compare(
