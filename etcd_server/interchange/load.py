@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError, Message
 from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
 from etcd_server.interchange import buckets, v2
 from etcd_server.interchange.authors import load_authors
-from etcd_server.machine.writer import serialize, tombstone
+from etcd_server.machine.writer import revision_fields, serialize, tombstone
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.bulk import Change, load_keys, new_state
 from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
@@ -90,7 +90,8 @@ class Source:
                 continue
             if kv.version < 1 or not 0 < kv.create_revision <= main or kv.mod_revision != main:
                 raise self.damage(f"the key of revision {main} has other revisions")
-            data = serialize(kv.key, kv.create_revision, main, kv.version, kv.lease, kv.value)
+            revisions = revision_fields(kv.create_revision, main, kv.version)
+            data = serialize(kv.key, revisions, kv.lease, kv.value)
             yield Change(kv.key, packed, kv.create_revision, kv.version, kv.lease, len(kv.value), data)
 
     def _revision(self, name: bytes) -> tuple[int, int, bool]:

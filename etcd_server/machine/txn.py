@@ -23,6 +23,7 @@ from etcd_server.api.encoding import integer_field, message_field, tag, varint
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.mvcc import Outcome, Store, has_revision_filters
+from etcd_server.machine.writer import Put
 from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, main_revision
 from etcd_server.storage.tables.keys import Column, CurrentRow, Selection
 
@@ -252,7 +253,7 @@ def _always(found: Any, wanted: Any) -> bool:
 
 def apply_put(store: Store, request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> Outcome:
     """Apply a put with any options. Raises LeaseNotFound, KeyNotFound, without changing anything."""
-    _check_lease(request, lease_exists)
+    _check_lease(request.lease, lease_exists)
     _check_previous(store, request)
     body = _put(store, request)
     return store.writer.finish(), body
@@ -265,8 +266,8 @@ def apply_delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> Out
     return store.writer.finish(), body
 
 
-def _check_lease(request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> None:
-    if request.lease and not lease_exists(request.lease):
+def _check_lease(lease: int, lease_exists: LeaseExists) -> None:
+    if lease and not lease_exists(lease):
         raise errors.LeaseNotFound
 
 
@@ -275,17 +276,21 @@ def _check_previous(store: Store, request: rpc_pb2.PutRequest) -> None:
         raise errors.KeyNotFound
 
 
+def _needs_previous(request: rpc_pb2.PutRequest) -> bool:
+    return request.prev_kv or request.ignore_value or request.ignore_lease
+
+
 def _put(store: Store, request: rpc_pb2.PutRequest) -> bytes:
     value, lease = request.value, request.lease
     kv = None
-    if request.prev_kv or request.ignore_value or request.ignore_lease:
+    if _needs_previous(request):
         kv = store.tables.latest(request.key)
         # None only if the same txn has deleted the key. etcd accepts such a txn and then panics; here the
         # value and the lease are empty.
         before = kv_pb2.KeyValue.FromString(kv or b"")
         value = before.value if request.ignore_value else value
         lease = before.lease if request.ignore_lease else lease
-    store.writer.put(request.key, value, lease)
+    store.writer.put(((request.key, value, lease),))
     return message_field(2, kv) if kv is not None and request.prev_kv else b""
 
 
@@ -315,7 +320,10 @@ def _delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> bytes:
 
 
 _Operations = list[tuple[str, Any]]
-"""The name of each operation in RequestOp, with its request; that of a nested txn is its _Branch."""
+"""The name of each operation in RequestOp, with its request; that of a nested txn is its _Branch.
+
+Consecutive puts that do not need the previous value are one operation, "puts", with a batch for the writer.
+"""
 
 
 class _Branch(NamedTuple):
@@ -333,8 +341,16 @@ def _choose(store: Store, request: rpc_pb2.TxnRequest, flat: _Operations) -> _Br
             succeeded = False
             break
     operations: _Operations = []
+    puts: list[Put] = []
     for operation in (request.success if succeeded else request.failure)[:]:
         kind = operation.WhichOneof("request")
+        if kind == "request_put" and not _needs_previous(put := operation.request_put):
+            if not puts:
+                operations.append(("puts", puts))
+                flat.append(("puts", puts))
+            puts.append((put.key, put.value, put.lease))
+            continue
+        puts = []
         if kind == "request_txn":
             operations.append((kind, _choose(store, operation.request_txn, flat)))
         elif kind is not None:
@@ -349,10 +365,15 @@ def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> 
     deletions, put_keys = [], []
     for kind, request in operations:
         match kind:
+            case "puts":
+                for key, _, lease in request:
+                    if lease:
+                        _check_lease(lease, lease_exists)
+                    put_keys.append(key)
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
                 _check_previous(store, request)
-                _check_lease(request, lease_exists)
+                _check_lease(request.lease, lease_exists)
                 put_keys.append(request.key)
             case "request_range":
                 store.check_revision(request.revision)
@@ -396,6 +417,10 @@ def _execute(store: Store, branch: _Branch) -> bytes:
     writer, parts = store.writer, [integer_field(2, branch.succeeded)]
     for kind, request in branch.operations:
         match kind:
+            case "puts":
+                writer.put(request)
+                parts.append(_response_start(2, writer.open_revision, 0) * len(request))
+                continue
             case "request_put":
                 number, body = 2, _put(store, request)
             case "request_range":

@@ -20,18 +20,28 @@ from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
 from etcd_server.storage.tables.changes import NO_AUTHOR, Author
 from etcd_server.storage.tables.keys import CurrentRow, KeyTables, Rows
 
+Put = tuple[bytes, bytes, int]
+"""A key, its value, and its lease, which exists or is 0."""
+
 _named = tuple.__new__
 """Makes a named tuple in a third of the time that its constructor, which is Python, takes."""
 
 
-def serialize(key: bytes, create: int, mod: int, version: int, lease: int, value: bytes) -> bytes:
-    """A mvccpb.KeyValue with the value as its last field, so that it can be cut off."""
-    numbers = b"\x10%b\x18%b\x20%b" % (varint(create), varint(mod), varint(version))
+def revision_fields(create: int, mod: int, version: int) -> bytes:
+    """These three fields of a mvccpb.KeyValue."""
+    return b"\x10%b\x18%b\x20%b" % (varint(create), varint(mod), varint(version))
+
+
+def serialize(key: bytes, revisions: bytes, lease: int, value: bytes) -> bytes:
+    """A mvccpb.KeyValue with the value as its last field, so that it can be cut off.
+
+    revisions: from `revision_fields`.
+    """
     if lease:
-        numbers += b"\x30" + varint(lease)
-    if value:
-        numbers += b"\x2a" + varint(len(value))
-    return b"".join((b"\x0a", varint(len(key)), key, numbers, value))
+        revisions += b"\x30" + varint(lease)
+    if not value:
+        return b"".join((b"\x0a", varint(len(key)), key, revisions))
+    return b"".join((b"\x0a", varint(len(key)), key, revisions, b"\x2a", varint(len(value)), value))
 
 
 def tombstone(key: bytes, mod: int) -> bytes:
@@ -103,25 +113,29 @@ class Writer:
             known[key] = self._tables.current(key)
         return known[key]
 
-    def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Set a key. lease: 0 for none; otherwise it must exist."""
+    def put(self, puts: Sequence[Put]) -> None:
+        """Set keys in the given order."""
         rows, known, events, main = self._rows, self._known, self._events, self.revision + 1
-        packed = pack(main, len(events))
-        former = known[key] if key in known else self._tables.current(key)
-        if former is None:
-            previous, create, version = 0, main, 1
-            rows.created.append((key, packed, create, version, lease))
-        else:
-            previous, create, version = former.packed_revision, former.create_revision, former.version + 1
-            rows.superseded.append((key, previous, packed, create, former.version))
-            rows.updated.append((packed, version, lease, key))
-        kv = serialize(key, create, main, version, lease, value)
-        rows.revisions.append((packed, previous, len(value), kv))
-        known[key] = _named(CurrentRow, (packed, create, version, lease))
-        events.append(_named(Event, (PUT, key, packed, kv, previous)))
-        operations = self._operations
-        operations.puts += 1
-        operations.put_bytes += len(kv)
+        packed, put_bytes, of_new_key = pack(main, len(events)), 0, b""
+        for key, value, lease in puts:
+            former = known[key] if key in known else self._tables.current(key)
+            if former is None:
+                previous, create, version = 0, main, 1
+                revisions = of_new_key = of_new_key or revision_fields(create, main, version)
+                rows.created.append((key, packed, create, version, lease))
+            else:
+                previous, create, version = former.packed_revision, former.create_revision, former.version + 1
+                revisions = revision_fields(create, main, version)
+                rows.superseded.append((key, previous, packed, create, former.version))
+                rows.updated.append((packed, version, lease, key))
+            kv = serialize(key, revisions, lease, value)
+            rows.revisions.append((packed, previous, len(value), kv))
+            known[key] = _named(CurrentRow, (packed, create, version, lease))
+            events.append(_named(Event, (PUT, key, packed, kv, previous)))
+            packed += 1
+            put_bytes += len(kv)
+        self._operations.puts += len(puts)
+        self._operations.put_bytes += put_bytes
 
     def delete(self, live: Sequence[tuple[bytes, CurrentRow]]) -> None:
         """Delete live keys in the given order. live: each key with its row, as `Store.tables` has them."""
