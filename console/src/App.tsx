@@ -129,7 +129,11 @@ export function App() {
           ?
         </button>
         {/* A new page has neither the token nor anything that was read with it. */}
-        {who?.name && <button onClick={() => location.reload()}>{t("Sign out")}</button>}
+        {who?.name && (
+          <button class="sign-out" onClick={() => location.reload()}>
+            {t("Sign out")}
+          </button>
+        )}
       </header>
       <main>
         <h1 class="unseen">{t(title)}</h1>
