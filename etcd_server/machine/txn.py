@@ -253,10 +253,15 @@ def _always(found: Any, wanted: Any) -> bool:
 
 def apply_put(store: Store, request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> Outcome:
     """Apply a put with any options. Raises LeaseNotFound, KeyNotFound, without changing anything."""
-    _check_lease(request.lease, lease_exists)
-    _check_previous(store, request)
-    body = _put(store, request)
-    return store.writer.finish(), body
+    writer, body = store.writer, b""
+    if lease := request.lease:
+        _check_lease(lease, lease_exists)
+    if _needs_previous(request):
+        _check_previous(store, request)
+        body = _put_with_previous(store, request)
+    else:
+        writer.put(((request.key, request.value, lease),))
+    return writer.finish(), body
 
 
 def apply_delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> Outcome:
@@ -280,16 +285,13 @@ def _needs_previous(request: rpc_pb2.PutRequest) -> bool:
     return request.prev_kv or request.ignore_value or request.ignore_lease
 
 
-def _put(store: Store, request: rpc_pb2.PutRequest) -> bytes:
-    value, lease = request.value, request.lease
-    kv = None
-    if _needs_previous(request):
-        kv = store.tables.latest(request.key)
-        # None only if the same txn has deleted the key. etcd accepts such a txn and then panics; here the
-        # value and the lease are empty.
-        before = kv_pb2.KeyValue.FromString(kv or b"")
-        value = before.value if request.ignore_value else value
-        lease = before.lease if request.ignore_lease else lease
+def _put_with_previous(store: Store, request: rpc_pb2.PutRequest) -> bytes:
+    kv = store.tables.latest(request.key)
+    # None only if the key is new, or the same txn has deleted it. With ignore_value or ignore_lease, etcd
+    # accepts such a txn and then panics; here the value and the lease are empty.
+    before = kv_pb2.KeyValue.FromString(kv or b"")
+    value = before.value if request.ignore_value else request.value
+    lease = before.lease if request.ignore_lease else request.lease
     store.writer.put(((request.key, value, lease),))
     return message_field(2, kv) if kv is not None and request.prev_kv else b""
 
@@ -422,7 +424,7 @@ def _execute(store: Store, branch: _Branch) -> bytes:
                 parts.append(_response_start(2, writer.open_revision, 0) * len(request))
                 continue
             case "request_put":
-                number, body = 2, _put(store, request)
+                number, body = 2, _put_with_previous(store, request)
             case "request_range":
                 number, body = 1, store.range(request)
             case "request_delete_range":
