@@ -141,7 +141,7 @@ def _ctl_rows() -> Iterator[Row]:
     yield row("diff", "diff --rev {revision} {top}/", _changed)
     yield row("log", "log -p {top}/", _changed)
     yield row("revert", "revert {top}/ --to {revision} --yes", _changed)
-    yield row("grep", "grep a {top}/", _stored)
+    yield row("grep", "grep {top} {top}/", _stored)
     yield row("tree", "tree {top}/", _stored)
     for form in WRITERS:
         yield row(f"export {form}", f"export --as {form} {{top}}/", partial(_exported, form))

@@ -154,7 +154,7 @@ _PLUGINS: dict[str, tuple[str, str, Callable[[int], dict[str, str]]]] = {
         f"/rules/r{at}": json.dumps({"selector": "*.info", "file": f"r{at}.log"}),
     }),
     "database": ("database:pgbouncer.ini.j2", "", lambda at: {
-        f"/databases/d{at}": json.dumps({"host": _ip(at), "dbname": "d", "user": f"u{at}"}),
+        f"/databases/d{at}": json.dumps({"host": _ip(at), "database": "d", "user": f"u{at}"}),
     }),
 }  # fmt: skip
 
