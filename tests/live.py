@@ -78,13 +78,13 @@ class Calls:
     """A gRPC channel to one server."""
 
     def __init__(self, address: str) -> None:
-        # Each channel has its own connections, and reconnects at once when the server is back.
+        # Each channel has its own connections, and reconnects at once when the server is back. Despite its
+        # name, `grpc.min_reconnect_backoff_ms` is the time limit of connecting, so it keeps its default.
         options = [
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.max_receive_message_length", -1),
             ("grpc.max_send_message_length", -1),
             ("grpc.initial_reconnect_backoff_ms", 50),
-            ("grpc.min_reconnect_backoff_ms", 50),
             ("grpc.max_reconnect_backoff_ms", 100),
         ]
         self.channel = grpc.insecure_channel(address, options)
