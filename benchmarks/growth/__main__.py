@@ -28,9 +28,11 @@ from benchmarks.growth.job import DIMENSIONS, Job, Row
 from benchmarks.servers import MIB, BenchError, Binary, Server, memory, running
 
 FACTOR = 10
-LIMIT = 20
+LIMIT = 15
 """Sorting and the processor's caches add to the factor. A quadratic cost grows a hundredfold."""
 MINIMAL = 2
+ROUNDS = 5
+"""For a row that seems to grow more than its input: the speed of a machine varies from run to run."""
 _RUN_LIMIT_S = 120
 _POLL_S = 0.02
 _SET_CHILD_SUBREAPER = 36  # of prctl(2)
@@ -127,18 +129,23 @@ def measure(row: Row, dimension: str, count: int, server: Server) -> Cost:
 
 
 def _report(row: Row, dimension: str, scale: float, server: Server) -> bool:
-    """Print one line. False if the cost grows too fast, also when it is measured a second time."""
+    """Print one line. False if the cost grows too fast."""
     usual = max(MINIMAL, round(DIMENSIONS[dimension] * scale))
     title = f"{row.name:<36} {dimension:<6}"
+
+    def one_round() -> list[Cost]:
+        return [measure(row, dimension, count, server) for count in (MINIMAL, usual, usual * FACTOR)]
+
     try:
-        for _ in range(2):
-            costs = [measure(row, dimension, count, server) for count in (MINIMAL, usual, usual * FACTOR)]
-            cpu, peak = growth(*costs)
-            if is_linear := max(cpu, peak) <= LIMIT:
-                break
+        rounds = [one_round()]
+        if max(growth(*rounds[0])) > FACTOR:
+            rounds += [one_round() for _ in range(ROUNDS - 1)]
     except BenchError as error:
         print(f"{title} FAILED {error}")
         return False
+    costs = sorted(rounds, key=lambda costs: max(growth(*costs)))[len(rounds) // 2]
+    cpu, peak = growth(*costs)
+    is_linear = max(cpu, peak) <= LIMIT
     cpu_s, memory_bytes = (max(0, large - base) for base, _, large in zip(*costs, strict=True))
     verdict = "" if is_linear else "  GROWS TOO FAST"
     print(f"{title} {cpu_s:7.2f} {cpu:7.1f} {memory_bytes / MIB:7.0f} {peak:7.1f}{verdict}")
