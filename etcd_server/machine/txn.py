@@ -15,11 +15,10 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 from etcd_server.api import errors
-from etcd_server.api.encoding import integer_field, message_field, tag, varint
+from etcd_server.api.encoding import integer_field, message_field, varint
 from etcd_server.api.keys import Interval, IntervalSet, interval
 from etcd_server.api.proto import kv_pb2, rpc_pb2
 from etcd_server.machine.mvcc import Outcome, Store, has_revision_filters
@@ -254,8 +253,8 @@ def _always(found: Any, wanted: Any) -> bool:
 def apply_put(store: Store, request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> Outcome:
     """Apply a put with any options. Raises LeaseNotFound, KeyNotFound, without changing anything."""
     writer, body = store.writer, b""
-    if lease := request.lease:
-        _check_lease(lease, lease_exists)
+    if (lease := request.lease) and not lease_exists(lease):
+        raise errors.LeaseNotFound
     if _needs_previous(request):
         _check_previous(store, request)
         body = _put_with_previous(store, request)
@@ -269,11 +268,6 @@ def apply_delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> Out
     _check_deletions(store, (request,))
     body = _delete_range(store, request)
     return store.writer.finish(), body
-
-
-def _check_lease(lease: int, lease_exists: LeaseExists) -> None:
-    if lease and not lease_exists(lease):
-        raise errors.LeaseNotFound
 
 
 def _check_previous(store: Store, request: rpc_pb2.PutRequest) -> None:
@@ -369,13 +363,14 @@ def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> 
         match kind:
             case "puts":
                 for key, _, lease in request:
-                    if lease:
-                        _check_lease(lease, lease_exists)
+                    if lease and not lease_exists(lease):
+                        raise errors.LeaseNotFound
                     put_keys.append(key)
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
                 _check_previous(store, request)
-                _check_lease(request.lease, lease_exists)
+                if request.lease and not lease_exists(request.lease):
+                    raise errors.LeaseNotFound
                 put_keys.append(request.key)
             case "request_range":
                 store.check_revision(request.revision)
@@ -437,12 +432,12 @@ def _execute(store: Store, branch: _Branch) -> bytes:
     return b"".join(parts)
 
 
-@lru_cache(maxsize=16)
 def _response_start(number: int, revision: int, body_bytes: int) -> bytes:
     """An element of TxnResponse.responses up to the body of its response, whose header has only a revision.
 
-    number: of its field in ResponseOp. The puts of a txn all have the same start.
+    number: of its field in ResponseOp.
     """
-    header = message_field(1, integer_field(3, revision))
-    response = tag(number, 2) + varint(len(header) + body_bytes) + header
-    return tag(3, 2) + varint(len(response) + body_bytes) + response
+    header = b"\x18" + varint(revision) if revision else b""
+    size = varint(2 + len(header) + body_bytes)
+    response = b"%c%b\x0a%c%b" % (number << 3 | 2, size, len(header), header)
+    return b"\x1a%b%b" % (varint(len(response) + body_bytes), response)
