@@ -13,8 +13,6 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-import yaml
-
 from etcd_agent import RenderError
 
 from . import formats
@@ -152,4 +150,6 @@ def rails_yaml(database: Database, environment: str) -> str:
 
 def _yaml(text: str) -> str:
     """Rails runs the file through ERB first, where ``<%`` starts Ruby code. So ``<`` is escaped."""
+    import yaml  # slow to import
+
     return yaml.safe_dump(text, default_style='"', width=math.inf).strip().replace("<", "\\x3C")

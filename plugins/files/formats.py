@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import tomli_w
-import yaml
 
 from etcd_agent import RenderError
 
@@ -30,6 +29,8 @@ def to_json(tree: Mapping[str, Any]) -> str:
 
 def to_yaml(tree: Mapping[str, Any]) -> str:
     """YAML 1.1 as PyYAML's safe loader reads it, which quotes ``yes`` and ``1.0`` where they are text."""
+    import yaml  # slow to import
+
     text: str = yaml.safe_dump(dict(tree), allow_unicode=True, sort_keys=False, default_flow_style=False)
     return text
 

@@ -29,7 +29,7 @@ from etcd_agent import (
 
 from .. import extra_lines, pidfile, registered
 from ..key_reader import listen
-from . import model, names, query
+from . import model, names
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -190,6 +190,8 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
                 wanted = model.hosts_in(file.read())
         except FileNotFoundError:
             continue
+        from . import query  # slow to import
+
         if reason := query.problem(settings.server, wanted, resource.health.timeout_s):
             return Problem(reason, settings.server)
     return None

@@ -10,8 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-import requests
-
 from etcd_agent import Applied, Problem, Resource, View, attached, hookimpl, idle, tables, templates_beside
 
 from .. import registered
@@ -92,6 +90,8 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
     if settings is None or not settings.api:
         return None
     url = f"{settings.api}/api/v1/targets"
+    import requests  # slow to import
+
     with requests.Session() as session:
         session.trust_env = False
         try:

@@ -8,8 +8,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import yaml
-
 from etcd_agent import View
 
 from ..key_reader import host_port, shown
@@ -103,12 +101,16 @@ def to_json(found: tuple[Target, ...]) -> str:
 
 
 def to_yaml(found: tuple[Target, ...]) -> str:
+    import yaml  # slow to import
+
     text: str = yaml.safe_dump(groups(found), allow_unicode=True, sort_keys=False, default_flow_style=False)
     return text
 
 
 def addresses_of(text: str) -> list[str] | None:
     """The addresses in a file of this plugin, JSON or YAML (JSON is YAML); None for another file."""
+    import yaml  # slow to import
+
     try:
         data = yaml.safe_load(text)
         return sorted({address for group in data for address in group["targets"]})

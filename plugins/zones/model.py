@@ -9,13 +9,6 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
-import dns.exception
-import dns.name
-import dns.rdata
-import dns.rdataclass
-import dns.rdatatype
-from dns.rdtypes.ANY.TXT import TXT
-
 from etcd_agent import View
 
 from ..extra_lines import Extra
@@ -36,7 +29,6 @@ _ZONE: Fields = {
     "ttl": _SECONDS, "serial": integer(1, 2**32 - 1), **dict.fromkeys(_TIMES, _SECONDS),
     "contact": pattern(rf"{_DOMAIN}\.?", "a mailbox as a name, such as hostmaster.example.com."),
 }  # fmt: skip
-_STRING_BYTES = 255
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,20 +62,19 @@ def zone(view: View, name: str) -> list[Record]:
     fields = {"ttl": 300, "contact": "hostmaster", **_TIMES, **reader.record(top, _ZONE, below=("records",))}
     if reader.exists(f"{top}/records"):
         reader.fail(f"{top}/records", "expected keys NAME/TYPE below it, and no value")
-    origin = dns.name.from_text(name)
     records = [
         record
         for owner in view.ls(f"{top}/records")
-        for record in reader.records(f"{top}/records/{owner}", origin, fields["ttl"])
+        for record in reader.records(f"{top}/records/{owner}", name, fields["ttl"])
     ]
     servers = [each.data for each in records if each.type == "NS" and each.name == f"{name}."]
     if not servers:
         servers = ["localhost."]
-        records.insert(0, _record(origin, fields["ttl"], "NS", servers[0], origin))
+        records.insert(0, _record(name, "@", fields["ttl"], "NS", servers[0]))
     # A revision of the keys would not do: it does not grow when a key is deleted.
     serial = fields.get("serial") or zlib.crc32(repr((fields, records, extra(view).at(top))).encode())
     soa = " ".join(map(str, (servers[0], fields["contact"], serial, *(fields[time] for time in _TIMES))))
-    return [_record(origin, fields["ttl"], "SOA", soa, origin), *records]
+    return [_record(name, "@", fields["ttl"], "SOA", soa), *records]
 
 
 def for_dnsmasq(view: View, name: str) -> list[Record]:
@@ -100,9 +91,9 @@ def for_dnsmasq(view: View, name: str) -> list[Record]:
 
 
 class _Reader(Records):
-    def records(self, top: str, origin: dns.name.Name, default_ttl_s: int) -> list[Record]:
+    def records(self, top: str, origin: str, default_ttl_s: int) -> list[Record]:
         owner = top.rpartition("/")[2]
-        if not _OWNER.fullmatch(owner) or len(owner) + len(str(origin)) > 253:
+        if not _OWNER.fullmatch(owner) or len(f"{owner}.{origin}") > 253:
             self.fail(top, "expected @, or a name in lower case that is relative to the zone")
         self.known(top, TYPES)
         found = []
@@ -114,8 +105,8 @@ class _Reader(Records):
             ttl_s = self.field(key, fields, "ttl", _SECONDS, default_ttl_s)
             for text in self.field(key, fields, "values", _values):
                 try:
-                    found.append(_record(dns.name.from_text(owner, origin), ttl_s, kind, text, origin))
-                except (dns.exception.DNSException, ValueError):
+                    found.append(_record(origin, owner, ttl_s, kind, text))
+                except ValueError:
                     self.fail(key, f"expected the data of a record of type {kind}, not {shown(text)}")
         if any(each.type == "CNAME" for each in found) and (len(found) > 1 or owner == "@"):
             self.fail(top, "a name with a CNAME can have no other record")
@@ -131,14 +122,8 @@ def _values(value: Any) -> list[str]:
     return value
 
 
-def _record(name: dns.name.Name, ttl_s: int, kind: str, text: str, origin: dns.name.Name) -> Record:
-    data: dns.rdata.Rdata
-    if kind == "TXT":
-        raw = text.encode()
-        strings = [raw[at : at + _STRING_BYTES] for at in range(0, len(raw) or 1, _STRING_BYTES)]
-        data = TXT(dns.rdataclass.IN, dns.rdatatype.TXT, strings)
-    else:
-        data = dns.rdata.from_text("IN", kind, text, origin, relativize=False)
-        if data.rdcomment is not None:
-            raise ValueError("a semicolon outside of quotes")
-    return Record(str(name), ttl_s, kind, data.to_text(), int(data.rdtype), data.to_digestable().hex())
+def _record(origin: str, owner: str, ttl_s: int, kind: str, text: str) -> Record:
+    from . import rdata  # slow to import
+
+    name, data = rdata.parse(origin, owner, kind, text)
+    return Record(name, ttl_s, kind, data.to_text(), int(data.rdtype), data.to_digestable().hex())

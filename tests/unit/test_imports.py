@@ -44,6 +44,16 @@ def test_a_command_imports_what_it_uses(code: str) -> None:
     assert not {module.partition(".")[0] for module in modules} & HEAVY
 
 
+def test_plugins_import_large_libraries_only_for_use() -> None:
+    """Each agent loads all plugins at its start."""
+    modules = imported(
+        "from importlib.metadata import entry_points\n"
+        "for each in entry_points(group='etcd_py_agent'): each.load()"
+    )
+    assert "etcd_agent_plugins.zones.model" in modules
+    assert not {"dns", "yaml", "requests"} & modules
+
+
 def test_lazily_imported_names_exist() -> None:
     """They can also be imported by a star, and all listed names exist."""
     assert "etcd_client.live" in imported("from etcd_client import *; LiveConfig, Follow, registry.Service")
