@@ -138,6 +138,8 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged, snapshot: Snapshot) -> Problem | None:
+    if settings_of(resource) is None:
+        return None  # The request grows with the keys and files.
     more = {"staged": protocol.staged(staged), "snapshot": protocol.snapshot(snapshot)}
     answer = _ask("validate", resource, CheckError, **more)
     return None if answer is None else protocol.problem(answer)
