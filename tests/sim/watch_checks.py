@@ -96,8 +96,8 @@ def check_session(session: WatchSession, truth: Truth) -> None:
 
 
 def _superseded_within(revision: int, truth: Truth, received: Sequence[kv_pb2.Event]) -> list[Event]:
-    """The events that a compaction at `revision` has removed: as in etcd, it keeps only the last change of a
-    key that one txn changes twice."""
+    """The events that a compaction at `revision` has removed: it keeps only the last change of a key that
+    one txn changes twice."""
     events = [event for event in truth.events if event.revision == revision]
     last = {event.kv.key: event for event in events}
     came = [event.kv for event in received]
