@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from typing import Any
 import apsw
 import pytest
 
+from etcd_agent.disk import manifest
 from etcd_server.storage import raftlog
 from etcd_server.storage.directory.datadir import FORMAT
 from etcd_server.storage.extensions.checksums import PLAIN_VFS
@@ -26,7 +28,7 @@ from tests.stored.packing import FIXTURES, unpack
 
 PROGRAMS = Path(sys.executable).parent
 ENCRYPTION = ROOT / ".venv" / "encryption"
-NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.iterdir())
+NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 BETWEEN = [name for name in NAMES if name.startswith("state-")]
 RELEASES = [name for name in NAMES if name not in BETWEEN]
 WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
@@ -152,6 +154,14 @@ def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: s
     assert (agent.folder / "app.conf").stat().st_mode & 0o777 == 0o640
     assert (agent.folder / "reloads").read_text() == f"{reloads}app\n"
     assert not list(agent.folder.rglob("*.damaged"))
+
+
+def test_a_manifest_of_the_first_format() -> None:
+    """That commit's `to_json` wrote it, for an apply in progress. The format did not record the keys."""
+    stored = (FIXTURES / "manifest-1-91412f0.json").read_bytes()
+    expected = json.loads(stored) | {"format": manifest.FORMAT}
+    expected["current"]["keys"] = expected["target"]["keys"] = {}
+    assert json.loads(manifest.to_json(manifest.from_json(stored))) == expected
 
 
 def test_the_manual_has_the_formats_of_this_version() -> None:
