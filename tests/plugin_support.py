@@ -41,10 +41,11 @@ SECTIONS = ["Name", "Description", "Settings", "Examples", "Failure"]
 
 @contextmanager
 def installed_plugins(folder: Path) -> Iterator[Path]:
-    """A folder for PYTHONPATH in which all first-party plugins appear installed; on ``sys.path``
-    meanwhile."""
+    """A folder for PYTHONPATH with the entry points of all first-party plugins; on ``sys.path`` meanwhile.
+
+    The modules come from the editable installation: they stay imported after the folder is removed.
+    """
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / "etcd_agent_plugins").symlink_to(ROOT / "plugins")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     lines = [f"{name} = {target}" for name, target in project["entry-points"]["etcd_py_agent"].items()]
     # It has the name of the real distribution, so that an installed etcd-py is not found as well.

@@ -129,7 +129,6 @@ def plugin_packages(folder: Path) -> Iterator[Path]:
     """A folder for PYTHONPATH in which the first-party plugins appear installed; on ``sys.path``
     meanwhile."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / "etcd_agent_plugins").symlink_to(ROOT / "plugins")
     # It has the name of the real distribution, so that an installed etcd-py is not found as well.
     write_tree(
         folder,
