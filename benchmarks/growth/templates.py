@@ -2,10 +2,12 @@
 
 import json
 import re
+import signal
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 from benchmarks.growth.job import DIMENSIONS, Job, Row
 from benchmarks.servers import BenchError
@@ -170,7 +172,10 @@ def write_agent(job: Job, resource: str) -> None:
 
 
 def run_agent(job: Job, *arguments: str) -> None:
-    agent.main(["--config", f"{job.folder}/agent.toml", *arguments])
+    # The CPU time of a render worker is lost if its parent ignores SIGCHLD, so here it does not.
+    handle = signal.signal
+    with patch("signal.signal", lambda which, how: None if which == signal.SIGCHLD else handle(which, how)):
+        agent.main(["--config", f"{job.folder}/agent.toml", *arguments])
 
 
 def _write_plugin(
