@@ -252,9 +252,8 @@ def _always(found: Any, wanted: Any) -> bool:
 
 def apply_put(store: Store, request: rpc_pb2.PutRequest, lease_exists: LeaseExists) -> Outcome:
     """Apply a put with any options. Raises LeaseNotFound, KeyNotFound, without changing anything."""
-    writer, body = store.writer, b""
-    if (lease := request.lease) and not lease_exists(lease):
-        raise errors.LeaseNotFound
+    writer, body, lease = store.writer, b"", request.lease
+    _check_lease(lease, lease_exists)
     if _needs_previous(request):
         _check_previous(store, request)
         body = _put_with_previous(store, request)
@@ -268,6 +267,11 @@ def apply_delete_range(store: Store, request: rpc_pb2.DeleteRangeRequest) -> Out
     _check_deletions(store, (request,))
     body = _delete_range(store, request)
     return store.writer.finish(), body
+
+
+def _check_lease(lease: int, lease_exists: LeaseExists) -> None:
+    if lease and not lease_exists(lease):
+        raise errors.LeaseNotFound
 
 
 def _check_previous(store: Store, request: rpc_pb2.PutRequest) -> None:
@@ -363,14 +367,12 @@ def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> 
         match kind:
             case "puts":
                 for key, _, lease in request:
-                    if lease and not lease_exists(lease):
-                        raise errors.LeaseNotFound
+                    _check_lease(lease, lease_exists)
                     put_keys.append(key)
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
                 _check_previous(store, request)
-                if request.lease and not lease_exists(request.lease):
-                    raise errors.LeaseNotFound
+                _check_lease(request.lease, lease_exists)
                 put_keys.append(request.key)
             case "request_range":
                 store.check_revision(request.revision)
