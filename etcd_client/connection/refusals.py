@@ -101,6 +101,8 @@ def handshake_problem(error: OSError, attempt: Attempt | None = None) -> str | N
     if alert is not None:
         return _ALERTS[alert] if attempt is None else _client_refused(alert, attempt)
     if any(frame.f_code.co_name == "do_handshake" for frame, _ in walk_tb(error.__traceback__)):
+        if isinstance(error, TimeoutError):
+            return "the TLS handshake timed out"
         reason = (error.reason or "") if isinstance(error, ssl.SSLError) else ""
         words = reason.lower().replace("_", " ") or error.strerror or "no reason given"
         return f"no TLS handshake: {words}; does the endpoint use https?"

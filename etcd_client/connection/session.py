@@ -58,6 +58,11 @@ NOTE = "Grpc-Metadata-etcd-py-note"
 # An answer larger than this in an error message would hide the message.
 _EXCERPT_BYTES = 200
 _MIN_ATTEMPT_S = 0.05
+_MIN_ROUND_S = 0.5
+"""No repetition begins with less time left than this, or than a fifth of the call's time: a write would be
+sent, and its outcome be unknown."""
+_FAIR_ATTEMPT_S = 1.0
+"""A repetition that times out sooner than this says nothing about the endpoint."""
 _SHORTEST_PROBE_S, _LONGEST_PROBE_S = 0.2, 1.0
 """The wait for a page that may explain a failure: a fifth of the time of a call, within these limits."""
 _DIAGNOSIS_VALID_S = 2.0
@@ -278,7 +283,9 @@ class BaseSession:
     ) -> Json:
         """The attempts of one call, until `deadline` on the session's clock."""
         backoff = Backoff(self.random, max_s=1.0)
+        min_round_s = max(_MIN_ATTEMPT_S, min((deadline - self.clock()) / 5, _MIN_ROUND_S))
         last: EtcdError | None = None
+        is_repetition = False
         while True:
             endpoints = (endpoint,) if endpoint else await self.in_order_async()
             for turn, target in enumerate(endpoints):
@@ -290,6 +297,7 @@ class BaseSession:
                 # A read leaves time for the endpoints that have not been asked; a write that has been
                 # sent is not sent elsewhere, so it may wait for its answer until the end.
                 share_s = remaining_s / (len(endpoints) - turn)
+                share_end_s = self.clock() + share_s
                 try:
                     answer = await self._attempt_as_user(
                         _Attempt(
@@ -304,7 +312,10 @@ class BaseSession:
                         body,
                     )
                 except (Unreachable, Unavailable) as error:
-                    last = error if last is None or _weight(error) >= _weight(last) else last
+                    timed_out = error.code is None and self.clock() >= share_end_s
+                    is_cut_short = is_repetition and timed_out and share_s < _FAIR_ATTEMPT_S
+                    if last is None or (_weight(error) >= _weight(last) and not is_cut_short):
+                        last = error
                     if endpoint and isinstance(error, Unreachable):
                         raise  # the question is about this member, and that is the answer
                     if len(endpoints) == 1 and isinstance(error, AtLearner):
@@ -315,9 +326,10 @@ class BaseSession:
                     self._endpoints.answered()
                     return answer
             pause_s = backoff.next_s()
-            if deadline - self.clock() <= pause_s + _MIN_ATTEMPT_S:
+            if deadline - self.clock() <= pause_s + min_round_s:
                 raise last or Unavailable("timed out")
             await self.pause(pause_s)
+            is_repetition = True
 
     async def open_stream(
         self,

@@ -6,6 +6,7 @@ import datetime
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -350,6 +351,12 @@ def test_a_certificate_for_another_host(tmp_path: Path, authority: Issuer) -> No
 def test_https_with_a_server_without_tls(server: SecureEtcd, authority: Issuer) -> None:
     told = refusal(server.url.replace("http:", "https:"), authority)
     assert "no TLS handshake: " in told and "does the endpoint use https?" in told
+
+
+def test_a_handshake_that_gets_no_answer(authority: Issuer) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        told = refusal(f"https://127.0.0.1:{silent.getsockname()[1]}", authority)
+    assert told.startswith("cannot connect: the TLS handshake timed out (")
 
 
 def test_the_next_endpoint_is_used_if_one_cannot_be_verified(

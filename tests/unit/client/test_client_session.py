@@ -12,6 +12,7 @@ from etcd_client.connection.transport import ConnectFailed, ConnectionLost, Idle
 from tests.unit.client.fakes import (
     A,
     B,
+    C,
     Clock,
     FakeResponse,
     FakeTransport,
@@ -199,6 +200,51 @@ def test_the_pauses_between_rounds_grow_within_the_time_limit() -> None:
     assert 4.0 <= sum(clock.waits_s) <= 5.0
     assert all(0.05 * 2**n <= wait <= 0.1 * 2**n for n, wait in enumerate(clock.waits_s[:4]))
     assert transport.asked == "ab" * (len(transport.asked) // 2)
+
+
+class SlowRefusal(FakeTransport):
+    """Each endpoint needs `needs_s` to refuse the connection; a request with less time ends in `late`."""
+
+    def __init__(self, clock, needs_s, late):
+        super().__init__()
+        self.clock, self.needs_s, self.late = clock, needs_s, late
+
+    def send(self, request):
+        self.clock.now_s += min(self.needs_s, request.read_timeout_s)
+        if request.read_timeout_s < self.needs_s:
+            raise self.late
+        raise ConnectFailed("the certificate has expired")
+
+
+@pytest.mark.parametrize("endpoints", [(A,), (A, B, C)])
+@pytest.mark.parametrize("late", [ConnectFailed("timed out"), IdleTimeout("no answer")])
+def test_a_last_attempt_that_lacks_time_does_not_hide_the_reason(endpoints, late) -> None:
+    for needs_ms in range(10, 1000, 10):
+        clock = Clock()
+        session = fake_session(SlowRefusal(clock, needs_ms / 1000, late), *endpoints, clock=clock)
+        with pytest.raises(errors.Unreachable, match="the certificate has expired"):
+            session.call("/x", {}, repeatable=True)
+
+
+def test_a_write_is_not_repeated_so_late_that_its_outcome_becomes_unknown() -> None:
+    """In TLS 1.3 the refusal of the client's certificate arrives when the request has been sent."""
+    for needs_ms in range(5, 500, 5):
+        clock = Clock()
+        session = fake_session(SlowRefusal(clock, needs_ms / 1000, IdleTimeout("no answer")), A, clock=clock)
+        with pytest.raises(errors.Unreachable, match="the certificate has expired"):
+            session.call("/x", {}, repeatable=False)
+
+
+def test_an_endpoint_that_begins_to_hang_is_reported_so() -> None:
+    clock = Clock()
+    transport = FakeTransport(a=[ConnectFailed("Connection refused")])
+
+    def wait(pause_s):
+        transport.send = SlowRefusal(clock, 60, IdleTimeout("no answer")).send
+
+    clock.wait = wait
+    with pytest.raises(errors.Unavailable, match="no answer"):
+        fake_session(transport, A, clock=clock).call("/x", {}, repeatable=True)
 
 
 def test_a_read_reserves_time_for_the_other_endpoints_and_a_write_does_not() -> None:
