@@ -1,4 +1,4 @@
-"""Support for the tests of first-party plugins: installed packages, READMEs, the agent as a process."""
+"""Support for the tests of first-party plugins: rendering, READMEs, the agent as a process."""
 
 from __future__ import annotations
 
@@ -11,9 +11,7 @@ import shlex
 import subprocess
 import sys
 import time
-import tomllib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import cache
 from pathlib import Path
@@ -37,30 +35,6 @@ from tests.unit.agent.support import write_tree
 LIMIT_S = 60.0
 HOST_ID = "lb1"
 SECTIONS = ["Name", "Description", "Settings", "Examples", "Failure"]
-
-
-@contextmanager
-def installed_plugins(folder: Path) -> Iterator[Path]:
-    """A folder for PYTHONPATH with the entry points of all first-party plugins; on ``sys.path`` meanwhile.
-
-    The modules come from the editable installation: they stay imported after the folder is removed.
-    """
-    folder.mkdir(parents=True, exist_ok=True)
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    lines = [f"{name} = {target}" for name, target in project["entry-points"]["etcd_py_agent"].items()]
-    # It has the name of the real distribution, so that an installed etcd-py is not found as well.
-    write_tree(
-        folder,
-        {
-            "etcd_py-0.dist-info/METADATA": "Metadata-Version: 2.1\nName: etcd-py\nVersion: 0\n",
-            "etcd_py-0.dist-info/entry_points.txt": "\n".join(["[etcd_py_agent]", *lines, ""]),
-        },
-    )
-    sys.path.insert(0, str(folder))
-    try:
-        yield folder
-    finally:
-        sys.path.remove(str(folder))
 
 
 def plugin_module(name: str) -> Any:
@@ -195,9 +169,8 @@ def wait_for(
 class AgentProcess:
     """The agent with one configuration folder: its commands, and ``run`` as a process."""
 
-    def __init__(self, folder: Path, packages: Path) -> None:
+    def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.packages = packages
         self.process: subprocess.Popen[bytes] | None = None
 
     def write(self, store_url: str, resources: Mapping[str, str], templates: Mapping[str, str] = {}) -> None:
@@ -227,7 +200,7 @@ max_backoff = "500ms"
         return [sys.executable, "-m", "etcd_agent.cli.main", "--config", config, *arguments]
 
     def environment(self) -> dict[str, str]:
-        path = [str(self.packages), str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
+        path = [str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
         return {**os.environ, "PYTHONPATH": ":".join(filter(None, path))}
 
     def run(self, *arguments: str, limit_s: float = 60) -> subprocess.CompletedProcess[str]:

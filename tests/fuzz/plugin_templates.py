@@ -26,7 +26,7 @@ import yaml
 from etcd_agent import RenderError
 from tests.fuzz import web_keys
 from tests.fuzz.frame import Fault
-from tests.plugin_support import HOST_ID, installed_plugins, rendered, resource_of
+from tests.plugin_support import HOST_ID, rendered, resource_of
 from tests.web_site import LOAD_STREAM
 
 MARK = "pwned"
@@ -340,10 +340,10 @@ class PluginTemplates:
     """All templates one after another, for ``make fuzz``."""
 
     def __init__(self, folder: Path) -> None:
-        self._packages = installed_plugins(folder / "packages")
+        """It writes no files."""
 
     def start(self) -> None:
-        self._packages.__enter__()
+        """The templates are rendered in this process."""
 
     def feed(self, draw: random.Random) -> tuple[str, object]:
         case = draw.choice(CASES)
@@ -359,4 +359,4 @@ class PluginTemplates:
         return {}
 
     def stop(self) -> None:
-        self._packages.__exit__(None, None, None)
+        """Nothing was started."""

@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
 
 import pytest
 
 from tests.fuzz.plugin_templates import CASES, MARK, Case, attempt, spoiled
 from tests.markdown import ROOT
-from tests.plugin_support import installed_plugins, rendered, resource_of
+from tests.plugin_support import rendered, resource_of
 
 ATTEMPTS = 150
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def name_of(case: Case) -> str:

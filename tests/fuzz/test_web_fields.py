@@ -14,7 +14,6 @@ from etcd_agent.model.settings import Template
 from tests.fuzz.plugin_templates import CASES, MARK, Case, attempt
 from tests.plugin_support import (
     functions_of,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -26,12 +25,6 @@ FUNCTIONS = {"http.conf.j2": "nginx", "stream.conf.j2": "nginx_stream", "haproxy
 WEB = [case for case in CASES if case.plugin in ("nginx", "haproxy") and case.template in FUNCTIONS]
 # They end a value without quotes, in either kind of quotes, and one whose backslash is not escaped.
 ENDINGS = (f"""; {MARK} x; "; {MARK} x; '; {MARK} x; \\"; {MARK} x; #""", f"\n{MARK} x")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def parsed(value: str) -> Any:

@@ -25,7 +25,7 @@ import requests
 
 from etcd_client import Client, Compacted
 from tests.servers import Server, available_servers, free_ports, start_server
-from tests.unit.agent.support import ROOT, plugin_packages, write_tree
+from tests.unit.agent.support import ROOT, write_tree
 
 LIMIT_S = 60.0
 NGINX = "/usr/sbin/nginx"
@@ -73,10 +73,9 @@ class Backend:
 class World:
     """A store, a private nginx, two backends, and the agent's configuration for them."""
 
-    def __init__(self, folder: Path, store: Server, packages: Path) -> None:
+    def __init__(self, folder: Path, store: Server) -> None:
         self.folder = folder
         self.store = store
-        self.packages = packages
         self.client = Client(store.url, timeout_s=30.0)
         self.one, self.two = Backend("one"), Backend("two")
         self.http_port, self.marker_port = free_ports(2)
@@ -179,7 +178,7 @@ interval = "100ms"
         ]
 
     def environment(self, **more: str) -> dict[str, str]:
-        path = [str(self.packages), str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
+        path = [str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
         return {**os.environ, "PYTHONPATH": ":".join(filter(None, path)), **more}
 
     def agent(self, *arguments: str, limit_s: float = 60) -> subprocess.CompletedProcess[str]:
@@ -261,12 +260,11 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 @pytest.fixture
 def world(tmp_path: Path, store: Server) -> Iterator[World]:
-    with plugin_packages(tmp_path / "packages") as packages:
-        made = World(tmp_path, store, packages)
-        try:
-            yield made
-        finally:
-            made.close()
+    made = World(tmp_path, store)
+    try:
+        yield made
+    finally:
+        made.close()
 
 
 def test_a_changed_key_moves_traffic_and_a_bad_value_never_reaches_nginx(world: World) -> None:

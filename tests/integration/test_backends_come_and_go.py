@@ -11,7 +11,7 @@ import pytest
 
 from etcd_client.registry import dump
 from tests.plugin_load import NGINX
-from tests.plugin_support import installed_plugins, wait_for
+from tests.plugin_support import wait_for
 from tests.web_origin import get
 from tests.web_site import HAPROXY, Site, site_of
 
@@ -23,7 +23,6 @@ pytestmark = pytest.mark.skipif(
 @pytest.fixture(params=["nginx", "haproxy"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with (
-        installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"),
         site_of(request.param, tmp_path_factory.mktemp("site")) as made,
     ):
         yield made

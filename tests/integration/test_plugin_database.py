@@ -24,7 +24,6 @@ from etcd_client import Client
 from tests import postgres
 from tests.plugin_support import (
     AgentProcess,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -71,15 +70,13 @@ def clusters() -> Iterator[tuple[Cluster, Cluster]]:
 class World:
     """A store, pgbouncer with the agent's files, and the agent."""
 
-    def __init__(
-        self, folder: Path, store: Server, packages: Path, clusters: tuple[Cluster, Cluster]
-    ) -> None:
+    def __init__(self, folder: Path, store: Server, clusters: tuple[Cluster, Cluster]) -> None:
         self.folder = folder
         self.store = store
         self.clusters = dict(zip(("one", "two"), clusters, strict=True))
         self.client = Client(store.url, timeout_s=30.0)
         (self.port,) = free_ports(1)
-        self.agent = AgentProcess(folder, packages)
+        self.agent = AgentProcess(folder)
         self.run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
         postgres.give(self.run)
         self.ini = self.run / "pgbouncer.ini"
@@ -189,14 +186,13 @@ interval = "100ms"
 def world(
     request: pytest.FixtureRequest, tmp_path: Path, clusters: tuple[Cluster, Cluster]
 ) -> Iterator[World]:
-    with installed_plugins(tmp_path / "packages") as packages:
-        store = start_server(request.param, tmp_path)
-        made = World(tmp_path, store, packages, clusters)
-        try:
-            yield made
-        finally:
-            made.close()
-            store.stop()
+    store = start_server(request.param, tmp_path)
+    made = World(tmp_path, store, clusters)
+    try:
+        yield made
+    finally:
+        made.close()
+        store.stop()
 
 
 class Queries:
@@ -311,54 +307,53 @@ HARD = ["p@ss:w/ord?#&=%+", "it's", 'say "hi"', "back\\slash\\", "'\"'", "$HOME 
 
 def test_psql_and_pgbouncer_read_the_files(clusters: tuple[Cluster, Cluster], tmp_path: Path) -> None:
     """Roles and databases with unusual names and passwords, with the password file and through the pool."""
-    with installed_plugins(tmp_path / "packages"):
-        model, formats, pool = (plugin_module(f"database.{name}") for name in ("model", "formats", "pool"))
-        (cluster, _), (port,) = clusters, free_ports(1)
-        databases = []
-        with cluster.connect() as connection:
-            for number, text in enumerate(HARD):
-                names = {"role": sql.Identifier(f"r{text}"), "database": sql.Identifier(f"d{text}")}
-                statement = sql.SQL("CREATE ROLE {role} LOGIN PASSWORD {password}")
-                connection.execute(statement.format(**names, password=sql.Literal(text)))
-                if number < 6:
-                    connection.execute(sql.SQL("CREATE DATABASE {database}").format(**names))
-                hosts = (("127.0.0.1", cluster.port),)
-                name = f"d{text}" if number < 6 else "app"
-                databases.append(model.Database(f"db{number}", "postgresql", hosts, f"r{text}", text, name))
-        passfile = tmp_path / "pgpass"
-        passfile.write_text(formats.pgpass(databases))
-        passfile.chmod(0o600)
-        for each in databases:
-            # The URI has no password, because the password file provides it.
-            bare = formats.libpq_uri(
-                model.Database(each.name, each.engine, each.hosts, each.user, None, each.database)
-            )
-            shown = subprocess.run(
-                ["psql", "-X", "-w", "-At", "-d", bare, "-c", "SELECT current_user, current_database()"],
-                env={**os.environ, "PGPASSFILE": str(passfile)}, capture_output=True, text=True, timeout=60,
-            )  # fmt: skip
-            assert shown.stdout == f"{each.user}|{each.database}\n", shown.stderr
-        run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
-        settings = {"listen_addr": "127.0.0.1", "listen_port": str(port), "unix_socket_dir": "",
-                    "auth_type": "scram-sha-256", "auth_file": f"{run}/users"}  # fmt: skip
-        own = model.Pool(
-            settings,
-            clients={},
-            users={},
-            peers={},
-            extra=dict.fromkeys(("databases", "users", "peers", "pgbouncer"), ()),
+    model, formats, pool = (plugin_module(f"database.{name}") for name in ("model", "formats", "pool"))
+    (cluster, _), (port,) = clusters, free_ports(1)
+    databases = []
+    with cluster.connect() as connection:
+        for number, text in enumerate(HARD):
+            names = {"role": sql.Identifier(f"r{text}"), "database": sql.Identifier(f"d{text}")}
+            statement = sql.SQL("CREATE ROLE {role} LOGIN PASSWORD {password}")
+            connection.execute(statement.format(**names, password=sql.Literal(text)))
+            if number < 6:
+                connection.execute(sql.SQL("CREATE DATABASE {database}").format(**names))
+            hosts = (("127.0.0.1", cluster.port),)
+            name = f"d{text}" if number < 6 else "app"
+            databases.append(model.Database(f"db{number}", "postgresql", hosts, f"r{text}", text, name))
+    passfile = tmp_path / "pgpass"
+    passfile.write_text(formats.pgpass(databases))
+    passfile.chmod(0o600)
+    for each in databases:
+        # The URI has no password, because the password file provides it.
+        bare = formats.libpq_uri(
+            model.Database(each.name, each.engine, each.hosts, each.user, None, each.database)
         )
-        (run / "pgbouncer.ini").write_text(pool.ini(databases, own))
-        (run / "users").write_text(pool.userlist(databases, own))
-        for path in (run, run / "pgbouncer.ini", run / "users"):
-            postgres.give(path)
-        pgbouncer = Pgbouncer(run / "pgbouncer.ini", run / "log")
-        try:
-            for each in databases:
-                wait_for(lambda each=each: _logs_in(port, each.name, each.user, each.password), each.user)
-        finally:
-            pgbouncer.stop()
-            shutil.rmtree(run)
+        shown = subprocess.run(
+            ["psql", "-X", "-w", "-At", "-d", bare, "-c", "SELECT current_user, current_database()"],
+            env={**os.environ, "PGPASSFILE": str(passfile)}, capture_output=True, text=True, timeout=60,
+        )  # fmt: skip
+        assert shown.stdout == f"{each.user}|{each.database}\n", shown.stderr
+    run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
+    settings = {"listen_addr": "127.0.0.1", "listen_port": str(port), "unix_socket_dir": "",
+                "auth_type": "scram-sha-256", "auth_file": f"{run}/users"}  # fmt: skip
+    own = model.Pool(
+        settings,
+        clients={},
+        users={},
+        peers={},
+        extra=dict.fromkeys(("databases", "users", "peers", "pgbouncer"), ()),
+    )
+    (run / "pgbouncer.ini").write_text(pool.ini(databases, own))
+    (run / "users").write_text(pool.userlist(databases, own))
+    for path in (run, run / "pgbouncer.ini", run / "users"):
+        postgres.give(path)
+    pgbouncer = Pgbouncer(run / "pgbouncer.ini", run / "log")
+    try:
+        for each in databases:
+            wait_for(lambda each=each: _logs_in(port, each.name, each.user, each.password), each.user)
+    finally:
+        pgbouncer.stop()
+        shutil.rmtree(run)
 
 
 def _logs_in(port: int, dbname: str, user: str, password: str) -> bool:
@@ -480,12 +475,9 @@ def test_pgbouncer_serves(
         text = value if isinstance(value, str) else json.dumps(value)
         keys[f"/{key}"] = text.replace("ONE", str(clusters[0].port)).replace("TWO", str(clusters[1].port))
     keys = {key: value for key, value in keys.items() if value != "null"}
-    with installed_plugins(tmp_path / "packages"):
-        for name in ("pgbouncer.ini", "userlist.txt"):
-            (shared_folder / name).write_text(
-                rendered("database", resource_of("database"), keys, f"{name}.j2")
-            )
-            postgres.give(shared_folder / name)
+    for name in ("pgbouncer.ini", "userlist.txt"):
+        (shared_folder / name).write_text(rendered("database", resource_of("database"), keys, f"{name}.j2"))
+        postgres.give(shared_folder / name)
     pool = Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log")
     try:
         wait_for(lambda: who(port, dbname) == expected, lambda: (tmp_path / "log").read_text())
@@ -527,7 +519,7 @@ def test_pgbouncer_follows_patroni(
 
         for key, value in keys.items():
             write(key, value)
-        agent = AgentProcess(tmp_path, stack.enter_context(installed_plugins(tmp_path / "packages")))
+        agent = AgentProcess(tmp_path)
         stack.callback(agent.close)
         agent.write(store.url, {"pool": resource})
         config = tmp_path / "etc/agent.toml"

@@ -15,7 +15,7 @@ import pytest
 
 from etcd_client import Client
 from tests.plugin_load import NGINX, Backends, HttpLoad, ask
-from tests.plugin_support import AgentProcess, ended, installed_plugins, plugin_module, wait_for
+from tests.plugin_support import AgentProcess, ended, plugin_module, wait_for
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
 
 HAPROXY = "/usr/sbin/haproxy"
@@ -32,7 +32,7 @@ pytestmark = [
 class World:
     """A store, two backends, HAProxy in master-worker mode, and the agent's configuration for it."""
 
-    def __init__(self, folder: Path, store: Server, packages: Path) -> None:
+    def __init__(self, folder: Path, store: Server) -> None:
         self.folder = folder
         self.store = store
         self.client = Client(store.url, timeout_s=30.0)
@@ -46,7 +46,7 @@ class World:
         self.main.write_text(
             f"global\n    stats socket {folder}/admin.sock mode 600 level admin expose-fd listeners\n"
         )
-        self.agent = AgentProcess(folder, packages)
+        self.agent = AgentProcess(folder)
         self.write()
 
     def write(self, more: str = "", master_socket: str | None = None) -> None:
@@ -125,14 +125,13 @@ interval = "100ms"
 
 @pytest.fixture(params=STORES)
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
-    with installed_plugins(tmp_path / "packages") as packages:
-        store = start_server(request.param, tmp_path)
-        made = World(tmp_path, store, packages)
-        try:
-            yield made
-        finally:
-            made.close()
-            store.stop()
+    store = start_server(request.param, tmp_path)
+    made = World(tmp_path, store)
+    try:
+        yield made
+    finally:
+        made.close()
+        store.stop()
 
 
 def test_no_request_of_ten_thousand_fails_while_traffic_moves(world: World) -> None:

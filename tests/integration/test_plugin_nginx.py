@@ -12,7 +12,7 @@ import pytest
 
 from etcd_client import Client
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
-from tests.plugin_support import AgentProcess, ended, installed_plugins, wait_for
+from tests.plugin_support import AgentProcess, ended, wait_for
 from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import write_tree
 
@@ -46,8 +46,8 @@ def test_no_request_of_ten_thousand_fails_while_traffic_moves(kind: str, tmp_pat
     command = write_nginx(folder)
     port, marker_port = free_ports(2)
     backends = Backends(tmp_path / "backends", ("one", "two"))
-    with installed_plugins(tmp_path / "packages") as packages, start_server(kind, tmp_path) as store:
-        agent, client = AgentProcess(tmp_path, packages), Client(store.url, timeout_s=30.0)
+    with start_server(kind, tmp_path) as store:
+        agent, client = AgentProcess(tmp_path), Client(store.url, timeout_s=30.0)
         agent.write(
             store.url,
             {

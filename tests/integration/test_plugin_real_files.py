@@ -8,7 +8,7 @@ import json
 import shutil
 import subprocess
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,18 +17,12 @@ import dns.query
 import pytest
 import yaml
 
-from tests.plugin_support import LIMIT_S, ended, installed_plugins, rendered, resource_of, wait_for
+from tests.plugin_support import LIMIT_S, ended, rendered, resource_of, wait_for
 from tests.servers import free_ports
 from tests.unit.agent.support import write_tree
 from tests.web_site import flat
 
 DNSMASQ = "/usr/sbin/dnsmasq"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def needs(program: str) -> pytest.MarkDecorator:

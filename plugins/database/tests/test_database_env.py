@@ -3,19 +3,12 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator
 
 import dotenv
 import pytest
 
 from etcd_agent import RenderError
-from tests.plugin_support import functions_of, installed_plugins, resource_of, view_of
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
+from tests.plugin_support import functions_of, resource_of, view_of
 
 
 def read_by_dotenv(function: str, password: str, **settings: str) -> list[str | None]:

@@ -7,7 +7,6 @@ import hashlib
 import json
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from tests.plugin_support import installed_plugins, plugin_module, wait_for
+from tests.plugin_support import plugin_module, wait_for
 from tests.servers import free_ports
 from tests.service_support import running
 
@@ -34,12 +33,6 @@ TEXT = st.one_of(
     st.text(st.sampled_from("'\"\\$`;:#=%@/? ab+&!{}"), max_size=12),
 )
 FILLED = TEXT.filter(bool)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def formats() -> Any:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,6 @@ from etcd_agent.model.settings import Reload, Resource, Template
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -25,12 +23,6 @@ from tests.plugin_support import (
 )
 
 RESOURCE = resource_of("database", prefix="/p", keys=("/databases", "/pgbouncer", "/clients"))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def databases(**values: str) -> Any:

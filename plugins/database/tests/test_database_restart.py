@@ -15,17 +15,11 @@ from hypothesis import strategies as st
 
 from etcd_agent import Applied, commands
 from tests import postgres
-from tests.plugin_support import installed_plugins, plugin_module, rendered, resource_of, wait_for
+from tests.plugin_support import plugin_module, rendered, resource_of, wait_for
 from tests.servers import free_ports
 
 SERVER = {"host": "127.0.0.1", "port": 1}
 OWNER = {**SERVER, "user": "owner", "password": "it's"}
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 class Pool:

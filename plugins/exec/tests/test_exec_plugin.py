@@ -9,7 +9,6 @@ import shutil
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +24,6 @@ from tests.plugin_support import (
     SECTIONS,
     Readme,
     functions_of,
-    installed_plugins,
     plugin_module,
     resource_of,
     snapshot_of,
@@ -36,12 +34,6 @@ from tests.unit.agent.support import load_config
 EXAMPLES = Path(__file__).parents[1] / "examples"
 APPLIED = Applied(7, ("/x",), ("/x",))
 ALL = ["check_settings", "function", "validate", "reload", "health", "event"]
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def program(text: str, *hooks: str, **more: Any) -> Resource:

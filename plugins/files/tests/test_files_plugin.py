@@ -9,7 +9,6 @@ import json
 import math
 import subprocess
 import tomllib
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -25,7 +24,6 @@ from tests.plugin_support import (
     SECTIONS,
     Readme,
     functions_of,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -43,12 +41,6 @@ JSON = st.recursive(
     max_leaves=5,
 )  # fmt: skip
 FAST = settings(max_examples=150, deadline=None)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def call(name: str, values: dict[str, str], **options: Any) -> Any:

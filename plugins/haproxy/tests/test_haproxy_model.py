@@ -6,7 +6,6 @@ from __future__ import annotations
 import json
 import string
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from tests.plugin_support import installed_plugins, plugin_module, rendered, resource_of, view_of
+from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 
 HAPROXY = "/usr/sbin/haproxy"
 BASE = {
@@ -25,12 +24,6 @@ BASE = {
 }
 FOLDERS = {"sockets": "/run/web", "server_sockets": "/run/app"}
 RESOURCE = resource_of("haproxy", FOLDERS, prefix="/ha", keys=("/backends", "/frontends"))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def build(values: dict[str, str]) -> Any:

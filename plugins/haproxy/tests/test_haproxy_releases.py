@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from tests.plugin_support import installed_plugins, plugin_module, rendered, resource_of
+from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.web_site import flat
 
 EL8 = "HA-Proxy version 1.8.27-493ce0b 2020/11/06"
@@ -21,12 +21,6 @@ BASE = {
     "/backends/app/": {"servers/a": "10.0.0.1:80", "check": "/up"},
     "/frontends/web/": {"bind": 80, "backend": "app"},
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def program(folder: Path, says: str, status: int = 0) -> str:

@@ -4,24 +4,17 @@ from __future__ import annotations
 
 import itertools
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from etcd_agent import CheckError, Staged, StagedFile
-from tests.plugin_support import ended, installed_plugins, plugin_module, wait_for
+from tests.plugin_support import ended, plugin_module, wait_for
 from tests.servers import free_ports
 
 HAPROXY = "/usr/sbin/haproxy"
 HEAD = "    setenv ETCD_PY_AGENT_WEB 0123456789abcdef\n"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.fixture

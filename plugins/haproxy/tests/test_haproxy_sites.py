@@ -14,19 +14,13 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import CheckError, RenderError
-from tests.plugin_support import LIMIT_S, installed_plugins, wait_for
+from tests.plugin_support import LIMIT_S, wait_for
 from tests.web_origin import connected, get, handshake, proxy_line
 from tests.web_site import HAPROXY, Site, site_of
 from tests.websockets import WebSocketClient
 
 pytestmark = pytest.mark.skipif(not os.path.exists(HAPROXY), reason="haproxy is not installed")
 HASH_OF_SECRET = "$5$salt$kpa26zwgX83BPSR8d7w93OIXbFt/d3UOTZaAu5vsTM6"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.fixture

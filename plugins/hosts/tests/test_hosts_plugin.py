@@ -6,7 +6,6 @@ import dataclasses
 import errno
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +19,6 @@ from tests.plugin_support import (
     SECTIONS,
     Readme,
     ended,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -38,12 +36,6 @@ KEYS = {
     "/services/_pg._tcp.example/b": '{"address": "web1:1", "priority": 5, "weight": 0}',
 }
 installed = pytest.mark.skipif(not os.path.exists(DNSMASQ), reason="dnsmasq is not installed")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def text_of(values: dict[str, str], template: str = "hosts.j2", **settings: Any) -> str:

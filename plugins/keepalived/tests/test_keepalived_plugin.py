@@ -18,7 +18,6 @@ from tests.namespaces.isolation import why_not
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -124,12 +123,6 @@ KINDS: dict[str, tuple[dict[str, Any], str]] = {
         "virtual_server fd00::53 53 { protocol UDP lb_algo rr lb_kind NAT real_server fd00::1 53 { weight 3",
     ),
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def inside(pid: int, *command: str) -> list[str]:

@@ -7,7 +7,6 @@ import os
 import pwd
 import re
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,6 @@ from etcd_agent.model.settings import Template
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
 )
 from tests.service_support import install, needs, settings_of
@@ -80,12 +78,6 @@ KINDS: dict[str, tuple[dict[str, Any], str]] = {
         "b.log",
     ),
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def write(folder: Path, keys: dict[str, Any], **settings: Any) -> Path:

@@ -16,19 +16,13 @@ from etcd_agent import RenderError, View
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import rendered, resource_of
-from tests.unit.agent.support import nginx_module, plugin_packages
+from tests.unit.agent.support import nginx_module
 
 BASE = {
     "/nginx/upstreams/app/servers/a": "10.0.0.1:8080",
     "/nginx/servers/web/listen": "80",
     "/nginx/servers/web/locations/root": '{"path": "/", "upstream": "app"}',
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with plugin_packages(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def resource(settings: Mapping[str, Any] | None = None) -> Resource:

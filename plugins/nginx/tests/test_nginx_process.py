@@ -5,21 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.unit.agent.support import nginx_module, plugin_packages, write_tree
+from tests.unit.agent.support import nginx_module, write_tree
 
 NGINX = "/usr/sbin/nginx"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with plugin_packages(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ import pytest
 
 from etcd_agent import CheckError, RenderError
 from tests.plugin_load import NGINX
-from tests.plugin_support import LIMIT_S, installed_plugins, wait_for
+from tests.plugin_support import LIMIT_S, wait_for
 from tests.unit.agent.support import write_tree
 from tests.web_origin import Origin, get, handshake, proxy_line
 from tests.web_site import Site, site_of
@@ -24,12 +24,6 @@ from tests.websockets import WebSocketClient
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")
 APP = {"upstream": "app"}
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.fixture

@@ -3,20 +3,13 @@ with all includes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from etcd_agent import CheckError, Staged, StagedFile
-from tests.unit.agent.support import nginx_module, plugin_packages, write_tree
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with plugin_packages(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
+from tests.unit.agent.support import nginx_module, write_tree
 
 
 def copy(folder: Path, files: dict[str, str], staged: dict[str, str], removed: tuple[str, ...] = ()) -> Any:

@@ -7,7 +7,6 @@ import dataclasses
 import http.server
 import json
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,7 @@ import yaml
 from etcd_agent import RenderError
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.results import Applied
-from tests.plugin_support import SECTIONS, Readme, installed_plugins, plugin_module, rendered, resource_of
+from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 
 KEYS = {
     "/targets/node/b": '{"address": "10.0.0.2:9100", "labels": {"rack": "r2"}}',
@@ -25,12 +24,6 @@ KEYS = {
     "/targets/node/c": '{"targets": ["10.0.0.3:9100", "[0::1]:9100"]}',
     "/targets/app/x": "app.example:80",
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.mark.parametrize(

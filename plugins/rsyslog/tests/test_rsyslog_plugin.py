@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import socket
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,6 @@ from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
     wait_for,
 )
@@ -102,12 +100,6 @@ KINDS: dict[str, tuple[dict[str, Any], dict[str, str]]] = {
         {"got.log": ".* shop: from a file\n"},
     ),
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def write(folder: Path, keys: dict[str, Any], **settings: Any) -> Resource:

@@ -8,7 +8,6 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +20,6 @@ from etcd_agent.model.settings import Health, Resource, Template
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -39,12 +37,6 @@ case $* in
 *) test ! -e {folder}/fail || {{ echo "Failed to connect to bus" >&2; exit 1; }} ;;
 esac
 """
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def test_a_drop_in() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,6 @@ from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import (
     SECTIONS,
     Readme,
-    installed_plugins,
     plugin_module,
     rendered,
     resource_of,
@@ -85,12 +83,6 @@ KINDS: dict[str, tuple[dict[str, Any], str, list[str]]] = {
 KEYS = {
     f"/zones/{zone}/records/{key}": value for zone, kind in KINDS.items() for key, value in kind[0].items()
 }
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def write(folder: Path, server: str, keys: dict[str, Any], **settings: Any) -> Resource:

@@ -4,9 +4,7 @@ crashes."""
 from __future__ import annotations
 
 import importlib
-import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -124,28 +122,8 @@ def with_resource(config: AgentConfig, **changes: object) -> AgentConfig:
     return replace(config, resources=(replace(resource, **changes),))  # type: ignore[arg-type]
 
 
-@contextmanager
-def plugin_packages(folder: Path) -> Iterator[Path]:
-    """A folder for PYTHONPATH in which the first-party plugins appear installed; on ``sys.path``
-    meanwhile."""
-    folder.mkdir(parents=True, exist_ok=True)
-    # It has the name of the real distribution, so that an installed etcd-py is not found as well.
-    write_tree(
-        folder,
-        {
-            "etcd_py-0.dist-info/METADATA": "Metadata-Version: 2.1\nName: etcd-py\nVersion: 0\n",
-            "etcd_py-0.dist-info/entry_points.txt": "[etcd_py_agent]\nnginx = etcd_agent_plugins.nginx\n",
-        },
-    )
-    sys.path.insert(0, str(folder))
-    try:
-        yield folder
-    finally:
-        sys.path.remove(str(folder))
-
-
 def nginx_module(name: str = "") -> ModuleType:
-    """The nginx plugin, or a module of it, under its installed name (see ``plugin_packages``)."""
+    """The nginx plugin, or a module of it, under its installed name."""
     return importlib.import_module("etcd_agent_plugins.nginx" + (f".{name}" if name else ""))
 
 

@@ -19,7 +19,7 @@ from etcd_agent.hooks.specs import Adapted, AgentSpecs, hookimpl
 from etcd_agent.model.results import Applied, Event, FileState, Problem, RenderedFile, Snapshot, Staged
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates
-from tests.unit.agent.support import configure, plugin_packages
+from tests.unit.agent.support import configure
 
 GOOD = """
 from etcd_agent import hookimpl
@@ -336,8 +336,7 @@ def test_the_nginx_plugin_is_found_by_its_entry_point(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.undo()
-    with plugin_packages(tmp_path / "packages"):
-        plugins = load(tmp_path / "none")
+    plugins = load(tmp_path / "none")
     (record,) = [record for record in plugins.records if record.name == "nginx"]
     assert (record.state, record.reason) == (LOADED, "")
     assert "agent_validate" in record.hooks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -17,7 +17,6 @@ from etcd_agent.model.settings import Template
 from etcd_client.registry import dump
 from tests.plugin_support import (
     functions_of,
-    installed_plugins,
     plugin_module,
     rendered,
     renderer_of,
@@ -42,12 +41,6 @@ METADATA = st.dictionaries(
 IDS = st.sampled_from(["10.0.0.1:80", "[::1]:80", "http://a:1", "a/b", "a b", "a%20b", "主机"]) | st.text(
     min_size=1, max_size=150
 ).filter(lambda text: not text.endswith("/"))
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 def text_of(reader: str, keys: Mapping[str, str], settings: Mapping[str, Any] = {}) -> str:

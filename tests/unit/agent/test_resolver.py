@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from etcd_client.registry import dump
-from tests.plugin_support import installed_plugins, plugin_module, rendered, resource_of
+from tests.plugin_support import plugin_module, rendered, resource_of
 
 # The plugin, its template, the folder of instances, and the line of an instance at an address.
 FILES = [
@@ -19,12 +18,6 @@ FILES = [
     ("haproxy", "haproxy.cfg.j2", "/backends/web/servers", ",{}\n"),
     ("hosts", "hosts.j2", "/hosts/web", "\n{} web\n"),
 ]
-
-
-@pytest.fixture(scope="module", autouse=True)
-def packages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with installed_plugins(tmp_path_factory.mktemp("plugins") / "packages"):
-        yield
 
 
 @pytest.fixture
