@@ -174,15 +174,14 @@ def transfer(scene: Scene) -> bool:
 def forged_message(scene: Scene) -> bool:
     """Send a member a forged message that its supposed sender would never send."""
     host = scene.some_host()
-    if host is None or host.process is None:
+    if host is None or host.process is None or host.process.is_paused:
         return False
     forged = forge(host.process.node, scene.draw)
     if forged is None:
         return False
     kind, message = forged
     scene.world.trace(host.name, f"is told {kind}", message)
-    host.process.forged.append(message)
-    host.process.deliver(message)
+    host.process.deliver_forged(message)
     return True
 
 

@@ -395,6 +395,13 @@ class Process:
             self.batch.forwarded.append(message)
         self.wake()
 
+    def deliver_forged(self, message: Message) -> None:
+        """Handle the message now, and alone: after any other input it could be plausible. For example, a
+        leader that has lost its quorum accepts another leader of its term."""
+        self.forged.append(message)
+        batch = Batch(messages=[message], unix_time_s=self.host.unix_time_s())
+        self._act(self._handle, (batch, self.host.local_time()))
+
     def linked(self, member_id: int, *, is_up: bool) -> None:
         """Receive a change of the link to another member."""
         self.batch.connected += ((member_id, is_up),)
