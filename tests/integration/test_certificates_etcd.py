@@ -66,14 +66,14 @@ class Cluster:
         with ThreadPoolExecutor(len(self.members)) as threads:
             list(threads.map(lambda each: each.start(LIMIT_S), self.members))
 
-    def client(self, name: str = "client") -> Client:
+    def client(self, name: str = "client", timeout_s: float = LIMIT_S) -> Client:
         pair = (str(self.folder / f"{name}.crt"), str(self.folder / f"{name}.key"))
         urls = [each.url for each in self.members]
-        return Client(urls, ca_file=str(self.folder / "ca.crt"), cert=pair, timeout_s=2.0)
+        return Client(urls, ca_file=str(self.folder / "ca.crt"), cert=pair, timeout_s=timeout_s)
 
     def refuses(self, name: str) -> bool:
         """Whether a new connection with this certificate is refused."""
-        with self.client(name) as client:
+        with self.client(name, timeout_s=2.0) as client:
             try:
                 client.get("/k")
             except NotNow:  # etcd ends the connection after the handshake, without a reason

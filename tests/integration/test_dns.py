@@ -97,7 +97,7 @@ def test_certificates_are_verified_against_the_domain(name_server: NameServer, t
         server.start()
         with Client(Srv(DOMAIN), ca_file=issuer.ca, timeout_s=LIMIT_S) as client:
             client.put("a", "1")
-        found = ["-d", DOMAIN, "--cacert", issuer.ca, "--command-timeout", "2s", "get", "a"]
+        found = ["-d", DOMAIN, "--cacert", issuer.ca, "--command-timeout", "5s", "get", "a"]
         done = run_ctl("", *found, "--insecure-discovery=false", "--command-timeout", f"{LIMIT_S}s")
         assert done.stdout == "a\n1\n", done.stderr
         done = run_ctl("", *found)

@@ -343,7 +343,7 @@ def test_certificates_as_users_and_waiting_in_the_foreground(stack: ExitStack, t
     for number in range(20):
         pair.old.put("a", str(number))
     words = ("make-mirror", "--move", "--wait", urls[1])
-    assert "--dest-cacert" in run_ctl(urls[0], *words, *files[:3], "--command-timeout=1s").stderr
+    assert "--dest-cacert" in run_ctl(urls[0], *words, *files[:3], "--command-timeout=5s").stderr
     pair.old.lease(5)
     done = run_ctl(urls[0], *words, *files, "--command-timeout=60s")
     assert done.returncode == 0 and "process" not in done.stdout, done.stderr

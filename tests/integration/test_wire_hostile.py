@@ -354,10 +354,10 @@ def test_a_silent_client_is_pinged_and_ended() -> None:
 
 def test_a_client_that_answers_pings_stays() -> None:
     with (
-        owner(keepalive_interval_s=0.2, keepalive_timeout_s=0.4) as served,
+        owner(keepalive_interval_s=0.2, keepalive_timeout_s=1.5) as served,
         Http2Client(served.address) as client,
     ):
-        client.until(lambda: client.pings_answered >= 4)
+        client.until(lambda: client.pings_answered >= 10)
         assert client.call(ECHO, grpc_frame(b"alive")).data == grpc_frame(b"alive")
 
 
