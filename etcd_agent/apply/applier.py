@@ -271,8 +271,7 @@ class ResourceApplier:
             result: _Result
             try:
                 result = self._pass(resource, snapshot, before, options)
-                if snapshot is not None and _goes_back(snapshot, before.current):
-                    self._accepted.pop(resource.name, None)
+                self._use_acceptance(resource, snapshot, before)
             except AgentError as error:
                 result = error
             except Exception as error:  # any error must affect this resource only
@@ -281,6 +280,13 @@ class ResourceApplier:
             result = cleaned(result)
             self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
         return result
+
+    def _use_acceptance(self, resource: Resource, snapshot: Snapshot | None, before: Manifest) -> None:
+        """It ends when the accepted keys are in force, not with a pass that waits or is rolled back."""
+        if snapshot is None or not _goes_back(snapshot, before.current):
+            return
+        if not _goes_back(snapshot, self._executor.manifest(resource).current):
+            self._accepted.pop(resource.name, None)
 
     def has_secrets(self, resource: Resource) -> bool:
         """Whether the resource is sensitive, or shares keys with one that is."""

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.daemon.control import Order
-from etcd_agent.model.results import State
+from etcd_agent.errors import GuardError
+from etcd_agent.model.results import APPLIED, ROLLED_BACK, State
 from etcd_agent.model.settings import AgentConfig
 from tests.unit.agent.live import LiveAgent, MemoryStore, running, wait_for
 from tests.unit.agent.support import KEY, Host, configure, snapshot
@@ -100,3 +101,19 @@ def test_a_restored_store_is_accepted_once_it_exceeds_the_lost_revision(
         for number in range(3):
             store.put({"/app/value/else": str(number)})
         wait_for(lambda: (tmp_path / "a.conf").read_text() == "old\n", "nothing of the old store is left")
+
+
+@pytest.mark.parametrize("cluster_id", [7, 8])
+def test_the_acceptance_lasts_until_keys_of_that_store_are_in_force(
+    tmp_path: Path, config: AgentConfig, cluster_id: int
+) -> None:
+    host = Host(tmp_path, config)
+
+    def run(value, revision):
+        return host.applier.run(host.resource, snapshot({KEY: value}, revision, cluster_id)).kind
+
+    host.applier.run(host.resource, snapshot({KEY: "lost"}, 100))
+    host.applier.accept(cluster_id)
+    assert (run("SICK", 50), run("mended", 51)) == (ROLLED_BACK, APPLIED)
+    with pytest.raises(GuardError, match="accept-cluster"):
+        run("older", 40)
