@@ -70,6 +70,20 @@ class GroupView:
             return Phase.BLOCKED, f"{host} waits, and no host is changing"
         return None
 
+    @property
+    def is_everywhere(self) -> bool:
+        """Whether all living hosts have the keys. One that cannot follow the store may have no position."""
+        if any(each.state != Phase.DONE or each.failed for each in self.rollouts):
+            return False
+        reports = (
+            host.resources.get(name, {})
+            for host in self.hosts
+            if host.about is not None
+            for name in self.group.books
+        )
+        is_unknown = any(report.get("state") == State.UNKNOWN for report in reports)
+        return not is_unknown and not control.has_stragglers(self.group)
+
     def _long_waiting(self) -> str:
         """Agents of 0.1.0 record no rollouts."""
         for host in self.hosts:
@@ -230,12 +244,11 @@ def rollout_status(
                 echo(*group_lines(view), "", *table(list(rows(view.hosts, view.now))))
             else:
                 echo(*group_lines(view))
-    is_short = wait and any(each.state != Phase.DONE or each.failed for each in view.rollouts)
-    sys.exit(CHANGES if view.trouble or is_short else 0)
+    sys.exit(CHANGES if view.trouble or (wait and not view.is_everywhere) else 0)
 
 
 def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) -> None:
-    began_s = time.monotonic()
+    began_s = coordinated_s = time.monotonic()
     since_s: dict[str, float] = {}
     has_waited = False
     with progress("waiting for the rollout"):
@@ -247,12 +260,15 @@ def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) ->
                 )
             rollouts = control.rollouts_of(group, control.unreported(client, group))
             since_s = {each.reason: since_s.get(each.reason, now_s) for each in rollouts}
+            coordinated_s = now_s if group.has_coordinator else coordinated_s
             is_going = any(
                 now_s - since_s[each.reason] < _PATIENCE_S[each.reason]
                 if each.reason in _PATIENCE_S
                 else each.state == Phase.IN_PROGRESS
                 for each in rollouts
             )
+            if now_s - coordinated_s < _PATIENCE_S[control.UNCOORDINATED]:
+                is_going = is_going or control.is_catching_up(group)
             # A request or a change that this user may not read takes a moment to show.
             if not is_going and has_waited:
                 return

@@ -10,9 +10,9 @@ from contextlib import suppress
 from dataclasses import replace
 
 from etcd_agent.errors import GuardError
-from etcd_agent.fleet.group import Book, Group
+from etcd_agent.fleet.group import RESTORED, Book, Group
 from etcd_agent.fleet.last_good import Versions, entries_of, read_all, reads_of, revisions_of
-from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Version, dump, load
+from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Step, Version, dump, load
 from etcd_agent.fleet.rules import undoable
 from etcd_agent.fleet.subjects import Subject
 from etcd_client import Client, PermissionDenied, RangeResult, compare, ops
@@ -44,6 +44,22 @@ def rollouts_of(group: Group, unreported: Collection[str] = ()) -> list[Progress
         if progress.number:
             found.append(progress)
     return found
+
+
+def has_stragglers(group: Group) -> bool:
+    """Whether a living host lacks the keys. Unlike a rollout's record, this needs no coordinator. Pure."""
+    positions = (each for book in group.books.values() for each in book.positions.values())
+    return any(each.lacks_keys or each.error == RESTORED for each in positions)
+
+
+def is_catching_up(group: Group) -> bool:
+    """Whether a host is about to get keys outside a rollout: it was away, or the store was restored. Pure."""
+    return group.halt is None and any(
+        position.step == Step.READY and position.lacks_keys
+        for book in group.books.values()
+        if not book.progress.is_open and not book.failures
+        for position in book.positions.values()
+    )
 
 
 def unreported(client: Client, group: Group) -> set[str]:

@@ -14,6 +14,7 @@ from etcd_agent.fleet.records import (
     Good,
     Halt,
     Member,
+    Part,
     Paths,
     Position,
     Progress,
@@ -23,6 +24,8 @@ from etcd_agent.fleet.records import (
     load_halt,
 )
 from etcd_client import KeyValue
+
+RESTORED = "the store was restored. If that is meant: etcd-py-agent accept-cluster"
 
 
 @dataclass(slots=True)
@@ -97,10 +100,11 @@ def _loaded(kind: type, value: bytes | None) -> Any:
 
 def _checked(document: Any, kv: KeyValue) -> Any:
     """After a restore, a host still has keys of revisions that the store has not reached. They would
-    outrank each new change."""
+    outrank each new change, so the host counts as one that has not read its keys yet."""
     is_position = isinstance(document, Position) and not document.is_v2
     if is_position and any(part.revision > kv.mod_revision for part in document.parts.values()):
-        return None
+        parts = dict.fromkeys(document.parts, Part())
+        return Position(ticket=document.ticket, parts=parts, error=RESTORED, policy=document.policy)
     return document
 
 

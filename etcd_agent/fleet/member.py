@@ -23,6 +23,7 @@ from etcd_agent.fleet.records import (
     Member,
     Order,
     Paths,
+    Position,
     Progress,
     Slot,
     Step,
@@ -136,29 +137,43 @@ class Membership:
             return None
         if track.is_applied:
             return Detour(track.present, is_final=True)
+        return self._urgent_keys(track)
+
+    def _urgent_keys(self, track: Track) -> Detour:
+        """With the other keys in force. Those of a replaced rollout may be gone: then the last good ones."""
         parts = track.position.parts.items()
-        entries = self._values(
-            track, {each: Version(part.has, track.standing.revision) for each, part in parts}
-        )
-        if entries is None:
+        in_force = {each: Version(part.has, track.standing.revision) for each, part in parts}
+        if (entries := self._values(track, in_force)) is not None:
+            return Detour(track.with_urgent(entries))
+        goods = {each: good.version for each, good in self._versions(track).goods(track.subjects).items()}
+        if (entries := self._values(track, in_force | goods)) is None:
             raise StoreError("rollout: urgent keys wait, because the store no longer has the keys in force")
-        return Detour(track.with_urgent(entries))
+        return Detour(track.with_urgent(entries), goes_back=True)
 
     def _first_keys(self, track: Track) -> Detour | None:
         """A host without files gets the last good state."""
         goods = self._versions(track).goods(track.subjects)
         if not goods:
             return None
-        if len(goods) < len(track.subjects):
-            kv = self._client.get(self.paths.key("state", track.resource.name))
-            progress = load(Progress, kv.value if kv else b"")
-            shared = track.subjects.keys() - goods.keys()
-            if progress.is_open and progress.followers > 1 and shared & progress.targets.keys():
-                return None  # keys that no host has tried yet
+        if self._is_on_trial(track.resource.name, track.subjects.keys() - goods.keys()):
+            return None
         if all(good.version.name == track.wanted[subject] for subject, good in goods.items()):
             return Detour(track.present, is_final=True)
         entries = self._values(track, {subject: good.version for subject, good in goods.items()})
         return None if entries is None else Detour(track.with_urgent(entries), goes_back=True)
+
+    def _is_on_trial(self, name: str, subjects: set[str]) -> bool:
+        """Whether one of these subjects is being rolled out to other hosts too. This host's own ones are
+        part of an open rollout as soon as it has written its position."""
+        kv = self._client.get(self.paths.key("state", name)) if subjects else None
+        progress = load(Progress, kv.value if kv else b"")
+        if not progress.is_open or not (targets := subjects & progress.targets.keys()):
+            return False
+        own = self.paths.key("position", name, self.id).encode()
+        others = (
+            kv for kv in self._client.get_prefix(self.paths.key("position", name, "")).kvs if kv.key != own
+        )
+        return any(not targets.isdisjoint(load(Position, kv.value).parts) for kv in others)
 
     def _go_back(self, track: Track, turn: Turn) -> Detour | None:
         goods = self._versions(track).goods(track.subjects)

@@ -126,6 +126,10 @@ class Position:
     is_v2: bool = False
     policy: Rollout = field(default_factory=Rollout)
 
+    @property
+    def lacks_keys(self) -> bool:
+        return any(part.name != part.has for part in self.parts.values())
+
 
 @dataclass(frozen=True, slots=True)
 class Attempt:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from etcd_agent.fleet import stages
-from etcd_agent.fleet.group import Group
+from etcd_agent.fleet.group import RESTORED, Group
 from etcd_agent.fleet.records import (
     MOST_NAMES,
     By,
@@ -107,7 +107,7 @@ class _Judge:
             self._review_failures()
             admitted, reason = self._advance() if self._progress.is_open else ([], "")
             self._answer(admitted, reason)
-            self._forget_resolved()
+            self._list_stragglers()
             self._tidy()
             self._out.is_open = self._progress.is_open
         if self._progress != self._book.progress:
@@ -336,8 +336,10 @@ class _Judge:
         if has_failed:
             last = max(self._failures.values(), key=lambda each: each.at, default=halt)
             assert last is not None
-            # Hosts that run a change which this one has replaced would otherwise stay with it.
-            taken = {*tally.tested, *tally.untouched, *tally.changing}
+            # Hosts that run a change which this one has replaced would otherwise stay with it, and those
+            # that have restarted during this one with its untested files.
+            changing = (each for each in tally.changing if not self._is_asking(each))
+            taken = {*tally.tested, *tally.untouched, *changing}
             self._send_back(lambda member: member not in taken)
             self._say(Phase.HALTED, f"{rolled_back(last)}: {last.error}", self._command("undo"))
             return rolled_back(last)
@@ -534,14 +536,29 @@ class _Judge:
         is_undone = self._progress.is_open and self._progress.is_undone
         return failure.retries and not is_undone and (self._halt is None or self._is_own(self._halt))
 
-    def _forget_resolved(self) -> None:
-        """Hosts that have applied a completed rollout after all leave its list."""
-        progress, members = self._progress, self._group.members
-        if progress.failed and not progress.is_open:
-            done = {each for each in self._current if self._positions[each].step == Step.DONE}
-            left = {members[each].host for each in self._positions.keys() - done}
-            failed = tuple(host for host in progress.failed if host in left or host in self._failures)
-            self._progress = replace(progress, failed=failed, reason=progress.reason if failed else "")
+    def _list_stragglers(self) -> None:
+        """An ended rollout names the hosts that lack the keys: it may have failed there, they may have been
+        away, or the store may have been restored. They leave the lists when they have the keys."""
+        progress, members, positions = self._progress, self._group.members, self._positions
+        if progress.is_open or not progress.number:
+            return
+        done = {each for each in self._current if positions[each].step == Step.DONE}
+        left = {members[each].host for each in positions.keys() - done}
+        lacking = [each for each in self._current - done if positions[each].lacks_keys]
+        refusing = [each for each in lacking if positions[each].step == Step.REFUSED]
+        refusing += [each for each, position in positions.items() if position.error == RESTORED]
+        failed = {host for host in progress.failed if host in left or host in self._failures}
+        failed.update(self._hosts(refusing))
+        reason = progress.reason if failed or not progress.failed else ""
+        if refusing and not progress.failed:
+            reason = f"not all hosts have the keys: {positions[min(refusing)].error}"
+        ready = (each for each in lacking if positions[each].step == Step.READY)
+        self._progress = replace(
+            progress,
+            reason=reason,
+            failed=tuple(sorted(failed)[:MOST_NAMES]),
+            waiting=self._hosts(each for each in ready if members[each].host not in self._failures),
+        )
 
     def _tidy(self) -> None:
         """Delete the requests that are used or outdated, and the attempts of dead hosts in ended rollouts."""

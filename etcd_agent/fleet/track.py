@@ -63,7 +63,7 @@ class Track:
         parts = {}
         for subject, name in self.names(revisions).items():
             part = before.parts[subject]
-            if part.name != name:
+            if part.name != name or part.revision > snapshot.revision:  # the latter after a restore
                 changed = max(self.subjects[subject].select(revisions).values(), default=0)
                 part = Part(name, snapshot.revision, changed if changed > seen_at else snapshot.revision)
             parts[subject] = replace(part, has=has.get(subject, ""))
@@ -98,9 +98,7 @@ class Track:
     @property
     def is_applied(self) -> bool:
         """Whether the present keys are in force, apart from urgent ones."""
-        return self.standing.keys is not None and all(
-            part.name == part.has for part in self.position.parts.values()
-        )
+        return self.standing.keys is not None and not self.position.lacks_keys
 
     @property
     def has_urgent_work(self) -> bool:

@@ -89,6 +89,7 @@ class Host:
         self.track = self.member.tracks["app"]
         self.is_alive, self.is_due, self.is_changing = True, True, False
         self.paused_until = self.cut_until = self.tick_at = 0.0
+        self.accepts_at = None  # of a restored store
         self.disturbed_at = -math.inf
         self.coordinator = self.snapshot = self.order = self.running = None
 
@@ -127,6 +128,10 @@ class Host:
     def read_keys(self):
         store = self.world.store
         entries = self.world.keys_of(self.name)
+        if self.accepts_at is not None:
+            if store.now < self.accepts_at:
+                return
+            self.snapshot = self.accepts_at = None
         if self.snapshot is None or entries != self.snapshot.entries:
             self.snapshot, self.is_due = Snapshot(1, store.revision, entries), True
             self.track.is_interrupted = True
@@ -376,6 +381,15 @@ class World:
     def compact(self):
         self.store.compacted = self.store.revision
 
+    def restore(self, backup, *accepted_after_s):
+        """The hosts keep the lost keys until an operator accepts the store on each of them."""
+        self.store.restore(backup, TTL_S)
+        self.exposed.clear()
+        for host, after_s in zip(self.hosts, accepted_after_s, strict=True):
+            host.coordinator = None
+            host.member.write_again()
+            host.accepts_at = host.disturbed_at = self.store.now + after_s
+
     def old_agent(self):
         """An agent of 0.1.0 takes any free slot."""
         if self.old_slot is None or self.old_slot.lease_id not in self.store.leases:
@@ -408,7 +422,9 @@ def simulate(seed):
     world = World(seed)
     world.settle()
     world.check_end()
+    backups = []
     for event in world.random.choices(list(EVENTS), list(EVENTS.values()), k=25):
+        backups.append(world.store.backup())
         event(world)
         world.run(world.random.choice((0, 0.5, 2, 6, 15)))
     if not world.hosts[0].is_alive:
@@ -418,6 +434,13 @@ def simulate(seed):
     world.settle()
     world.check_end()
     world.change_urgent()
+    world.put("/app/a", "good")
+    world.settle()
+    world.check_end()
+    world.restore(world.random.choice(backups), *(world.random.uniform(0, 30) for _ in world.hosts))
+    world.run(30)
+    world.settle()
+    world.check_end()
     world.put("/app/a", "good")
     world.settle()
     world.check_end()

@@ -14,6 +14,7 @@ from etcd_client import (
     KeyValue,
     NotFound,
     OutcomeUnknown,
+    OutOfRange,
     PutResult,
     RangeResult,
     TxnResult,
@@ -40,6 +41,14 @@ class MemoryStore:
         self.now += seconds
         for lease in [lease for lease, ends in self.leases.items() if ends <= self.now]:
             self.revoke(lease)
+
+    def backup(self):
+        return dict(self.keys), list(self.log), list(self.leases), self.compacted
+
+    def restore(self, backup, ttl_s):
+        """The revision goes back, and the leases begin anew."""
+        self.keys, self.log, leases, self.compacted = backup
+        self.revision, self.leases = self.log[-1].revision, dict.fromkeys(leases, self.now + ttl_s)
 
     def revoke(self, lease):
         del self.leases[lease]
@@ -100,6 +109,8 @@ class MemoryStore:
         if revision:
             if revision < self.compacted:
                 raise Compacted("etcdserver: mvcc: required revision has been compacted")
+            if revision > self.revision:
+                raise OutOfRange("etcdserver: mvcc: required revision is a future revision")
             keys = {}
             for event in (event for batch in self.log[: revision + 1] for event in batch.events):
                 keys[event.kv.key] = event.kv if event.kind is EventKind.PUT else None

@@ -280,3 +280,85 @@ def test_any_value_can_be_read(value):
 def test_an_unreadable_halt_counts_as_a_manual_one():
     halt = load_halt(b"stop!")
     assert (halt.by, halt.reason) == (By.OPERATOR, "halted by an operator: the halt key holds no document")
+
+
+def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
+    world = group(hosts=3, canary=("h0",))
+    backup = world.store.backup()
+    for _ in range(500):
+        world.put("/other", "key")
+    world.put("/app/a", "lost")
+    world.settle()
+    world.restore(backup, 100, 0, 0)
+    world.run(30)
+    world.put("/app/a", "new")
+    world.run(60)
+    assert (world.rollout().state, world.rollout().waiting, having(world, b"new")) == (
+        Phase.BLOCKED,
+        ("h0",),
+        [],
+    )
+    world.run(40)
+    assert len(having(world, b"new")) == 3
+
+
+def test_an_ended_rollout_names_the_hosts_that_lack_the_keys_of_a_restored_store():
+    world = group(hosts=3, max_concurrent=1, bake_s=10.0)
+    backup = world.store.backup()
+    for _ in range(500):
+        world.put("/other", "key")
+    world.put("/app/a", "lost")
+    world.settle()
+    world.restore(backup, 100, 30, 30)
+    world.run(25)
+    assert world.rollout().failed == ("h0", "h1", "h2") and "accept-cluster" in world.rollout().reason
+    world.run(10)
+    assert world.rollout().waiting == ("h1", "h2")
+    world.run(40)
+    assert (world.rollout().failed, world.rollout().waiting) == (("h0",), ())
+    world.run(100)
+    assert (world.rollout().failed, world.rollout().waiting, world.rollout().reason) == ((), (), "")
+
+
+def test_a_new_host_with_own_keys_gets_files_during_a_halt_after_it_has_joined():
+    world = group(hosts=3, canaries=1)
+    world.put("/app/a", "bad")
+    world.put("/hosts/h3/a", "own")
+    world.run(30)
+    world.join()
+    new = world.hosts[3]
+    new.read_keys()
+    new.observe(new.snapshot)
+    new.member.flush()
+    new.paused_until = world.store.now + 3
+    world.run(30)
+    assert world.rollout().state == Phase.HALTED
+    assert values(new.files) == {"/app/a": b"good 1", "/hosts/h3/a": b"own 3"}
+
+
+def test_a_host_that_restarts_during_a_change_goes_back_if_another_one_rolls_it_back():
+    world = group(hosts=4, canaries=2, bake_s=10.0)
+    world.put("/app/a", "bad")
+    until(world, lambda: len(having(world, b"bad")) == 2)
+    restarted = next(each for each in world.hosts if each.target)
+    world.run(5)
+    restarted.start()
+    world.run(60)
+    assert (world.rollout().state, having(world, b"bad")) == (Phase.HALTED, [])
+
+
+def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
+    world = group(hosts=3, waves=(Wave(1, pause=True),))
+    world.put("/app/a", "replaced")
+    world.run(30)
+    (first,) = (each for each in world.hosts if each.name in having(world, b"replaced"))
+    control.halt_group(world.client, PATHS, by="ann", reason="", now=world.store.now)
+    world.put("/app/a", "new")
+    name = first.track.position.parts["/app"].has.encode()
+    for key in [key for key in world.store.keys if name in key]:
+        world.client.delete_prefix(key)
+    world.compact()
+    first.start()
+    world.put("/services/a", "urgent")
+    world.run(30)
+    assert values(first.files) == {"/app/a": b"good 1", "/services/a": b"urgent 4"}
