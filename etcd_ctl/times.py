@@ -62,7 +62,7 @@ def revision_of(client: Client, moment: datetime) -> int:
         reason = error.text
     except Unsupported:
         reason = "the server has not recorded the times of revisions: only newer versions of etcd-py do that"
-    raise Failure(f"{reason}; give --rev: `etcd-pyctl history KEY` shows the revisions of a key")
+    raise Failure(f"{reason}; give a revision: `etcd-pyctl history KEY` shows the revisions of a key")
 
 
 def chosen(client: Client, revision: int, moment: datetime | None) -> int:

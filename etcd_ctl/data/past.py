@@ -56,10 +56,8 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secr
     """
     is_table = settings.write_out == "table" or audit_log is not None
     with settings.client() as client, waiting("reading the history"):
-        events = tuple(changes(client, key))
+        events = _masked(tuple(changes(client, key)), secrets_of(client, show_secrets))
         is_simple = not is_table and settings.write_out == "simple"
-        if is_table or is_simple:
-            events = _masked(events, secrets_of(client, show_secrets))
         times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
         # Scripts read the plain lines.
         recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}

@@ -228,6 +228,7 @@ def test_secrets_are_masked_until_asked(store: Store) -> None:
     for command in (
         "log ~/ -p", "log ~/ -p -w json", f"diff ~/ --rev {first}", "history ~/db",
         "history ~/token -w table", "grep hunter ~/", f"revert ~/ --to {first} -p --dry-run",
+        "history ~/token -w fields",
     ):  # fmt: skip
         masked = store.ctl(*command.split()).stdout
         assert "hunter" not in masked and ("***" in masked or "a secret has changed" in masked), command
