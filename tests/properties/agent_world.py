@@ -12,6 +12,7 @@ import heapq
 import itertools
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
@@ -25,6 +26,7 @@ from etcd_agent.daemon.control import Order
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.daemon.status import AgentStatus
 from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.manifest import Phase
 from etcd_agent.errors import GuardError, ReloadError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
@@ -221,6 +223,7 @@ class Host:
     ``CRASH`` ends a service, which starts again after some seconds.
     While the services are stopped, their health test fails, and so does the reload of ``base``; the others
     succeed without effect, as that of a unit does. ``fuse``: the number of reloads until they start or stop.
+    ``coincidences``: how often they did that while a resource was being changed to a text.
     """
 
     def __init__(self, world: World) -> None:
@@ -230,10 +233,14 @@ class Host:
         self.is_up = True
         self.crashed: set[str] = set()
         self.refuses_all = False
+        self.coincidences: Counter[tuple[str, str | None]] = Counter()
         self.fuse = -1
 
-    def set_up(self, is_up: bool) -> None:
+    def set_up(self, is_up: bool, reloading: Resource | None = None) -> None:
         """A service that starts reads its files."""
+        for each in self.world.config.resources if is_up != self.is_up else ():
+            if each is reloading or self.world.agent.applier.manifest(each).phase is Phase.WRITTEN:
+                self.coincidences[each.name, self.world.wanted(each)] += 1
         if is_up and not self.is_up:
             self.running = {each.name: self.world.text(each) for each in self.world.config.resources}
         self.is_up = is_up
@@ -252,7 +259,7 @@ class Host:
     def agent_reload(self, resource: Resource, applied: Applied) -> str:
         text = self.world.text(resource)
         if self.fuse == 0:
-            self.set_up(not self.is_up)
+            self.set_up(not self.is_up, resource)
         self.fuse -= 1
         if resource.name in self.crashed or (not self.is_up and resource.name == "base"):
             raise ReloadError("it does not run")
