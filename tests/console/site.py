@@ -163,8 +163,9 @@ def confirm(page: Page, action: str, fields: Mapping[str, str] | None = None) ->
         dialog.get_by_label(label, exact=True).fill(text)
     button(dialog, action).click()
     same = page.get_by_role("dialog", name=title, exact=True)
-    expect(same.filter(has_not=page.get_by_role("alert"))).to_have_count(0)
-    assert same.count() == 0, same.inner_text()
+    failure = page.locator("[role=alert]:has(+ .bar.end)")  # Other alerts are there before the action.
+    expect(same.filter(has_not=failure)).to_have_count(0)
+    assert not same.all_inner_texts()
 
 
 def sign_in(page: Page, user: str, password: str) -> None:
