@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from etcd_agent.cli.fleet import Host, hosts_of
+from etcd_agent.fleet.records import Position, Step, load
 from etcd_client import Client, Event, EventKind
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
@@ -63,10 +64,10 @@ class World:
         return found
 
     def history(self) -> list[Event]:
-        """All changes of slots and reports since the start of the agents, from the store's history."""
+        """All changes of slots and positions since the start of the agents, from the store's history."""
         last = self.client.put("/last", "").revision
         found: list[Event] = []
-        for prefix in (f"{GROUP}slot/", f"{STATUS}/"):
+        for prefix in (f"{GROUP}slot/", f"{GROUP}position/app/"):
             with self.client.watch(prefix=prefix, start_revision=self.started_revision) as watch:
                 end = self.client.put(f"{prefix}.end", "").revision
                 for batch in watch:
@@ -220,7 +221,9 @@ def slots_in(history: list[Event], canary: str, changes: list[int]) -> tuple[int
             needed = max(each for each in (0, *changes) if each <= slot.get("revision", 0))
             if slot.get("host", canary) != canary and applied < needed:
                 hasty.append(f"{slot} at {event.kv.mod_revision}, the canary had applied {applied}")
-        elif key == f"{STATUS}/{canary}/app" and event.kind is EventKind.PUT:
-            report = json.loads(event.kv.value)
-            applied = max(applied, report["revision"] if report["state"] == "APPLIED" else 0)
+        elif key.startswith(f"{GROUP}position/app/{canary}~") and event.kind is EventKind.PUT:
+            # Its report is written with a delay, so it may follow the slot of the next host.
+            position = load(Position, event.kv.value)
+            if position.step == Step.DONE:
+                applied = max(applied, position.parts["/app"].revision)
     return most, hasty
