@@ -29,7 +29,7 @@ from etcd_agent.config.toml_table import duration
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet import control
 from etcd_agent.fleet.group import Group
-from etcd_agent.fleet.records import By, Failure, Paths, Phase, Progress
+from etcd_agent.fleet.records import By, Failure, Paths, Phase, Progress, Step
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig, Rollout
 from etcd_client import Client
@@ -38,6 +38,8 @@ from etcd_common.display.streams import Styled, joined, styled
 _POLL_S = 0.5
 _PATIENCE_S = {control.UNCOORDINATED: 20.0, control.UNREPORTED: Rollout().deadline_s}
 """``--wait`` does not take these reasons for the result at once: elections and reports take a moment."""
+_BEHIND_S = 20.0
+"""So long it waits for a host that lacks the keys of an ended rollout, unless that host awaits its slot."""
 _COLOURS = {Phase.DONE: "green", Phase.BLOCKED: "red", Phase.HALTED: "red", Phase.PAUSED: "yellow"}
 _SHOWN_KEYS = 20
 
@@ -248,7 +250,7 @@ def rollout_status(
 
 
 def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) -> None:
-    began_s = coordinated_s = time.monotonic()
+    began_s = moved_s = time.monotonic()
     since_s: dict[str, float] = {}
     has_waited = False
     with progress("waiting for the rollout"):
@@ -260,15 +262,17 @@ def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) ->
                 )
             rollouts = control.rollouts_of(group, control.unreported(client, group))
             since_s = {each.reason: since_s.get(each.reason, now_s) for each in rollouts}
-            coordinated_s = now_s if group.has_coordinator else coordinated_s
             is_going = any(
                 now_s - since_s[each.reason] < _PATIENCE_S[each.reason]
                 if each.reason in _PATIENCE_S
                 else each.state == Phase.IN_PROGRESS
                 for each in rollouts
             )
-            if now_s - coordinated_s < _PATIENCE_S[control.UNCOORDINATED]:
-                is_going = is_going or control.is_catching_up(group)
+            steps = control.steps_behind(group)
+            if not steps or (Step.READY in steps and group.has_coordinator):
+                moved_s = now_s
+            if steps & {Step.PENDING, Step.READY} and now_s - moved_s < _BEHIND_S:
+                is_going = True
             # A request or a change that this user may not read takes a moment to show.
             if not is_going and has_waited:
                 return

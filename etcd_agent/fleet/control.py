@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_agent.errors import GuardError
 from etcd_agent.fleet.group import RESTORED, Book, Group
 from etcd_agent.fleet.last_good import Versions, entries_of, read_all, reads_of, revisions_of
-from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Step, Version, dump, load
+from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Version, dump, load
 from etcd_agent.fleet.rules import undoable
 from etcd_agent.fleet.subjects import Subject
 from etcd_client import Client, PermissionDenied, RangeResult, compare, ops
@@ -52,14 +52,12 @@ def has_stragglers(group: Group) -> bool:
     return any(each.lacks_keys or each.error == RESTORED for each in positions)
 
 
-def is_catching_up(group: Group) -> bool:
-    """Whether a host is about to get keys outside a rollout: it was away, or the store was restored. Pure."""
-    return group.halt is None and any(
-        position.step == Step.READY and position.lacks_keys
-        for book in group.books.values()
-        if not book.progress.is_open and not book.failures
-        for position in book.positions.values()
-    )
+def steps_behind(group: Group) -> set[str]:
+    """The steps of the hosts that may get keys outside a rollout: they are new or were away, or the store was
+    restored. Pure."""
+    books = (book for book in group.books.values() if not book.progress.is_open and not book.failures)
+    positions = (each for book in books for each in book.positions.values())
+    return set() if group.halt else {each.step for each in positions if each.lacks_keys}
 
 
 def unreported(client: Client, group: Group) -> set[str]:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from etcd_agent.cli import rollout as rollout_commands
 from etcd_agent.fleet import control, records
 from etcd_agent.fleet.records import (
     By,
@@ -362,3 +364,22 @@ def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
     world.put("/services/a", "urgent")
     world.run(30)
     assert values(first.files) == {"/app/a": b"good 1", "/services/a": b"urgent 4"}
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollout(is_stuck, monkeypatch):
+    world = group(hosts=3)
+    new, began = world.hosts[2], world.store.now
+    new.files = None
+    new.start()
+    new.read_keys()
+    new.observe(new.snapshot)
+    new.member.flush()
+    new.is_due = not is_stuck
+    new.paused_until = began + 3
+    clock = SimpleNamespace(monotonic=lambda: world.store.now, sleep=lambda _: world.run(0.5))
+    monkeypatch.setattr(rollout_commands, "time", clock)
+    rollout_commands._wait(world.client, PATHS, None, 100)
+    view = rollout_commands.view_of(control.read_group(world.client, PATHS), [], world.store.now)
+    assert view.is_everywhere != is_stuck
+    assert (20 if is_stuck else 3) <= world.store.now - began < (25 if is_stuck else 8)
