@@ -252,6 +252,8 @@ class ResourceApplier:
         self._observe(gate, resource, snapshot)
         if (detour.is_final or detour.uses_slot) and not _is(result, WAITING):
             gate.release(resource, result)
+        if detour.is_gated and resource.rollout.urgent and _is(result, ROLLED_BACK):
+            self._detour(gate, resource, snapshot, options)  # as after the rollback of the present keys
         return result, detour.is_final or _is(result, WRITTEN, WAITING)
 
     def _observe(self, gate: Gate, resource: Resource, snapshot: Snapshot | None) -> None:

@@ -69,7 +69,7 @@ class Versions:
 
     def values(self, subject: Subject, version: Version, known: Iterable[Entries] = ()) -> Entries | None:
         """The keys of a version; None if they are gone. ``known``: all keys of the resource at some times."""
-        for entries in known:
+        for entries in known if subject.trigger else ({}, *known):
             if subject.name(revisions_of(entries)) == version.name:
                 return subject.select(entries)
         for read in (self._from_history, self._from_copy):

@@ -182,6 +182,8 @@ class Host:
         self.observe(snapshot)
         if detour.is_final or detour.uses_slot:
             self.release(result)
+        if detour.is_gated and result.kind == ROLLED_BACK:
+            yield from self.detour(snapshot)
         return detour.is_final or result.kind == WRITTEN
 
     def observe(self, snapshot):

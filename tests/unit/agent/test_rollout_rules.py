@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from etcd_agent.cli import rollout as rollout_commands
 from etcd_agent.fleet import control, records
+from etcd_agent.fleet.last_good import Versions
 from etcd_agent.fleet.records import (
     By,
     Halt,
@@ -21,6 +22,7 @@ from etcd_agent.fleet.records import (
     Position,
     Progress,
     Turn,
+    Version,
     dump,
     load,
     load_halt,
@@ -383,3 +385,11 @@ def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollo
     view = rollout_commands.view_of(control.read_group(world.client, PATHS), [], world.store.now)
     assert view.is_everywhere != is_stuck
     assert (20 if is_stuck else 3) <= world.store.now - began < (25 if is_stuck else 8)
+
+
+def test_a_version_without_keys_needs_neither_history_nor_a_copy():
+    world = group(hosts=1)
+    world.put("/hosts/h0/a", "own")
+    world.compact()
+    versions = Versions(world.client, PATHS, "app", "/no/copies")
+    assert versions.values(Subject("/hosts/h0"), Version(name_of({}), 2)) == {}
