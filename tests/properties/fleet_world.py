@@ -305,7 +305,7 @@ class World:
 
     def check_end(self):
         rollout = self.rollout()
-        if not is_bad(self.keys_of("")) and not rollout.is_undone:
+        if not is_bad(self.keys_of("")) and not (rollout.is_open and rollout.is_undone):
             assert (rollout.state, rollout.failed) == (Phase.DONE, ()), f"the status is false: {rollout}"
             for host in self.living:
                 assert values(host.files) == values(self.keys_of(host.name)), "a host lacks the keys"
