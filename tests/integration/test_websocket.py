@@ -167,7 +167,7 @@ def test_the_token_of_a_user(tmp_path: Path) -> None:
         frame(0, b"{}"),
         frame(TEXT, b"\xff"),
         frame(PING, b"x" * 200),
-        frame(TEXT, b"x" * 100)[:2] + b"\x7f" * 8,
+        frame(TEXT, b"x" * (1 << 16))[:2] + b"\x7f" * 8,  # a length beyond any limit
     ],
 )
 def test_a_violation_of_the_protocol_ends_the_connection(server: LiveServer, wrong: bytes) -> None:
