@@ -79,6 +79,7 @@ class Calls:
         self._numbers = count(1)
         self._open: dict[int, tuple[Receiver, int]] = {}  # with the size of the request
         self._pending_bytes = 0
+        self._limits_s: dict[int, float] = {}  # without a deadline: pages ask before the turn has its time
         self._deadlines_s: dict[int, float] = {}
         self._refused: list[News] = []
         self.commands: list[Command] = []
@@ -124,7 +125,7 @@ class Calls:
 
         number = self.open(path, request, caller, receive)
         if limit_s:
-            self._deadlines_s[number] = self._turn.now + limit_s
+            self._limits_s[number] = limit_s
         return number
 
     def cancel(self, number: int) -> None:
@@ -135,6 +136,7 @@ class Calls:
     def _forget(self, number: int) -> Receiver | None:
         receiver, size_bytes = self._open.pop(number, (None, 0))
         self._pending_bytes -= size_bytes
+        self._limits_s.pop(number, None)
         self._deadlines_s.pop(number, None)
         return receiver
 
@@ -153,6 +155,8 @@ class Calls:
 
     def own_news(self) -> list[News]:
         """The ends of the calls that were refused here, or whose time has passed."""
+        self._deadlines_s.update((each, self._turn.now + limit_s) for each, limit_s in self._limits_s.items())
+        self._limits_s.clear()
         for number in [each for each, end_s in self._deadlines_s.items() if end_s <= self._turn.now]:
             del self._deadlines_s[number]
             self.fail(number, errors.TimedOut())
