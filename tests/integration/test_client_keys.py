@@ -116,7 +116,8 @@ def test_keys_as_they_were_at_a_time(store: Store) -> None:
     store.put("/at/a", "first")
     refused = store.run("get", "/at/a", "--at", "2020-01-01T00:00:00Z")
     assert (refused.returncode, refused.stderr.count("\n")) == (1, 1)
-    assert "not recorded the times of revisions" in refused.stderr and "; give a revision" in refused.stderr
+    assert "not recorded the times of revisions" in refused.stderr
+    assert "; give a revision: " in refused.stderr
     if store.kind != "etcd-py":
         return
     with Client(store.url) as client:

@@ -63,6 +63,16 @@ def command(world, kind):
     world.run(30)
 
 
+def lose_a_change(world, *accepted_after_s):
+    """Roll a change out, and restore the store to many revisions before it."""
+    backup = world.store.backup()
+    for _ in range(500):
+        world.put("/other", "key")
+    world.put("/app/a", "lost")
+    world.settle()
+    world.restore(backup, *accepted_after_s)
+
+
 def test_waves_grow_and_a_pause_waits_for_a_person():
     world = group(waves=(Wave(1, pause=True), Wave(30, is_percent=True, pause=True)))
     world.put("/app/a", "new")
@@ -288,12 +298,7 @@ def test_an_unreadable_halt_counts_as_a_manual_one():
 
 def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
     world = group(hosts=3, canary=("h0",))
-    backup = world.store.backup()
-    for _ in range(500):
-        world.put("/other", "key")
-    world.put("/app/a", "lost")
-    world.settle()
-    world.restore(backup, 100, 0, 0)
+    lose_a_change(world, 100, 0, 0)
     world.run(30)
     world.put("/app/a", "new")
     world.run(60)
@@ -308,12 +313,7 @@ def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
 
 def test_an_ended_rollout_names_the_hosts_that_lack_the_keys_of_a_restored_store():
     world = group(hosts=3, max_concurrent=1, bake_s=10.0)
-    backup = world.store.backup()
-    for _ in range(500):
-        world.put("/other", "key")
-    world.put("/app/a", "lost")
-    world.settle()
-    world.restore(backup, 100, 30, 30)
+    lose_a_change(world, 100, 30, 30)
     world.run(25)
     assert world.rollout().failed == ("h0", "h1", "h2") and "accept-cluster" in world.rollout().reason
     world.run(10)
