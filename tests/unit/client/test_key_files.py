@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from etcd_client.admin.access import Change, User
 from etcd_client.errors import InputError
+from etcd_client.keyfiles import PARSERS, WRITERS, parse_env, parse_yaml
 from etcd_common.textfiles import TextError
 from etcd_ctl.data.edit import edited
-from etcd_ctl.data.files import PARSERS, WRITERS, parse_env, parse_yaml
 from etcd_ctl.data.transfer import read
 from etcd_ctl.security.access import passwords
 
