@@ -20,11 +20,12 @@ from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
-from tests.live import ROOT, LiveServer
+from tests.live import ROOT, LiveServer, wait_until
 from tests.stored import content
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import FIXTURES, unpack
+from tests.stored.waves import HOSTS, Group
 
 PROGRAMS = Path(sys.executable).parent
 ENCRYPTION = ROOT / ".venv" / "encryption"
@@ -32,6 +33,7 @@ NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.ta
 BETWEEN = [name for name in NAMES if name.startswith("state-")]
 RELEASES = [name for name in NAMES if name not in BETWEEN]
 WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
+WITH_WAVES = [name for name in WITH_ALL_FEATURES if name != "8e58883"]
 ENDS = ("stopped", "killed")
 
 
@@ -154,6 +156,18 @@ def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: s
     assert (agent.folder / "app.conf").stat().st_mode & 0o777 == 0o640
     assert (agent.folder / "reloads").read_text() == f"{reloads}app\n"
     assert not list(agent.folder.rglob("*.damaged"))
+
+
+@pytest.mark.parametrize("name", WITH_WAVES)
+def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name: str) -> None:
+    unpack(name, tmp_path)
+    with LiveServer(tmp_path, name="waves") as server:
+        group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)
+        with group.running(*HOSTS, "added"):
+            wait_until(lambda: len(group.values()) == 4, "the files of the new host")
+            wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
+            assert group.values() == ["good", "good", "good", "new"]
+            group.promote_until("new", 4)
 
 
 def test_a_manifest_of_the_first_format() -> None:

@@ -21,6 +21,7 @@ from tests.stored import content
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.packing import EXPECTED, pack
+from tests.stored.waves import HOSTS, Group
 
 CENTURY_S = 100 * 365 * 86400
 LEASE = 0x1234
@@ -150,6 +151,22 @@ def write_agent(programs: Path, folder: Path) -> dict[str, Any]:
         return agent.views()
 
 
+def write_waves(programs: Path, folder: Path) -> None:
+    """A completed rollout of "good", and one of "new" that is paused after its first host."""
+    with Server([str(programs / "etcd-py")], folder, name="waves") as server:
+        api, group = Api(server.url), Group(programs, folder / "agent/waves", server.url)
+        api.call("kv/put", key=b"/app/value", value=b"good")
+        with group.running(*HOSTS):
+            group.promote_until("good", len(HOSTS))
+            api.call("kv/put", key=b"/app/value", value=b"new")
+            wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
+
+
+def has_waves(programs: Path) -> bool:
+    asked = [programs / "etcd-py-agent", "rollout", "promote", "--help"]
+    return subprocess.run(asked, capture_output=True, timeout=120, check=False).returncode == 0
+
+
 def main(programs: Path, name: str) -> None:
     # The first release has none of them, and no etcd-pyutl.
     features = ["users", "v2", "archive", "encryption"] if (programs / "etcd-pyutl").exists() else []
@@ -159,6 +176,8 @@ def main(programs: Path, name: str) -> None:
         if "encryption" in features:
             expected["encrypted"] = write_encrypted(programs, folder, features)
         expected["agent"] = write_agent(programs, folder)
+        if has_waves(programs):
+            write_waves(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("7cd90b6", "8e58883")
+RELEASES = ("7cd90b6", "8e58883", "0b0d05f9")
 PROGRAM = ".venv/bin/etcd-py"
 
 

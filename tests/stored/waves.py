@@ -1,0 +1,72 @@
+"""The rollout group of a fixture: hosts whose rollouts pause after a wave of one host."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from tests.live import wait_until
+
+HOSTS = ("a", "b", "c")
+_SETTINGS = """\
+nodes = ["{url}"]
+state_dir = "{folder}/state"
+runtime_dir = "{folder}/run"
+[host]
+id = "{host}"
+[rollout]
+group = "web"
+waves = [{{ hosts = 1, pause = true }}, "100%"]
+[report]
+enabled = true
+"""
+_RESOURCE = """\
+[resource]
+keys = ["/app"]
+[[template]]
+contents = '{{{{ getv("/app/value") }}}}'
+dest = "{folder}/app.conf"
+"""
+
+
+class Group:
+    """The hosts below `folder`, with the programs in `programs` and the member at `url`."""
+
+    def __init__(self, programs: Path, folder: Path, url: str) -> None:
+        self._program, self._folder, self._url = str(programs / "etcd-py-agent"), folder, url
+
+    @contextmanager
+    def running(self, *hosts: str) -> Iterator[None]:
+        with ExitStack() as stack:
+            for host in hosts:
+                folder = self._folder / host
+                (folder / "conf.d").mkdir(parents=True, exist_ok=True)
+                (folder / "agent.toml").write_text(_SETTINGS.format(url=self._url, folder=folder, host=host))
+                (folder / "conf.d/app.toml").write_text(_RESOURCE.format(folder=folder))
+                command = [self._program, "--config", str(folder / "agent.toml"), "run"]
+                stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
+            wait_until(lambda: all(map(self._is_ready, hosts)), "the first pass of each host")
+            yield
+
+    def _is_ready(self, host: str) -> bool:
+        command = [self._program, "--config", str(self._folder / host / "agent.toml"), "status", "--json"]
+        status = json.loads(subprocess.run(command, capture_output=True, timeout=120).stdout or "{}")
+        return bool(status.get("alive") and status["ready"])
+
+    def rollout(self, command: str) -> str:
+        words = [self._program, "rollout", command, "web", "--endpoints", self._url]
+        return subprocess.run(words, capture_output=True, text=True, timeout=120, check=False).stdout
+
+    def values(self) -> list[str]:
+        """What the hosts' files contain, sorted."""
+        return sorted(path.read_text() for path in self._folder.glob("*/app.conf"))
+
+    def promote_until(self, value: str, hosts: int) -> None:
+        def is_done() -> bool:
+            self.rollout("promote")
+            return self.values() == [value] * hosts and "DONE" in self.rollout("status")
+
+        wait_until(is_done, f"{value} on all hosts")
