@@ -188,7 +188,7 @@ class Closed(EtcdError):
 
 # google.rpc.Code numbers that are named in the code below.
 CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED = 1, 2, 4, 8
-OUT_OF_RANGE, INTERNAL, UNAVAILABLE = 11, 13, 14
+OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
 
 _BY_CODE: dict[int, type[EtcdError]] = {
     CANCELLED: Unavailable,
@@ -200,7 +200,7 @@ _BY_CODE: dict[int, type[EtcdError]] = {
     RESOURCE_EXHAUSTED: TooManyRequests,
     9: FailedPrecondition,
     OUT_OF_RANGE: OutOfRange,
-    12: Unsupported,
+    UNIMPLEMENTED: Unsupported,
     INTERNAL: ServerError,
     UNAVAILABLE: Unavailable,
     15: Corrupt,

@@ -37,6 +37,7 @@ from etcd_client.connection.transport import (
     TransportError,
 )
 from etcd_client.errors import (
+    UNIMPLEMENTED,
     UNKNOWN,
     AtLearner,
     BadAnswer,
@@ -66,6 +67,8 @@ _FAIR_ATTEMPT_S = 1.0
 _SHORTEST_PROBE_S, _LONGEST_PROBE_S = 0.2, 1.0
 """The wait for a page that may explain a failure: a fifth of the time of a call, within these limits."""
 _DIAGNOSIS_VALID_S = 2.0
+_NO_SUCH_PATH = (404, "Not Found")
+"""From 3.6 on, etcd's gateway gives an unknown path the code of a missing lease or member, with this text."""
 # etcd's words for a client certificate with a common name (server/embed/serve.go).
 _REFUSED_NAME = "CommonName of client sending a request against gateway"
 
@@ -564,7 +567,8 @@ def _error_answer(status: int, content: bytes, endpoint: str, *, repeatable: boo
         document = None
     if isinstance(document, dict) and "code" in document:
         text = str(document.get("message") or document.get("error") or f"HTTP status {status}")
-        return from_status(int(document["code"]), text, endpoint=endpoint, repeatable=repeatable)
+        code = UNIMPLEMENTED if (status, text) == _NO_SUCH_PATH else int(document["code"])
+        return from_status(code, text, endpoint=endpoint, repeatable=repeatable)
     words = content[:_EXCERPT_BYTES].decode("utf-8", "replace").strip() or "no text"
     if isinstance(document, dict):  # a limit of the server, or the only message of a stream
         inner = document.get("error")
@@ -577,7 +581,7 @@ def _error_answer(status: int, content: bytes, endpoint: str, *, repeatable: boo
         return from_status(16, text, endpoint=endpoint, repeatable=repeatable)
     text = f"HTTP status {status}: {words}"
     if status in (404, 405):
-        return from_status(12, text, endpoint=endpoint, repeatable=repeatable)
+        return from_status(UNIMPLEMENTED, text, endpoint=endpoint, repeatable=repeatable)
     if 400 <= status < 500:
         return from_status(3, text, endpoint=endpoint, repeatable=repeatable)
     # A 502, 503 or 504 without etcd's body comes from a proxy, which may have passed the request on.
