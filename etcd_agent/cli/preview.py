@@ -9,6 +9,7 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -44,14 +45,13 @@ from etcd_agent.model.results import ActionKind, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store, declared_secrets
-from etcd_client import EtcdError, compare, ops
+from etcd_client import EtcdError, changeset, compare
+from etcd_client.changeset import KeyChange
 from etcd_client.compare import Compare
 from etcd_client.errors import InputError
-from etcd_client.types import prefix_range_end
+from etcd_client.types import prefix_range_end, to_bytes
 from etcd_common.display.streams import joined, styled
 
-# etcd takes 128 comparisons in a transaction.
-_MOST_COMPARISONS = 120
 _SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")
 _STYLES: dict[str, dict[str, Any]] = {
     "--- /": {"bold": True},
@@ -324,8 +324,9 @@ def put(
     """Write keys, unless this host would refuse them.
 
     Checks the values against their schemas, renders the resources that read them, and runs the checks of
-    these resources. Then it writes all keys in one transaction; with --plan only if no key of these resources
-    has changed since the diff was made. On a machine without an agent nothing can be checked.
+    these resources. Then it writes all keys in one transaction; with --plan only if none of them, and no key
+    of these resources, has changed since the diff was made. On a machine without an agent nothing can be
+    checked.
 
     Exit status 3: refused, and nothing was written; 4: the store is unreachable.
 
@@ -346,6 +347,7 @@ def put(
     names = {resource.name for key in change.keys for resource in readers(config, key)}
     concerned = [resource for resource in config.resources if resource.name in names]
     with store_of(config) as store:
+        changes = _key_changes(store, change, guarded=planned)
         found = previews(config, store, concerned, change, show_secrets=show_secrets)
         unread_keys = _warn_of_unread(config, change)
         if planned:
@@ -365,16 +367,20 @@ def put(
         if planned and not yes and not click.confirm("Write these keys?", err=True):
             sys.exit(1)
         with progress("writing to the store"):
-            revision = _write(store, change, note, _unchanged(found) if planned else ())
+            revision = _write(store, changes, note, _unchanged(found) if planned else (), guarded=planned)
     echo(f"written at revision {revision}")
 
 
 def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
-    if asks and not click.confirm("Write these keys?", err=True):
-        sys.exit(1)
-    with store_of(config) as store, progress("writing to the store"):
-        revision = _write(store, change, note, ())
+    with store_of(config) as store:
+        changes = _key_changes(store, change, guarded=asks)
+        if asks:
+            echo(*map(str, changes), err=True)
+            if not click.confirm("Write these keys?", err=True):
+                sys.exit(1)
+        with progress("writing to the store"):
+            revision = _write(store, changes, note, (), guarded=asks)
     echo(f"written at revision {revision}")
 
 
@@ -392,32 +398,47 @@ def _fit_schemas(config: AgentConfig, store: Store, values: Mapping[str, bytes])
 
 
 def _unchanged(seen: Sequence[Preview]) -> list[Compare]:
-    """Conditions: since the preview no key of the resources was put, and none of them was deleted.
-
-    A transaction can only compare so many keys; deletions of the remaining ones are not noticed.
-    """
-    found: list[Compare] = []
+    """Conditions: since the preview no key of the resources was put, and none of them was deleted."""
+    none_put: list[Compare] = []
+    none_deleted: list[Compare] = []
     for preview in seen:
         snapshot = preview.snapshot
         assert snapshot is not None
         for top in preview.resource.ranges:
             for start, end in ((top, None), (f"{top}/", prefix_range_end(f"{top}/"))):
-                found.append(compare.mod_revision(start, end) < snapshot.revision + 1)
-        found += [compare.mod_revision(key) == entry.mod_revision for key, entry in snapshot.entries.items()]
-    return found[:_MOST_COMPARISONS]
+                none_put.append(compare.mod_revision(start, end) < snapshot.revision + 1)
+        none_deleted += [
+            compare.mod_revision(key) == entry.mod_revision for key, entry in snapshot.entries.items()
+        ]
+    return none_put + none_deleted
 
 
-def _write(store: Store, change: Change, note: str, unchanged: Sequence[Compare]) -> int:
-    writes = [
-        *(ops.put(key, value) for key, value in change.values.items()),
-        *map(ops.delete, change.deleted),
-    ]
+def _key_changes(store: Store, change: Change, *, guarded: bool) -> list[KeyChange]:
+    """Also for values that stay the same: the put of a trigger is what makes the hosts apply."""
+    wanted: dict[bytes, bytes | None] = {to_bytes(key): None for key in change.deleted}
+    wanted |= {to_bytes(key): value for key, value in change.values.items()}
+    with _errors_of_the_agent():
+        present = changeset.stored(store.client, wanted) if guarded else {}
+    return [KeyChange.of(key, value, present.get(key), keeps_lease=False) for key, value in wanted.items()]
+
+
+def _write(
+    store: Store, changes: Sequence[KeyChange], note: str, unchanged: Sequence[Compare], *, guarded: bool
+) -> int:
+    with _errors_of_the_agent():
+        return changeset.write(store.client, changes, note=note, conditions=unchanged, guarded=guarded)
+
+
+@contextmanager
+def _errors_of_the_agent() -> Iterator[None]:
     try:
-        result = store.client.txn(compare=unchanged, success=writes, note=note)
+        yield
+    except changeset.KeysChanged as error:
+        key = printable(error.keys[0].decode(errors="surrogateescape")) if error.keys else "a key"
+        raise GuardError(f"{key} was written since the preview; nothing was written now") from None
+    except changeset.TooLarge as error:
+        raise GuardError(f"{error}; nothing was written; `etcd-pyctl apply` can use several") from None
     except InputError as error:
         raise ConfigError(str(error)) from None
     except EtcdError as error:
         raise error_of(error) from error
-    if not result.succeeded:
-        raise GuardError("a key was written since the preview; nothing was written now")
-    return result.revision

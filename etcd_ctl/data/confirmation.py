@@ -8,17 +8,20 @@ from typing import Any, TypeVar
 
 import click
 
+from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
-from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.commandline import ARGUMENTS, Failure
-from etcd_ctl.data.changes import Change, make, transactions
+from etcd_ctl.data.changes import make, transactions
+from etcd_ctl.data.secrets import secrets_of
+from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 COLOURS = {"+": "green", "~": "yellow", "-": "red"}
+PATCH = click.option("-p", "--patch", is_flag=True, help="Show the values as a diff.")
 _DRY_RUN = click.option(
     "--dry-run", is_flag=True, help="Only show the changes, and check the server's limits."
 )
@@ -29,9 +32,16 @@ def plan_options(command: F) -> F:
     return _DRY_RUN(_YES(NOTE(command)))
 
 
-def show_plan(changes: Sequence[Change]) -> None:
+def show_plan(changes: Sequence[KeyChange]) -> None:
     for change in changes:
-        echo(styled(f"{change.sign} {printable(change.key)}", fg=COLOURS[change.sign]))
+        echo(styled(str(change), fg=COLOURS[change.sign]))
+
+
+def show_values(client: Client, changes: Sequence[KeyChange], source: str, *, show_secrets: bool) -> None:
+    """source: where the new values come from."""
+    secrets = secrets_of(client, show_secrets)
+    for each in changes:
+        echo_diff(difference(each.key, (each.old_value, each.value), ("now", source), secrets))
 
 
 def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") -> None:
@@ -42,7 +52,7 @@ def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") 
         click.confirm(question, abort=True)
 
 
-def carry_out(client: Client, changes: Sequence[Change], *, dry_run: bool, yes: bool, note: str) -> None:
+def carry_out(client: Client, changes: Sequence[KeyChange], *, dry_run: bool, yes: bool, note: str) -> None:
     """Raises Failure. Reviewers often may only read, so in a dry run that is no failure."""
     denials: list[bool] = []
     with waiting(f"checking {len(changes)} changes"):

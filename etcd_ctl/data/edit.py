@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import click
 
-from etcd_client import compare, ops
-from etcd_client.types import KeyValue
+from etcd_client import changeset
+from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
 from etcd_common.textfiles import MARK
-from etcd_common.textfiles.differences import unified_diff
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.value_diff import difference
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 
@@ -25,9 +27,12 @@ from etcd_ctl.settings import Settings, with_settings
     "--file", "begun", type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Begin with this text, such as one that could not be saved.",
 )  # fmt: skip
+@SHOW_SECRETS
 @NOTE
 @with_settings
-def edit(settings: Settings, *, key: str, begun: Path | None, note: str = "") -> None:
+def edit(
+    settings: Settings, *, key: str, begun: Path | None, note: str = "", show_secrets: bool = False
+) -> None:
     """Open the value of KEY in $VISUAL or $EDITOR, and write it if it was changed.
 
     If the key has changed meanwhile, nothing is written: the command shows the change and keeps your text in
@@ -53,15 +58,14 @@ def edit(settings: Settings, *, key: str, begun: Path | None, note: str = "") ->
                 os.unlink(path)
                 echo("not changed")
                 return
-            unchanged = compare.mod_revision(key) == (before.mod_revision if before else 0)
-            write = ops.put(key, content, ignore_lease=before is not None)
-            done = client.txn([unchanged], [write], note=note)
-            if done.succeeded:
+            with suppress(changeset.KeysChanged):
+                change = changeset.KeyChange.of(to_bytes(key), content, before)
+                revision = changeset.write(client, [change], note=note)
                 os.unlink(path)
-                echo(f"saved at revision {done.revision}")
+                echo(f"saved at revision {revision}")
                 warn_of_lost_note(client, note)
                 return
-            now = _text(client.get(key))
+            now, secrets = client.get(key), secrets_of(client, show_secrets)
         except BaseException:
             # The text may be the work of an hour, and the server may be down now.
             if path.exists() and path.read_bytes() != first:
@@ -69,7 +73,8 @@ def edit(settings: Settings, *, key: str, begun: Path | None, note: str = "") ->
             else:
                 path.unlink(missing_ok=True)
             raise
-    for line in unified_diff(old.splitlines(), now.splitlines(), "when you began", "now", lineterm=""):
+    values = (before.value if before else None, now.value if now else None)
+    for line in difference(to_bytes(key), values, ("when you began", "now"), secrets):
         echo(line, err=True)
     text = f"{key} has changed meanwhile, nothing was written; your text is in {path}"
     raise Failure(f"{text}: `etcd-pyctl edit {key} --file {path}` continues with it")

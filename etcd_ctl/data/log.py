@@ -15,7 +15,7 @@ from etcd_client.types import Event, EventKind
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, joined, styled
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.confirmation import COLOURS
+from etcd_ctl.data.confirmation import COLOURS, PATCH
 from etcd_ctl.data.readable import readable_spans
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
@@ -23,8 +23,6 @@ from etcd_ctl.formats import Unsupported
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, local_time, revision_of
-
-PATCH = click.option("-p", "--patch", is_flag=True, help="Show the values as a diff.")
 
 
 @click.command()

@@ -9,6 +9,7 @@ import click
 
 from etcd_client import changelog
 from etcd_client.admin.permissions import Span
+from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import Compacted
 from etcd_client.types import Event, EventKind, KeyValue
@@ -17,12 +18,10 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.changes import plan, stored
-from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
-from etcd_ctl.data.log import PATCH, byline
+from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
+from etcd_ctl.data.log import byline
 from etcd_ctl.data.readable import readable_spans
-from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
-from etcd_ctl.data.value_diff import difference, echo_diff
+from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_of
 
@@ -80,15 +79,13 @@ def revert(
                 raise _conflict(client, changed, first)
             _leave_out(undone, changed, "was changed since")
         wanted = {key: each.prev_kv.value for key, each in undone.items() if each.prev_kv}
-        changes = list(plan({key: kv for key, kv in present.items() if key in undone}, wanted))
+        changes = plan({key: kv for key, kv in present.items() if key in undone}, wanted)
         if not changes:
             echo("there is nothing to revert")
             return
         show_plan(changes)
-        secrets = secrets_of(client, show_secrets or not patch)
-        for each in changes if patch else ():
-            values = each.before.value if each.before else None, wanted.get(each.key)
-            echo_diff(difference(each.key, values, ("now", f"revision {first - 1}"), secrets))
+        if patch:
+            show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
             note = f"revert of revision {change}" if change else f"revert to revision {first - 1}"
         carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)

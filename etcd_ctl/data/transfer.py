@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError
 from etcd_client.types import to_bytes
@@ -18,9 +19,9 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.changes import Change, plan, stored
-from etcd_ctl.data.confirmation import carry_out, plan_options, show_plan
+from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.files import PARSERS, WRITERS
+from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
@@ -63,6 +64,8 @@ def export(settings: Settings, *, prefix: str, form: str, revision: int, moment:
     help="Whether the keys of the files have --prefix already, where that is not clear.",
 )  # fmt: skip
 @click.option("--prune", is_flag=True, help="Delete the keys below --prefix that are in no file.")
+@PATCH
+@SHOW_SECRETS
 @plan_options
 @with_settings
 def apply(
@@ -75,6 +78,8 @@ def apply(
     yes: bool,
     kind: str | None = None,
     note: str = "",
+    patch: bool = False,
+    show_secrets: bool = False,
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
@@ -83,7 +88,7 @@ def apply(
 
     \b
     Examples:
-      etcd-pyctl apply app.yaml --dry-run
+      etcd-pyctl apply app.yaml -p --dry-run
       etcd-pyctl apply before.yaml --prefix /app/ --prune
       etcd-pyctl apply app.env --prefix /app/ --prune
     """
@@ -104,11 +109,13 @@ def apply(
             present = (
                 {kv.key: kv for kv in client.get_prefix(prefix).kvs} if prune else stored(client, wanted)
             )
-            changes: list[Change] = list(plan(present, wanted))
+            changes = plan(present, wanted)
         if not changes:
             echo("the keys are as in the files")
             return
         show_plan(changes)
+        if patch:
+            show_values(client, changes, "file", show_secrets=show_secrets)
         carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
 
 
@@ -184,11 +191,19 @@ def _are_whole(client: Client, file: Path, keys: Mapping[bytes, bytes], prefix: 
     # /app/ before /app/db is never meant, but /prod before /products may be. The store then tells which.
     if not (prefix.startswith(b"/") and prefix.endswith(b"/")):
         as_whole = bool(stored(client, inside))
+        if prefix.startswith(b"/") and not any(
+            key == prefix or key.startswith(prefix + b"/") for key in inside
+        ):
+            # An export of /web can consist of /web1 and /web2, but it would have the keys below /web/ too.
+            has_directory = bool(client.get_prefix(prefix + b"/", count_only=True).count)
+            if not (has_directory or as_whole or is_mixed):
+                becomes = f"{printable(inside[0])} becomes {printable(prefix + inside[0])}"
+                echo(f"Warning: {file}: {becomes}; for a file of `export` give --keys whole", err=True)
+            return as_whole and not (has_directory or is_mixed)
         as_relative = bool(stored(client, [prefix + key for key in inside if prefix + key not in keys]))
         if not as_whole and (as_relative or is_mixed):
             return False
-        is_directory = any(key.startswith(prefix + b"/") or key == prefix for key in inside)
-        if as_relative or (prefix.startswith(b"/") and not as_whole and not is_directory):
+        if as_relative:
             raise InputError(
                 f"{file}: {printable(inside[0])} may or may not have the prefix already; "
                 "give --keys whole for a file of `export`, or --keys relative to put the prefix before it"

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 import requests
 
-from etcd_client import Client, LiveConfig, aio, ops
+from etcd_client import Client, LiveConfig, aio, changeset, ops
 from etcd_client.changelog import log
 from etcd_client.connection.session import NOTE
 from etcd_client.errors import Compacted, InputError
-from etcd_ctl.data import changes, confirmation
+from etcd_ctl.data import confirmation
 from etcd_server.storage.archive import folder as archive
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import protect
@@ -153,7 +153,7 @@ def test_a_revert_reaches_back_to_the_compaction(store: Store) -> None:
     assert store.values() == {"a": "2"}
 
 
-@pytest.mark.parametrize("size", [101, changes.MOST_TOGETHER])
+@pytest.mark.parametrize("size", [129, changeset.MAX_CHANGES])
 def test_a_large_apply_and_its_revert_are_seen_whole(store: Store, tmp_path: Path, size: int) -> None:
     seen: list[set[str]] = []
     with LiveConfig(store.client, store.top, lambda _: seen.append({*live.values(), str(len(live))})) as live:
@@ -170,9 +170,9 @@ def test_a_large_apply_and_its_revert_are_seen_whole(store: Store, tmp_path: Pat
 
 
 def test_more_changes_are_announced_as_several(store: Store, tmp_path: Path) -> None:
-    path = store.file(tmp_path, changes.MOST_TOGETHER + 1, "1")
+    path = store.file(tmp_path, changeset.MAX_CHANGES + 1, "1")
     assert "agents can see a part" in store.ctl("apply", path, "--yes").stderr
-    assert len(store.values()) == changes.MOST_TOGETHER + 1
+    assert len(store.values()) == changeset.MAX_CHANGES + 1
 
 
 @pytest.mark.parametrize("value", ["theirs", None])
@@ -181,7 +181,7 @@ def test_a_large_apply_overwrites_no_other_change(
     store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, value: str | None, is_late: bool
 ) -> None:
     store.ctl("apply", store.file(tmp_path, 500, "old"), "--yes")
-    owner, name = (changes, "stored") if is_late else (confirmation, "confirm")
+    owner, name = (changeset, "_changed") if is_late else (confirmation, "confirm")
     right = getattr(owner, name)
     monkeypatch.setattr(owner, name, lambda *a, **k: (right(*a, **k), store.write(**{"0255": value}))[0])
     refused = store.ctl("apply", store.file(tmp_path, 500, "new"), "--yes", status=1)
