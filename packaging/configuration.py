@@ -18,8 +18,11 @@ SET = {
     "name": "default",
     "listen-client-urls": "http://localhost:2379",
     "advertise-client-urls": "http://localhost:2379",
+    "auto-compaction-retention": "720h",
 }
-"""What the installed files set; all else stands in a comment, with its default."""
+"""What the installed files set; all else stands in a comment, with its default.
+
+The scripts in retention/ keep an upgrade from turning the retention on."""
 
 CONF_HEAD = """\
 Settings of etcd-py, read by etcd-py.service as environment variables: flag --a-b is ETCD_A_B here.

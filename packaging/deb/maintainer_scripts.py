@@ -7,7 +7,7 @@ run without a booted systemd. docs/install.md describes their effects.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 UNITS = "/usr/lib/systemd/system"
@@ -19,6 +19,8 @@ FIRST_STEP = {
     "etcd-py": "edit /etc/etcd-py/etcd-py.conf, then run: systemctl enable --now etcd-py",
     "etcd-py-agent": "run `etcd-py-agent init`, then: systemctl enable --now etcd-py-agent",
 }
+RETENTION = Path(__file__).resolve().parents[1] / "retention"
+"""The scripts by which an existing member keeps its history; the RPM has the same."""
 PURGE = {
     "etcd-py": "if [ -d /var/lib/etcd-py ] && ! rmdir /var/lib/etcd-py 2>/dev/null; then "
     "echo 'etcd-py: the data in /var/lib/etcd-py are kept'; fi",
@@ -37,7 +39,7 @@ class File(NamedTuple):
 
 
 def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
-    """{"postinst": text, "prerm": ..., "postrm": ...}; the text is "" if there is nothing to do."""
+    """The text of preinst, postinst, prerm and postrm by these names; "" if there is nothing to do."""
 
     def names_in(folder: str) -> list[str]:
         return [path.name for file in files if str((path := PurePosixPath(file.path)).parent) == folder]
@@ -56,7 +58,10 @@ def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
     ]
     configure += [f"systemd-tmpfiles --create {each} || true" for each in names_in("/usr/lib/tmpfiles.d")]
     purge = [f"dpkg-statoverride --quiet --remove {file.path} || true" for file in owned]
-    stop, removed = [], []
+    before, stop, removed = [], [], []
+    if name == "etcd-py":
+        before = (RETENTION / "before.sh").read_text().splitlines()
+        configure += (RETENTION / "after.sh").read_text().splitlines()
     if units:
         configure += [f"deb-systemd-helper update-state {' '.join(units)} >/dev/null || true", RELOAD]
         stop.append(f"if {BOOTED}; then deb-systemd-invoke stop {running} >/dev/null || true; fi")
@@ -71,6 +76,7 @@ def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
     if name in PURGE:
         purge.append(PURGE[name])
     return {
+        "preinst": _script({"install | upgrade": before}),
         "postinst": _script({"configure": configure}),
         "prerm": _script({"remove": stop}),
         "postrm": _script({"remove": removed, "purge": purge}),

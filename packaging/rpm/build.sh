@@ -111,6 +111,7 @@ build_packages() {
     cp "$OUTPUT"/vendored/*.whl "$OUTPUT"/own/*.whl "$top/wheels"
     tar -C "$top" -cf "$top/SOURCES/wheels.tar" wheels
     # rpmbuild needs the files that the preamble includes before it unpacks the source.
+    cp -r "$here/../retention" "$top/SOURCES"
     "$tools/bin/python" "$here/layout.py" --bundled "$top/SOURCES" "$top/wheels"
     say "building packages $version-$RELEASE"
     rpmbuild -bb --nodeps --quiet --define "_topdir $top" --define "ver $version" --define "rel $RELEASE" \

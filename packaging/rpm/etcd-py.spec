@@ -182,9 +182,11 @@ fi
 getent group etcd-py >/dev/null || groupadd -r etcd-py
 getent passwd etcd-py >/dev/null ||
     useradd -r -g etcd-py -d /var/lib/etcd-py -s /sbin/nologin -c "etcd-py server" etcd-py
+%include %{_sourcedir}/retention/before.sh
 exit 0
 
 %post
+%include %{_sourcedir}/retention/after.sh
 systemctl daemon-reload >/dev/null 2>&1 || :
 if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py.service >/dev/null 2>&1 || :; fi
 
