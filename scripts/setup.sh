@@ -22,6 +22,10 @@ psql postgresql postgresql-server test-all
 pgbouncer pgbouncer pgbouncer test-all
 dnsmasq dnsmasq-base dnsmasq test-all
 my_print_defaults mariadb-client-core mariadb test-all
+mariadbd mariadb-server-core mariadb-server test-all
+mariadb_config libmariadb-dev mariadb-connector-c-devel test-all
+pkg-config pkgconf pkgconf-pkg-config test-all
+Python.h python3-dev python3.11-devel test-all
 keepalived keepalived keepalived test-all
 logrotate logrotate logrotate test-all
 rsyslogd rsyslog rsyslog test-all
@@ -29,7 +33,12 @@ unbound unbound unbound test-all
 nsd-checkzone nsd nsd test-all
 redis-server redis-server redis test-all
 ruby ruby ruby test-all
+gem:activerecord ruby-activerecord rubygem-activerecord test-all
+gem:mysql2 ruby-mysql2 rubygem-mysql2 test-all
+gem:pg ruby-pg rubygem-pg test-all
 php php-cli php-cli test-all
+php:pdo_mysql php-mysql php-mysqlnd test-all
+php:pdo_pgsql php-pgsql php-pgsql test-all
 etcd etcd-server etcd test-all,packages,bench
 strace strace strace test-all
 ip iproute2 iproute test-all
@@ -53,12 +62,21 @@ case $purpose in
     *) say "expected setup, demo, test, test-all, bench or packages, not $purpose"; exit 2 ;;
 esac
 
+has() {
+    case $1 in
+        ngx_*.so) [ -e "/usr/lib/nginx/modules/$1" ] || [ -e "/usr/lib64/nginx/modules/$1" ] ;;
+        gem:*) ruby -e "gem '${1#gem:}'" ;;
+        php:*) php --ri "${1#php:}" ;;
+        Python.h) [ -e "$("$(python_path)" -c 'import sysconfig; print(sysconfig.get_path("include"))')/$1" ] ;;
+        # Debian has some programs in /usr/sbin, which is not in every user's PATH.
+        *) PATH="$PATH:/usr/sbin:/sbin" command -v "$1" ;;
+    esac
+}
+
 missing() {
     printf '%s\n' "$needs" | while read -r tool debian el purposes; do
         case ",$purposes," in *",$purpose,"* | *",${purpose%-all},"* | ",*,") ;; *) continue ;; esac
-        if [ -e "/usr/lib/nginx/modules/$tool" ] || [ -e "/usr/lib64/nginx/modules/$tool" ]; then continue; fi
-        # Debian has some of them in /usr/sbin, which is not in every user's PATH.
-        PATH="$PATH:/usr/sbin:/sbin" command -v "$tool" >/dev/null 2>&1 || printf '%s %s %s\n' "$tool" "$debian" "$el"
+        has "$tool" >/dev/null 2>&1 || printf '%s %s %s\n' "$tool" "$debian" "$el"
     done
     [ -e /usr/include/stdio.h ] || printf '#include <stdio.h>\n' | cc -E - >/dev/null 2>&1 ||
         printf 'stdio.h libc6-dev glibc-devel\n'
@@ -98,13 +116,18 @@ need_rust() {
 # In a subshell, so that the trap ends with it.
 install_as_root() (
     say "$command"
+    # The packages must neither start their daemons nor enable them for the next boot: the tests start what they need.
+    preset=/run/systemd/system-preset/00-etcd-py-setup.preset
+    own_policy=
+    trap 'rm -f "$preset" $own_policy' EXIT
+    trap 'exit 1' HUP INT TERM
+    mkdir -p "${preset%/*}" && echo 'disable *' >"$preset"
     case $command in dnf*) $command -y -q >&2; exit ;; esac
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -qq >/dev/null
-    # The packages must not start their daemons, because the tests start what they need.
-    policy=/usr/sbin/policy-rc.d
-    if [ ! -e "$policy" ]; then
-        printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod 755 "$policy" && trap 'rm -f "$policy"' EXIT
+    if [ ! -e /usr/sbin/policy-rc.d ]; then
+        own_policy=/usr/sbin/policy-rc.d
+        printf '#!/bin/sh\nexit 101\n' >"$own_policy" && chmod 755 "$own_policy"
     fi
     # --no-remove: cargo-web would replace Debian's older Rust, which is for the user to decide.
     $command -y -q --no-remove -o Dpkg::Use-Pty=0 | grep --line-buffered -E '^(Need to get|Fetched|Setting up)' >&2
@@ -168,6 +191,12 @@ case $purpose in test* | bench | packages)
     fi
     ;;
 esac
+# Without the headers for mysqlclient, which were reported above, the tests of database drivers are skipped.
+if [ "$purpose" = test-all ] && ! lacks 'mariadb_config|pkg-config|Python.h' && once drivers $locks/driver-requirements.txt; then
+    say "installing the database drivers of the tests"
+    install --require-hashes --no-deps --no-build-isolation -r $locks/driver-requirements.txt
+    finish
+fi
 # Debian 12 has Node.js 18. The wheel has the programs, but not npm's link.
 if { [ -d .venv/node ] || ! has_node; } && once node $locks/node-requirements.txt; then
     say "installing Node.js into .venv/node"

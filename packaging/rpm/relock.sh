@@ -33,4 +33,5 @@ linux='--python-platform x86_64-manylinux_2_28'
     pin cross-requirements.txt cross-requirements.in $linux $(beside build-requirements.txt)
     pin encryption-requirements.txt ../../pyproject.toml $linux --extra encryption $(beside requirements.txt)
     pin test-requirements.txt ../../pyproject.toml $linux --extra dev --extra aio $(beside requirements.txt build-requirements.txt)
+    pin driver-requirements.txt driver-requirements.in $linux $(beside requirements.txt test-requirements.txt)
 }

@@ -15,6 +15,7 @@ LOCKS = (
     "requirements",
     "build-requirements",
     "cross-requirements",
+    "driver-requirements",
     "node-requirements",
     "test-requirements",
     "encryption-requirements",
