@@ -9,6 +9,9 @@ URL, a truncated line, or base64. So each value is split into the parts that a p
 each part is searched in every usual encoding, by pieces of a few characters. Names that are not secret (keys,
 files) stay readable. Parts of fewer than ``_PIECE`` characters are masked only as whole words, and parts
 shorter than ``_SHORTEST`` are not masked: that would hide half of every message and protect nothing.
+
+The fixed text of the agent's own messages stays readable too. A mask in it would garble the message, and
+would show everyone who knows the message which word is a secret.
 """
 
 from __future__ import annotations
@@ -18,11 +21,13 @@ import binascii
 import itertools
 import json
 import re
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cache, cached_property, lru_cache
+from types import CodeType
 from typing import Any, TypeVar
 from urllib.parse import quote, quote_plus, unquote_plus
 
@@ -39,6 +44,12 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/_-]{8,}={0,2}")
 _VALUE = re.compile(r"[:=]\s*(\S+)")
 _SEPARATOR = re.compile(r"[@&;,'\"]")
 _START, _END = re.compile(r"(?<!\w)"), re.compile(r"(?!\w)")
+_URL_WITH_QUERY = re.compile(r"([^?\s]+)\?((?:[\w.-]+=[^&@\s]*+&?)++)")
+_LETTERS = re.compile(r"[^\W\d_]+")
+_OWN_PACKAGES = ("etcd_agent", "etcd_agent_plugins")
+_PHRASE = re.compile(r"\w[^%\n]* [^%\n]*\w")  # "%" begins a placeholder of a log line
+_LIST = re.compile(r"[\w+-]+(?:(?:, | or | and )[\w+-]+)+")
+_LIST_ITEM = re.compile(r"(?!(?:or|and) )(?<![\w+-])[\w+-]+")
 _COMMON = frozenset(("true", "false", "null", "none", "yes", "off"))
 _here = threading.local()
 Result = TypeVar("Result", bound=AgentError | PassOutcome)
@@ -65,6 +76,11 @@ class Secrets:
             hidden[start:end] = [True] * (end - start)
         if not any(hidden):
             return text
+        for start, end in list(_fixed_text(text, hidden)):
+            hidden[start:end] = [False] * (end - start)
+        for start, end in (word.span() for word in _LETTERS.finditer(text)):
+            if any(hidden[start:end]):  # the rest of a word would tell its masked part
+                hidden[start:end] = [True] * (end - start)
         for start, end in self._public.places(text):
             # A public name inside a longer secret stays masked.
             if not any(hidden[max(0, start - 1) : start] + hidden[end : end + 1]):
@@ -74,15 +90,18 @@ class Secrets:
 
     @cached_property
     def _public(self) -> _Words:
-        return _Words(name for name in self._names() if len(name) >= _SHORTEST)
+        names = set(self._names())
+        folders = {name[:at] for name in names for at, each in enumerate(name) if each == "/"}
+        return _Words(name for name in names | folders if len(name) >= _SHORTEST)
 
     @cached_property
     def _index(self) -> tuple[set[str], _Words]:
         """The index of all parts: pieces of ``_PIECE`` characters, and shorter parts as a whole."""
         pieces: set[str] = set()
         words: set[str] = set()
-        values = {value.decode("utf-8", "replace") for value in self._values()}
-        for part in {part for value in values for part in _parts(value)}:
+        values = set(self._values())
+        parts = {part for value in values for part in _parts(value.decode("utf-8", "replace"))}
+        for part in parts.union(*map(_decoded, values)):
             for form in _forms(part):
                 if len(form) >= _PIECE:
                     # Encoded text is rarely truncated, so adjacent pieces are enough.
@@ -112,6 +131,52 @@ class _Words:
                     yield start, end
 
 
+def _fixed_text(text: str, hidden: list[bool]) -> Iterator[tuple[int, int]]:
+    """The places of phrases from the agent's code, and of lists of its words, such as "one of a, b, c"."""
+    modules = frozenset(name for name in list(sys.modules) if name.partition(".")[0] in _OWN_PACKAGES)
+    phrases, words = _vocabulary(modules)
+    # A phrase that is hidden as a whole may be a secret that happens to be the same.
+    yield from ((start, end) for start, end in phrases.places(text) if not all(hidden[start:end]))
+    for listed in _LIST.finditer(text):
+        items = _LIST_ITEM.finditer(text, *listed.span())
+        # In "expected a, b, not c", the list ends before "not".
+        own = list(itertools.takewhile(lambda item: item[0] in words and item[0] != "not", items))
+        if len(own) > 1 and not all(hidden[own[0].start() : own[-1].end()]):
+            yield own[0].start(), own[-1].end()
+
+
+@lru_cache(maxsize=1)
+def _vocabulary(modules: frozenset[str]) -> tuple[_Words, frozenset[str]]:
+    """The phrases and the single words among the string literals of these modules."""
+    literals = {literal for name in modules for literal in _literals_of(name)}
+    phrases = _Words(phrase for literal in literals for phrase in _PHRASE.findall(literal))
+    return phrases, frozenset(literal for literal in literals if " " not in literal)
+
+
+@cache
+def _literals_of(module: str) -> frozenset[str]:
+    try:
+        return frozenset(_literals(sys.modules[module].__loader__.get_code(module)))  # type: ignore[union-attr]
+    except (AttributeError, ImportError, KeyError, OSError, SyntaxError):
+        return frozenset()  # its messages are masked like those of other programs
+
+
+def _literals(constant: object) -> Iterator[str]:
+    match constant:
+        case str():
+            yield constant
+        case CodeType():
+            yield from _literals(constant.co_consts)
+        case tuple() | frozenset():
+            yield from (literal for each in constant for literal in _literals(each))
+
+
+def _decoded(raw: bytes) -> set[str]:
+    """The ways in which messages and templates show bytes that are not UTF-8; none for a text."""
+    texts = {raw.decode("utf-8", errors) for errors in ("replace", "surrogateescape", "backslashreplace")}
+    return texts if len(texts) > 1 else set()
+
+
 def _parts(text: str, depth: int = 4) -> Iterator[str]:
     """The parts that a program would read from a value.
 
@@ -124,9 +189,16 @@ def _parts(text: str, depth: int = 4) -> Iterator[str]:
             leaves = list(_leaves(json.loads(text)))
             yield from (part for leaf in leaves for part in (_parts(leaf, depth - 1) if depth else [leaf]))
             return  # field names are not secret
+    if depth and _SCHEME.match(text) and (url := _URL_WITH_QUERY.fullmatch(text)):
+        values = [pair.partition("=")[2] for pair in url[2].split("&")]
+        yield from (part for each in (url[1], *values) for part in _parts(each, depth - 1))
+        return  # nor are the names of parameters
     yield (text := _SCHEME.sub("", text))
     if depth:
         yield from (part for each in _inner(text) if each != text for part in _parts(each, depth - 1))
+        if raw := _from_base64(text):
+            # Binary data, such as a keystore, has no lines or fields.
+            yield from _decoded(raw) or _parts(raw.decode("utf-8"), depth - 1)
 
 
 def _inner(text: str) -> Iterator[str]:
@@ -137,10 +209,15 @@ def _inner(text: str) -> Iterator[str]:
     yield from _SEPARATOR.split(text)
     if "%" in text or "+" in text:
         yield unquote_plus(text)
+
+
+def _from_base64(text: str) -> bytes:
+    """The bytes that the text encodes; none if it is not base64."""
     if _BASE64.fullmatch(text):
         plain = text.rstrip("=").translate(str.maketrans("-_", "+/"))
-        with suppress(binascii.Error, UnicodeDecodeError):  # not base64 after all
-            yield base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True).decode("utf-8")
+        with suppress(binascii.Error):  # not base64 after all
+            return base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True)
+    return b""
 
 
 def _leaves(document: Any) -> Iterator[str]:

@@ -21,6 +21,7 @@ from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Event, Problem, State
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
+from tests.plugin_support import plugin_module
 from tests.unit.agent.live import MemoryStore, running, wait_for
 from tests.unit.agent.support import KEY, configure, load_config, make_applier, snapshot
 
@@ -78,8 +79,42 @@ def test_names_stay_readable() -> None:
         "/s/app: user '***': no password; see /etc/app.env"
     )
     assert known.masked("the transport is important") == "the transport is important"
-    assert known.masked("hunter/s/apphunter") == "***/s/apphunter".replace("hunter", MASK)
+    assert known.masked("hunter/s/apphunter") == "***/s/***"
     assert secrets("one secret\nanother one", "x").masked("x: 'one secret', another one") == "x: '***', ***"
+
+
+@pytest.mark.parametrize(
+    ("value", "message", "shown"),
+    [
+        ("postgres", "engine: expected one of postgresql, mysql, redis, not 'postgres'", "{}'***'"),
+        ("mysql", "engine: expected one of postgresql, mysql, redis, not 'mysql'", "{}'***'"),
+        ("unexpected-1", "port: expected a port from 1 to 65535, not 'unexpected-1'", "{}'***'"),
+        ("control1", "expected a text without control characters (is there a line feed at its end?)", "{}"),
+        (
+            "mysql://u:hunter@h/d?ssl-capath=/secret",
+            "no 'ssl-capath' in '/secret'",
+            "no 'ssl-capath' in '***'",
+        ),
+        ("https://h/?a=1&token=hunter%2F2", "refused: 'hunter/2'", "{}'***'"),
+        ("app", "key /s/app: no user 'app'", "{}'***'"),
+        # Neither another program's words nor a secret that is a phrase of the agent get the exception.
+        ("secret", "a secretary, redis", "a ***, redis"),
+        ("expected one of", "wrong: 'expected one of'", "{}'***'"),
+        ("mysql, redis", "wrong: 'mysql, redis'", "{}'***'"),
+        ("postgresql", "cannot use postgresql, not mysql", "cannot use ***, not mysql"),
+    ],
+)
+def test_a_mask_does_not_garble_the_message(value: str, message: str, shown: str) -> None:
+    plugin_module("database")
+    known = secrets(value, public=("/s/app/user",))
+    assert known.masked(message) == shown.format(message.partition("'")[0])
+
+
+@pytest.mark.parametrize("errors", ["replace", "surrogateescape", "backslashreplace"])
+def test_bytes_that_are_no_text_are_masked(errors: str) -> None:
+    raw = b"\xfe\xed\xfe\xedab\xffcd"
+    for value in (raw, base64.b64encode(raw)):
+        assert Secrets([value].copy, list).masked(f"<{raw.decode('utf-8', errors)}>") == f"<{MASK}>"
 
 
 def test_a_long_value_is_fast() -> None:
