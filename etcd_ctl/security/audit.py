@@ -111,6 +111,7 @@ def _row(record: dict[str, Any]) -> tuple[str, ...]:
     subject = [str(record[name]) for name in ("name", "id", "urls") if name in record]
     fields = [record.get(name, "") for name in ("address", "rpc")]
     last = [str(record.get(name, "")) for name in ("revision", "error")]
+    subject += ["a comparison did not hold"] if record.get("succeeded") is False else []
     return (record["time"], _user(record), *map(str, fields), ", ".join([*subject, *keys]), *last)
 
 

@@ -7,8 +7,11 @@ request. Pure functions.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
+
+from google.protobuf.message import DecodeError
 
 from etcd_server.api.encoding import split_header
 from etcd_server.api.errors import EtcdError
@@ -43,7 +46,10 @@ READS: frozenset[str] = frozenset(
         "/v3electionpb.Election/Observe",
         "/etcdpy.V2/AuthGet",
         "/etcdpy.V2/Login",
+        "/etcdpy.History/Changes",
+        "/etcdpy.History/Secrets",
         "/grpc.health.v1.Health/Check",
+        "/grpc.health.v1.Health/List",
         "/grpc.health.v1.Health/Watch",
     }
 )
@@ -65,22 +71,26 @@ class Record(NamedTuple):
     outcome: bytes | EtcdError
 
 
-def is_change(path: str, request: Any) -> bool:
+def is_change(path: str, request: Any, outcome: bytes | EtcdError | None = None) -> bool:
     """Whether a request can change something: not an RPC of READS, a transaction that only reads, or a list
-    of alarms."""
+    of alarms. Of a transaction with an outcome only the operations count that were run."""
     if path in READS:
         return False
     if isinstance(request, V2Request):
         return request.method != V2Request.GET
     if isinstance(request, rpc_pb2.TxnRequest):
-        return any(operation.WhichOneof("request") != "request_range" for operation in _operations(request))
+        operations = _operations(request, _response(request, outcome))
+        return any(each.WhichOneof("request") != "request_range" for each in operations)
+    if isinstance(request, rpc_pb2.DowngradeRequest):
+        return request.action != rpc_pb2.DowngradeRequest.VALIDATE
     return not (isinstance(request, rpc_pb2.AlarmRequest) and request.action == rpc_pb2.AlarmRequest.GET)
 
 
 def line(record: Record) -> str:
     """The record as one JSON object, without a line feed."""
     request, caller = record.request, record.caller
-    ranges = list(_ranges(request))
+    response = _response(request, record.outcome)
+    ranges = list(_ranges(request, response))
     document: dict[str, Any] = {
         "time": datetime.fromtimestamp(record.unix_time_s, UTC).isoformat(timespec="milliseconds"),
         "user": record.user,
@@ -93,6 +103,8 @@ def line(record: Record) -> str:
     if len(ranges) > MAX_KEYS:
         document["keys_omitted"] = len(ranges) - MAX_KEYS
     document |= {name: value for name, value in _subject(request) if value}
+    if response is not None and not response.succeeded:
+        document["succeeded"] = False
     if isinstance(record.outcome, EtcdError):
         document["error"] = record.outcome.text
     elif revision := revision_of(record.outcome):
@@ -108,18 +120,38 @@ def revision_of(response: bytes) -> int:
 # --- what a request is about ------------------------------------------------------------------------------
 
 
-def _operations(request: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.RequestOp]:
-    """All operations of a transaction and of those inside it."""
-    for operation in (*request.success, *request.failure):
+def _response(request: Any, outcome: bytes | EtcdError | None) -> rpc_pb2.TxnResponse | None:
+    """That of a transaction with comparisons, which tells the branches that were run."""
+    if isinstance(request, rpc_pb2.TxnRequest) and isinstance(outcome, bytes) and has_comparisons(request):
+        with suppress(DecodeError):  # nested too deeply
+            return rpc_pb2.TxnResponse.FromString(outcome)
+    return None
+
+
+def has_comparisons(request: rpc_pb2.TxnRequest) -> bool:
+    inner = (each.request_txn for each in request.success if each.HasField("request_txn"))
+    return bool(request.compare) or any(map(has_comparisons, inner))
+
+
+def _operations(
+    request: rpc_pb2.TxnRequest, response: rpc_pb2.TxnResponse | None
+) -> Iterator[rpc_pb2.RequestOp]:
+    """The operations that were run, also in nested transactions; without a response, all that could be."""
+    if response is not None:
+        operations = list(request.success if response.succeeded else request.failure)
+        responses = [each.response_txn for each in response.responses]
+    else:
+        operations, responses = [*request.success, *(request.failure if request.compare else ())], []
+    for at, operation in enumerate(operations):
         if operation.WhichOneof("request") == "request_txn":
-            yield from _operations(operation.request_txn)
+            yield from _operations(operation.request_txn, responses[at] if at < len(responses) else None)
         else:
             yield operation
 
 
-def _ranges(request: Any) -> Iterable[Range]:
+def _ranges(request: Any, response: rpc_pb2.TxnResponse | None = None) -> Iterable[Range]:
     if isinstance(request, rpc_pb2.TxnRequest):
-        for operation in _operations(request):
+        for operation in _operations(request, response):
             kind = operation.WhichOneof("request")
             if kind is not None:
                 yield from _ranges(getattr(operation, kind))

@@ -15,9 +15,9 @@ from typing import Any
 from etcd_server.api.errors import AuthenticationFailed, EtcdError, InvalidAuthToken, PermissionDenied
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
-from etcd_server.runtime.audit.records import Record, is_change
+from etcd_server.runtime.audit.records import Record, has_comparisons, is_change
 from etcd_server.services.turn.caller import Caller, CallerKind, CallGroup
-from etcd_server.services.turn.events import STREAM_MESSAGE, STREAM_OPEN, Batch, Effects
+from etcd_server.services.turn.events import STREAM_MESSAGE, STREAM_OPEN, Batch, Effects, whole
 from etcd_server.transport.guard import SparingLog
 
 _OF_CLIENTS = (CallerKind.CLIENT, CallerKind.GATEWAY, CallerKind.BASIC, CallerKind.V2)
@@ -94,15 +94,18 @@ class AuditTrail:
             if group is not None and (selects_any or type(outcome) is not bytes):
                 _, request, caller = group.find(call_id)
                 if isinstance(outcome, tuple):
-                    outcome = outcome[0]  # The part with the header.
-                if caller.kind in _OF_CLIENTS and (self._selects(group.path, request) or is_refusal(outcome)):
+                    has_branches = isinstance(request, rpc_pb2.TxnRequest) and has_comparisons(request)
+                    outcome = whole(outcome) if has_branches else outcome[0]  # The first has the header.
+                if caller.kind in _OF_CLIENTS and self._selects(group.path, request, outcome):
                     user = self._user_of(caller)
                     records.append(Record(now_s, group.path, request, caller, user, outcome))
         if records:
             self._write(records)
 
-    def _selects(self, path: str, request: Any) -> bool:
-        return self._level is Level.ALL or (self._level is Level.CHANGES and is_change(path, request))
+    def _selects(self, path: str, request: Any, outcome: bytes | EtcdError) -> bool:
+        if self._level is Level.ALL or is_refusal(outcome):
+            return True
+        return self._level is Level.CHANGES and is_change(path, request, outcome)
 
 
 def log_refusals() -> Callable[[Sequence[Record]], None]:

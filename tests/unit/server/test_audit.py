@@ -19,6 +19,7 @@ from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.runtime.audit.records import MAX_KEYS, READS, Record, is_change, line
 from etcd_server.runtime.audit.trail import AuditTrail, Level, is_refusal
 from etcd_server.runtime.audit.writer import AuditWriter, FileOutput, JournalOutput
+from etcd_server.services.access.requirements import REQUIREMENTS
 from etcd_server.services.rpc.v2.auth import V2Auth
 from etcd_server.services.rpc.v2.keys import KEYS, WATCH
 from etcd_server.services.turn.caller import SELF, Caller, CallerKind
@@ -111,6 +112,31 @@ def test_every_rpc_is_a_read_or_a_change() -> None:
     alarm = "/etcdserverpb.Maintenance/Alarm"
     assert not is_change(alarm, rpc_pb2.AlarmRequest())
     assert is_change(alarm, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE))
+
+
+def test_an_rpc_that_only_needs_the_permission_to_read_is_no_change() -> None:
+    reads = {path for path, rpc in METHODS.items() if REQUIREMENTS[path].is_read(rpc.request())}
+    assert "/etcdpy.History/Changes" in reads
+    changes = [path for path in reads if is_change(path, METHODS[path].request())]
+    assert changes == ["/etcdserverpb.Maintenance/Defragment"]  # of the member's files
+
+
+def test_only_the_branch_that_was_run_counts() -> None:
+    """A dry run is a transaction whose comparison cannot hold."""
+    one, other = (rpc_pb2.RequestOp(request_put=put(key=key)) for key in (b"one", b"other"))
+    failed, made = (rpc_pb2.TxnResponse(succeeded=each) for each in (False, True))
+    guarded = rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"one")], success=[one])
+    assert is_change(TXN, guarded, made.SerializeToString())
+    assert is_change(TXN, guarded, errors.PermissionDenied())
+    assert not is_change(TXN, guarded, failed.SerializeToString())
+    shown = json.loads(line(record(TXN, guarded, failed.SerializeToString())))
+    assert shown["succeeded"] is False and "keys" not in shown
+    nested = txn(rpc_pb2.RequestOp(request_txn=guarded))
+    made.responses.add(response_txn=failed)
+    assert not is_change(TXN, nested, made.SerializeToString())
+    guarded.failure.append(other)
+    assert is_change(TXN, guarded, failed.SerializeToString())
+    assert json.loads(line(record(TXN, guarded, failed.SerializeToString())))["keys"] == ["other"]
 
 
 @pytest.mark.parametrize(
