@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
@@ -12,15 +14,21 @@ from etcd_client import ops
 from etcd_client.calls import BaseClient
 from etcd_client.connection.runtime import Task
 from etcd_client.connection.session import Backoff
-from etcd_client.errors import Closed, EtcdError
+from etcd_client.errors import Closed, EtcdError, PermissionDenied
 from etcd_client.follow import BaseFollow, Listing
-from etcd_client.types import RangeResult
+from etcd_client.types import RangeResult, prefix_range_end, to_bytes
 
+logger = logging.getLogger(__name__)
+
+_MOST_READS = 200
 _PLACEHOLDER = re.compile(r"%(?:\{([^{}]*)\}|(.?))", re.DOTALL)
 
 
-def expanded(layer: str, host: str, labels: Mapping[str, str]) -> str:
-    """The layer with the host for %H, a label for %{NAME}, and % for %%. Raises ValueError."""
+def expanded(layer: str, host: str, labels: Mapping[str, str], *, as_written: bool = False) -> str:
+    """The layer with the host for %H, a label for %{NAME}, and % for %%. Raises ValueError.
+
+    Host and labels are percent-encoded unless `as_written`.
+    """
 
     def value(found: re.Match[str]) -> str:
         if found[2] == "%":
@@ -30,9 +38,80 @@ def expanded(layer: str, host: str, labels: Mapping[str, str]) -> str:
         # Without its layer, a host of production would run with the defaults.
         if not (text := host if found[1] is None else labels.get(found[1])):
             raise ValueError(f"{layer}: {found[0]} has no value; labels: {', '.join(labels) or 'none'}")
-        return quote(text, safe="@:+=,")
+        return text if as_written else quote(text, safe="@:+=,")
 
     return _PLACEHOLDER.sub(value, layer)
+
+
+def spellings(layer: str, host: str, labels: Mapping[str, str]) -> tuple[str, ...]:
+    """The prefixes of a layer; the later one wins. Raises ValueError.
+
+    The last has host and labels as they are written. If percent-encoding changes them, that name comes
+    first: version 0.2.0 read only this one.
+    """
+    both = (expanded(layer, host, labels), expanded(layer, host, labels, as_written=True))
+    return tuple(dict.fromkeys(each.rstrip("/") for each in both))
+
+
+async def readable_layers(
+    client: BaseClient[Any],
+    layers: Sequence[Sequence[str]],
+    warn: Callable[[str], object],
+    range_of: Callable[[str], tuple[str, str]] = lambda name: (f"{name}/", f"{name}0"),
+) -> list[list[str]]:
+    """The `spellings` of each layer, without one that the user may not read if the other may be read.
+
+    A role that was made for one spelling has no permission for the other. `warn` is also told of a layer
+    that has keys only in another letter case. range_of: the keys of a layer whose permission is tried.
+    """
+    found = []
+    for names in layers:
+        has_keys: dict[str, bool] = {}
+        for name in names:
+            with suppress(PermissionDenied):
+                has_keys[name] = (await _first_key(client, *range_of(name)) or "").startswith(f"{name}/")
+        found.append(list(has_keys or names))
+        written = names[-1]
+        if has_keys and written not in has_keys:
+            warn(f"the layer {written} is not read: the user may read only its encoded name {names[0]}")
+        elif has_keys and not any(has_keys.values()):
+            with suppress(PermissionDenied):
+                is_empty = await _first_key(client, f"{written}/") is None
+                if is_empty and (other := await _in_other_case(client, written)):
+                    warn(f"the layer {written} has no keys, but {other} has; their letter case differs")
+    return found
+
+
+async def _first_key(client: BaseClient[Any], start: str, end: str = "") -> str | None:
+    """Without `end`, `start` is a prefix."""
+    range_end = end or prefix_range_end(start)
+    kvs = (await client._range(start, range_end, limit=1, keys_only=True, serializable=True)).kvs
+    return kvs[0].key.decode("utf-8", "surrogateescape") if kvs else None
+
+
+async def _in_other_case(client: BaseClient[Any], layer: str) -> str | None:
+    """A prefix with keys that differs from `layer` only in letter case.
+
+    It follows only beginnings that have keys: about one read for each letter, however many hosts have layers.
+    """
+    wanted, beginnings = f"{layer}/", []
+    key: str | None = wanted
+    at = 0
+    for _ in range(_MOST_READS):
+        # Each letter that this key shares with the layer may continue in its other case, too.
+        while key is not None and at < len(wanted):
+            letters = {
+                each for each in (wanted[at].lower(), wanted[at].upper(), wanted[at]) if len(each) == 1
+            }
+            beginnings += [key[:at] + each for each in sorted(letters - {key[at : at + 1]})]
+            key, at = key if key[at : at + 1] in letters else None, at + 1
+        if key is not None and key[: len(wanted)] != wanted:
+            return key[: len(layer)]
+        if not beginnings:
+            break
+        beginning = beginnings.pop()
+        key, at = await _first_key(client, beginning), len(beginning)
+    return None
 
 
 class LayeredFollow:
@@ -42,11 +121,19 @@ class LayeredFollow:
     layers of other hosts. The watches advance separately, so they only tell when to read all layers again.
     """
 
-    def __init__(self, client: BaseClient[Any], prefixes: Sequence[bytes], *, idle_timeout_s: float) -> None:
+    def __init__(
+        self, client: BaseClient[Any], layers: Sequence[Sequence[str] | bytes], *, idle_timeout_s: float
+    ) -> None:
+        """layers: the `spellings` of each, or its one prefix with the last slash."""
         self.replacements = client.replacements
         self._client = client
-        self._prefixes = prefixes
-        self._follows = [BaseFollow(client, each, idle_timeout_s=idle_timeout_s) for each in prefixes]
+        self._layers = [
+            (each[:-1].decode("utf-8", "surrogateescape"),) if isinstance(each, bytes) else each
+            for each in layers
+        ]
+        self._idle_timeout_s = idle_timeout_s
+        self._prefixes: list[bytes] = []
+        self._follows: list[BaseFollow] = []
         self._tasks: list[Task] = []
         self._changed = client._runtime.flag()
         self._cancelled = client._runtime.flag()
@@ -82,21 +169,27 @@ class LayeredFollow:
             self._changed.set()
             raise
         self._error = None
-        self._tasks = self._tasks or [
-            runtime.start(self._watch(each), "etcd-layer") for each in self._follows
-        ]
+        if not self._follows:
+            idle_s = self._idle_timeout_s
+            self._follows = [BaseFollow(self._client, each, idle_timeout_s=idle_s) for each in self._prefixes]
+            if self._cancelled.is_set():  # meanwhile, by another thread
+                self.cancel()
+            self._tasks = [runtime.start(self._watch(each), "etcd-layer") for each in self._follows]
         return listing
 
     async def _read(self) -> Listing:
+        if not self._prefixes:
+            layers = await readable_layers(self._client, self._layers, logger.warning)
+            self._prefixes = [to_bytes(f"{name}/") for names in layers for name in names]
         replacements = -1
         while replacements != self._client.replacements:
             replacements = self._client.replacements
             done = await self._client._txn(success=map(ops.get_prefix, self._prefixes))
         self.replacements = replacements
-        layers = [each for each in done.responses if isinstance(each, RangeResult)]
+        results = [each for each in done.responses if isinstance(each, RangeResult)]
         kvs = {
             kv.key[len(prefix) :]: kv
-            for prefix, layer in zip(self._prefixes, layers, strict=True)
+            for prefix, layer in zip(self._prefixes, results, strict=True)
             for kv in layer.kvs
         }
         return Listing(done.revision, tuple(replace(kvs[key], key=key) for key in sorted(kvs)), 0)

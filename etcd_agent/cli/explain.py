@@ -26,6 +26,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
+from etcd_agent.store.layers import with_readable_layers
 from etcd_client import EtcdError, PermissionDenied
 from etcd_common.display.streams import styled
 
@@ -158,7 +159,7 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
     applier = applier_of(config)
     resources = []
     followed: dict[str, int] = {}
-    for resource in config.resources:
+    for resource in with_readable_layers(config, store).resources:
         if follows := _meeting(key, resource.ranges):
             with progress(f"rendering {resource.name}"):
                 snapshot = store.read(resource.ranges)

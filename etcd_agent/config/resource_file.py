@@ -22,7 +22,7 @@ from etcd_agent.disk import paths
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Check, Health, Reload, Resource, Rollback, Rollout, Template, Wait
 from etcd_agent.process import commands
-from etcd_client.layers import expanded
+from etcd_client.layers import spellings
 
 _RESOURCE_TABLES = ("template", "resource", "check", "reload", "health", "rollback", "rollout", "plugins")
 
@@ -166,8 +166,9 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
 
 def on_host(resource: Resource, host_id: str, labels: Mapping[str, str]) -> Resource:
     """The resource with the layers of this host. Raises ValueError for a label that it lacks."""
-    layers = tuple(expanded(pattern, host_id, labels) for pattern in resource.layer_patterns)
-    return replace(resource, layers=layers, prefix=layers[0]) if layers else resource
+    spelled = [spellings(pattern, host_id, labels) for pattern in resource.layer_patterns]
+    layers = tuple(name for names in spelled for name in names)
+    return replace(resource, layers=layers, prefix=spelled[0][-1]) if layers else resource
 
 
 @tables.accepts(type="array", items={"type": "string"}, description="Prefixes; a later one wins.")

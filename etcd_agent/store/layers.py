@@ -1,0 +1,43 @@
+"""Compares the layers of resources with the store: which names may be read, and which look mistyped."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import cache
+
+from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store
+from etcd_client import EtcdError
+from etcd_client.connection.runtime import finish
+from etcd_client.layers import readable_layers, spellings
+
+logger = logging.getLogger(__name__)
+
+
+def with_readable_layers(config: AgentConfig, store: Store) -> AgentConfig:
+    """The configuration without those spellings of layers that the user may not read. Logs doubts."""
+    try:
+        return replace(config, resources=tuple(_settled(config, store, each) for each in config.resources))
+    except (EtcdError, ValueError) as error:  # reading the keys reports it
+        logger.debug("the layers were not compared with the store: %s", error)
+        return config
+
+
+def _settled(config: AgentConfig, store: Store, resource: Resource) -> Resource:
+    if not resource.layers or config.backend.type == "etcd":  # v2 keys have other permissions
+        return resource
+    client = store.client
+    layers = [spellings(each, config.host_id, config.labels) for each in resource.layer_patterns]
+    top = resource.keys[0].rstrip("/")
+    found = finish(readable_layers(client, layers, _warn_once, lambda name: subtree_range(name + top)))
+    prefix, trigger = found[0][-1], resource.trigger
+    if trigger and len(found[0]) > 1:
+        prefix = next((each for each in reversed(found[0]) if client.get(each + trigger)), prefix)
+    return replace(resource, layers=tuple(name for names in found for name in names), prefix=prefix)
+
+
+@cache
+def _warn_once(text: str) -> None:
+    logger.warning("%s", text)
