@@ -1,20 +1,25 @@
 """From files to the keys that they stand for. `etcd-pyctl apply` and the console's Import both run this.
 
-It does no I/O: the caller reads the files, and says which keys exist where that decides about the prefix.
+It does no I/O: the caller reads the files, and answers the questions about the store.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import PurePath
+from typing import NamedTuple
 
 from etcd_client.errors import InputError
 from etcd_client.keyfiles import PARSERS
 from etcd_common import textfiles
 from etcd_common.display import printable
 
-Existing = Callable[[list[bytes]], Collection[bytes]]
-"""Returns those of the keys that are in the store."""
+
+class Lookup(NamedTuple):
+    """Questions to the store: whether one of some keys exists, and whether any key has a prefix."""
+
+    has_any: Callable[[list[bytes]], bool]
+    has_prefix: Callable[[bytes], bool]
 
 
 def form_of(name: str) -> str:
@@ -41,7 +46,7 @@ def whole_keys(
     files: Mapping[str, Mapping[bytes, bytes]],
     prefix: bytes,
     kind: str | None,
-    existing: Existing,
+    store: Lookup,
     warn: Callable[[str], object],
 ) -> dict[bytes, bytes]:
     """The keys of all files, with the prefix. Raises InputError.
@@ -53,7 +58,7 @@ def whole_keys(
     for file, keys in files.items():
         # `export` cuts the prefix from the names of variables, and from no other keys.
         is_relative = kind == "relative" or form_of(file) == "env"
-        is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, existing))
+        is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, store, warn))
         if kind is None and not is_whole and (doubt := _two_slashes(keys, prefix)):
             warn(f"{file}: {doubt}")
         for key, value in keys.items():
@@ -79,7 +84,9 @@ def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
     )
 
 
-def _are_whole(file: str, keys: Mapping[bytes, bytes], prefix: bytes, existing: Existing) -> bool:
+def _are_whole(
+    file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup, warn: Callable[[str], object]
+) -> bool:
     """Whether the keys of a file have the prefix, as those of `export` do. Raises InputError if unclear."""
     inside = [key for key in keys if key.startswith(prefix)]
     if not prefix or not inside:
@@ -87,13 +94,19 @@ def _are_whole(file: str, keys: Mapping[bytes, bytes], prefix: bytes, existing: 
     is_mixed = len(inside) < len(keys)
     # /app/ before /app/db is never meant, but /prod before /products may be. The store then tells which.
     if not (prefix.startswith(b"/") and prefix.endswith(b"/")):
-        prefixed = [prefix + key for key in inside if prefix + key not in keys]
-        present = set(existing([*inside, *prefixed]))
-        as_whole, as_relative = not present.isdisjoint(inside), not present.isdisjoint(prefixed)
+        as_whole = store.has_any(inside)
+        is_directory = any(key == prefix or key.startswith(prefix + b"/") for key in inside)
+        if prefix.startswith(b"/") and not is_directory:
+            # An export of /web can consist of /web1 and /web2, but it would have the keys below /web/ too.
+            has_directory = store.has_prefix(prefix + b"/")
+            if not (has_directory or as_whole or is_mixed):
+                becomes = f"{printable(inside[0])} becomes {printable(prefix + inside[0])}"
+                warn(f"{file}: {becomes}; for a file of `export` give --keys whole")
+            return as_whole and not (has_directory or is_mixed)
+        as_relative = store.has_any([prefix + key for key in inside if prefix + key not in keys])
         if not as_whole and (as_relative or is_mixed):
             return False
-        is_directory = any(key.startswith(prefix + b"/") or key == prefix for key in inside)
-        if as_relative or (prefix.startswith(b"/") and not as_whole and not is_directory):
+        if as_relative:
             raise InputError(
                 f"{file}: {printable(inside[0])} may or may not have the prefix already; "
                 "give --keys whole for a file of `export`, or --keys relative to put the prefix before it"
