@@ -159,6 +159,13 @@ class Executor:
         """The files on disk. FilesError for one that cannot be read."""
         return {dest: self._files.read(dest) for dest in destinations}
 
+    def folder_groups(self, disk: _States) -> dict[str, int]:
+        """The group of each destination's set-group-id folder, except for files of the agent's own group."""
+        own = os.getegid()
+        others = (dest for dest, state in disk.items() if state is None or state.gid != own)
+        found = {dest: self._files.folder_group(dest) for dest in others}
+        return {dest: group for dest, group in found.items() if group is not None}
+
     def leased(self, resource: Resource) -> frozenset[str]:
         """The keys whose absence is no loss: they had a lease, or were gone before a rollback by hand."""
         state = self._files.read(self._path(resource, "leased"))
@@ -315,7 +322,7 @@ class Executor:
             self.generations(resource).remove(before.generation)
         try:
             states = {action.dest: action.after for action in plan.actions}
-            self._files.sync_above(self._replace(resource, plan.target, states))
+            self._files.sync_above(self._replace(resource, manifest, states))
         except FilesError:
             self._save(resource, replace(manifest, phase=Phase.RESTORING))
             self._restore_files(resource, manifest)
@@ -325,26 +332,31 @@ class Executor:
             raise
         return manifest
 
-    def _replace(self, resource: Resource, content: Content, states: _States) -> list[str]:
+    def _replace(self, resource: Resource, manifest: Manifest, states: _States) -> list[str]:
         """Give each destination its state. Returns the changed paths, whose directories the caller syncs."""
         written = {dest: state for dest, state in states.items() if state is not None}
-        for dest in written:
-            self._make_directories(resource, content, dest)
-        self._files.prepare(written)
-        changed = self._files.commit_all(written, lambda dest: self._in_place(resource, content, dest))
+        templates = _templates(resource, manifest, written)
+        for dest, template in templates.items():
+            if template.make_directories:  # they stay when the file is removed
+                self._files.make_directory(os.path.dirname(dest), 0o755)
+        in_place = self._in_place(templates)
+        self._files.prepare({dest: state for dest, state in written.items() if dest not in in_place})
+        changed = self._files.commit_all(written, lambda dest: dest in in_place)
         removed = [dest for dest in states if dest not in written]
         for dest in removed:
             self._files.remove(dest)
         return changed + removed
 
-    def _complete(self, resource: Resource, content: Content, states: _States) -> None:
-        """As ``_replace``, after a swap that has left temporary files, and renames that are not synced."""
+    def _complete(self, resource: Resource, manifest: Manifest, states: _States) -> None:
+        """As ``_replace``, after a swap that has left temporary files, and changes that are not synced."""
         for dest in states:
             self._files.discard(dest)
         left = {
             dest: state for dest, state in states.items() if state is None or self._files.read(dest) != state
         }
-        self._replace(resource, content, left)
+        for dest in self._in_place(_templates(resource, manifest, states.keys() - left.keys())):
+            self._files.sync(dest)
+        self._replace(resource, manifest, left)
         self._files.sync_above([*states, *map(paths.real, states)])
 
     def _save_generation(self, resource: Resource, before: Manifest, plan: Plan) -> int:
@@ -371,31 +383,29 @@ class Executor:
         assert manifest.target is not None
         directory = self._path(resource, "stage")
         wanted: dict[str, FileState] = {}
-        for dest, record in manifest.target.files.items():
+        for dest in (*manifest.target.files, *(set(manifest.changed) - manifest.target.files.keys())):
+            record = manifest.target.files.get(dest)
             state = self._files.read(stage_path(directory, dest))
-            if state is None or sha256(state.content) != record.sha256:
+            if record is None and state is None:
+                continue  # it is removed
+            # A rollback to the files from before the first apply stages them without a record.
+            if record is None or state is None or sha256(state.content) != record.sha256:
                 logger.warning(
                     "%s: interrupted while files were swapped; restoring the old ones", resource.name
                 )
                 return self._restore(resource, self._restoring(resource, manifest))
             wanted[dest] = FileState(state.content, record.mode, record.uid, record.gid)
         logger.info("%s: interrupted while files were swapped; completing", resource.name)
-        self._complete(resource, manifest.target, {**wanted, **dict.fromkeys(manifest.removed)})
+        self._complete(resource, manifest, {**wanted, **dict.fromkeys(manifest.removed)})
         manifest = replace(manifest, phase=Phase.RELOADING)
         self._save(resource, manifest)
         return self._resume_reload(resource, manifest, RESUMED)
 
-    def _make_directories(self, resource: Resource, content: Content, dest: str) -> None:
-        """Create the missing parent directories (0755) if the template says so. They stay when the
-        file is removed.
-        """
-        template = _template(resource, content, dest)
-        if template is not None and template.make_directories:
-            self._files.make_directory(os.path.dirname(dest), 0o755)
-
-    def _in_place(self, resource: Resource, content: Content, dest: str) -> bool:
-        template = _template(resource, content, dest)
-        return template is not None and template.in_place
+    def _in_place(self, templates: Mapping[str, Template]) -> set[str]:
+        """The destinations to overwrite. A missing file has no inode to keep, and is created atomically."""
+        return {
+            dest for dest, each in templates.items() if each.in_place and self._files.read(dest) is not None
+        }
 
     # Reload, health, rollback.
 
@@ -582,7 +592,7 @@ class Executor:
 
     def _restore_files(self, resource: Resource, manifest: Manifest) -> None:
         states = self.generations(resource).read(manifest.generation).states
-        self._complete(resource, manifest.target or manifest.current, self.own(resource, states))
+        self._complete(resource, manifest, self.own(resource, states))
 
     def _reload_current(self, resource: Resource, manifest: Manifest) -> PassOutcome:
         """IDLE with a reload pending: ``current`` is on disk, but the service may not have read it."""
@@ -666,11 +676,19 @@ class Executor:
         return f"{self._state_dir}/resources/{resource.name}/{name}".rstrip("/")
 
 
-def _template(resource: Resource, content: Content, dest: str) -> Template | None:
-    """The template that made the file, if it still exists."""
-    record = content.files.get(dest)
-    known = record is not None and record.template < len(resource.templates)
-    return resource.templates[record.template] if record is not None and known else None
+def _templates(resource: Resource, manifest: Manifest, destinations: Iterable[str]) -> dict[str, Template]:
+    """The template of each destination, if it still exists.
+
+    Its number in a record may be from before an edit of the resource file, so a matching ``dest`` wins.
+    """
+    named = {each.dest: each for each in resource.templates if each.for_each is None}
+    records, found = manifest.owned, {}
+    for dest in destinations:
+        if dest in named:
+            found[dest] = named[dest]
+        elif dest in records and records[dest].template < len(resource.templates):
+            found[dest] = resource.templates[records[dest].template]
+    return found
 
 
 def _idly(sleep: Callable[[float], None]) -> Callable[[float], None]:

@@ -6,6 +6,9 @@ fsync of the directory. So a reader sees the old file or the new one, and a powe
 symbolic link of root or of the agent's own user is followed: its target is replaced and the link stays. A
 link that another user may have created is replaced itself (``paths.py``).
 
+A destination with ``in_place`` is overwritten instead. It keeps its inode, and its folder is not written.
+That is not atomic: the caller repairs a torn file after a crash.
+
 Several files share the waits for the disk: ``prepare`` starts writing all of them before it syncs the first,
 and ``sync_above`` syncs each directory once, after all renames.
 
@@ -21,9 +24,10 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from etcd_agent.disk import paths
+from etcd_agent.disk import attributes, paths
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
 
@@ -33,10 +37,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _TEMPORARY_SUFFIX = ".etcd-py-agent"
-_LABEL = "security.selinux"
-# Attributes that belong to a name, not to its content: labels, the ACL, user attributes.
-_KEPT_ATTRIBUTES = (_LABEL, "security.SMACK64", "system.posix_acl_access")
-_KEPT_PREFIX = "user."
+# The errors of an attribute that this process, this file system or this kernel cannot set.
+_CANNOT_BE_SET = (errno.EPERM, errno.EACCES, errno.ENOTSUP)
 # The files that one pass keeps open until they are synced.
 _BATCH_FILES = 64
 _WAITS_AT_ONCE = 16
@@ -98,6 +100,19 @@ class FileSystem:
         except OSError as error:
             raise FilesError(f"{path}: its attributes cannot be read: {error.strerror}") from error
 
+    def folder_group(self, path: str) -> int | None:
+        """The group that a set-group-id folder gives a new file at ``path``; None in another folder.
+
+        Folders that are still missing will inherit the bit and the group.
+        """
+        folder = os.path.dirname(paths.real(path))
+        while folder:
+            with contextlib.suppress(OSError):
+                status = os.stat(folder)
+                return status.st_gid if status.st_mode & stat.S_ISGID else None
+            folder = os.path.dirname(folder) if folder != "/" else ""
+        return None
+
     def write(self, path: str, state: FileState) -> None:
         """Replace or create ``path`` atomically and durably."""
         self.prepare({path: state})
@@ -129,7 +144,10 @@ class FileSystem:
                 if reason is not None:
                     raise FilesError(f"{path}: cannot be written: {reason.strerror}") from reason
         except OSError as error:
-            raise FilesError(f"{path}: cannot be written: {error.strerror}") from error
+            hint = ""
+            if error.errno in (errno.EROFS, errno.EACCES) and path not in written and _is_writable(path):
+                hint = " (only its folder is not writable: allow that, or set in_place = true)"
+            raise FilesError(f"{path}: cannot be written: {error.strerror}{hint}") from error
         finally:
             for descriptor in written.values():
                 os.close(descriptor)
@@ -171,52 +189,69 @@ class FileSystem:
             except FileNotFoundError:
                 continue  # it holds none of the files
             except OSError as error:
-                raise FilesError(f"{directory}: cannot be synced: {error.strerror}") from error
+                if _is_writable(directory):  # otherwise its files were only overwritten in place
+                    raise FilesError(f"{directory}: cannot be synced: {error.strerror}") from error
+
+    def sync(self, path: str) -> None:
+        """Make a file durable that may have been overwritten in place before a crash."""
+        try:
+            with paths.place(path) as place, _opened(place, os.O_RDONLY | os.O_NONBLOCK) as descriptor:
+                self._sync(descriptor, place.path)
+        except OSError as error:
+            if error.errno not in (errno.EROFS, errno.EINVAL):  # a read-only file system has nothing to sync
+                raise FilesError(f"{path}: cannot be synced: {error.strerror}") from error
 
     def commit(self, path: str, state: FileState, *, in_place: bool = False) -> str:
         """Rename the prepared file over ``path``. Returns the path behind links, for ``sync_above``.
 
-        With ``in_place``, a file that cannot be replaced by a rename (a bind mount of the file alone: EBUSY)
-        is overwritten instead. A reader may then see an incomplete file.
+        With ``in_place`` the file must exist, and needs no prepared one: it is overwritten.
         """
         try:
             with paths.place(path) as place:
-                if place.is_foreign_link:
-                    logger.warning("%s: a link of another user; it is replaced, not followed", path)
-                self._commit(place, state, in_place=in_place)
+                if in_place:
+                    self._overwrite(place, state)
+                else:
+                    self._rename(place)
                 return place.path
         except OSError as error:
-            hint = ""
-            if error.errno == errno.EBUSY:
+            what, hint = "overwritten" if in_place else "replaced", ""
+            if error.errno == errno.EBUSY and not in_place:
                 hint = " (a bind-mounted file: mount its directory instead, or set in_place = true)"
-            raise FilesError(f"{path}: cannot be replaced: {error.strerror}{hint}") from error
+            raise FilesError(f"{path}: cannot be {what}: {error.strerror}{hint}") from error
 
-    def _commit(self, place: paths.Place, state: FileState, *, in_place: bool) -> None:
+    def _rename(self, place: paths.Place) -> None:
+        if place.is_foreign_link:
+            logger.warning("%s: a link of another user; it is replaced, not followed", place.path)
         directory = place.directory
-        try:
-            self.step("rename", place.path)
-            os.rename(temporary_path(place.name), place.name, src_dir_fd=directory, dst_dir_fd=directory)
-        except OSError as error:
-            if error.errno != errno.EBUSY or not in_place:
-                raise
-            logger.warning("%s: a mount point; it is overwritten in place, which is not atomic", place.path)
-            self._overwrite(place, state)
-            self._unlink(temporary_path(place.path), temporary_path(place.name), directory)
+        self.step("rename", place.path)
+        os.rename(temporary_path(place.name), place.name, src_dir_fd=directory, dst_dir_fd=directory)
 
     def _overwrite(self, place: paths.Place, state: FileState) -> None:
-        flags = os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC
-        with os.fdopen(os.open(place.name, flags, dir_fd=place.directory), "wb") as file:
-            self.step("overwrite", place.path)
-            file.write(state.content)
-            file.flush()
+        """Readers that are to lose their access lose it before the new content is written."""
+        self._allow_writing(place)
+        with _opened(place, os.O_WRONLY | os.O_NONBLOCK) as descriptor:
+            status = os.fstat(descriptor)
+            _check_overwritable(place, status)
+            kept = dict(state.attributes) or self._inherited(place, state)
+            narrow = replace(state, mode=state.mode & stat.S_IMODE(status.st_mode))
+            self._set_access(descriptor, place.path, narrow, kept, is_new=False)
+            self._write(descriptor, place.path, state.content)
             self.step("truncate", place.path)
-            os.ftruncate(file.fileno(), len(state.content))
-            self._set_owner(file.fileno(), place.path, state)
-            self._sync(file.fileno(), place.path)
+            os.ftruncate(descriptor, len(state.content))
+            self._set_mode_of_file(descriptor, place.path, state.mode)
+            self._sync(descriptor, place.path)
+
+    def _allow_writing(self, place: paths.Place) -> None:
+        """An agent that is not root may own a file with a mode such as 0400."""
+        with _opened(place, os.O_RDONLY | os.O_NONBLOCK) as descriptor:
+            status = os.fstat(descriptor)
+            if status.st_uid == os.geteuid() != 0 and not status.st_mode & stat.S_IWUSR:
+                _check_overwritable(place, status)
+                self._set_mode_of_file(descriptor, place.path, stat.S_IMODE(status.st_mode) | stat.S_IWUSR)
 
     def _inherited(self, place: paths.Place, state: FileState) -> dict[str, bytes]:
-        """The attributes of the replaced file, except another user's ACL, which could let him read
-        the new file.
+        """The attributes of the replaced file; none for a new one. The ACL of another user's file is not
+        kept, because it could let that user read the new content.
         """
         if place.is_foreign_link:
             return {}
@@ -224,12 +259,11 @@ class FileSystem:
             owner = os.stat(place.name, dir_fd=place.directory, follow_symlinks=False).st_uid
         except FileNotFoundError:
             return {}
-        is_ours = owner in (0, os.geteuid(), state.uid)
-        return {
-            name: value
-            for name, value in _attributes(place).items()
-            if is_ours or name.startswith("security.")
-        }
+        found = _attributes(place)
+        if owner in (0, os.geteuid(), state.uid):
+            return found
+        labels = {name: value for name, value in found.items() if name.startswith("security.")}
+        return {**labels, attributes.ACL: attributes.NO_ACL}
 
     def _create_temporary(self, place: paths.Place) -> int:
         name, path = temporary_path(place.name), temporary_path(place.path)
@@ -241,9 +275,8 @@ class FileSystem:
     def _fill(self, descriptor: int, place: paths.Place, state: FileState) -> None:
         path = temporary_path(place.path)
         self._write(descriptor, path, state.content)
-        for attribute, value in (dict(state.attributes) or self._inherited(place, state)).items():
-            self._set_attribute(descriptor, path, attribute, value)
-        self._set_owner(descriptor, path, state)
+        kept = dict(state.attributes) or self._inherited(place, state)
+        self._set_access(descriptor, path, state, kept, is_new=True)
         # Linux starts writing the content at this advice, and does not wait for it.
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -253,24 +286,67 @@ class FileSystem:
             self.step("write", path)
             rest = rest[os.write(descriptor, rest) :]
 
-    def _set_owner(self, descriptor: int, path: str, state: FileState) -> None:
-        """Owner before mode: a change of owner clears the set-user-id bit."""
+    def _set_access(
+        self, descriptor: int, path: str, state: FileState, kept: Mapping[str, bytes], *, is_new: bool
+    ) -> None:
+        """Set attributes, owner, ACL and mode. Without ``kept``, the file keeps its folder's default ACL.
+
+        ``user.*`` comes before the owner, because it needs the right to write the file. The mode comes last,
+        because a change of owner clears the set-user-id bit.
+        """
+        present = attributes.read(descriptor) if kept else {}
+        for name, value in kept.items():
+            if name == attributes.LABEL and value != present.get(name):
+                self._set_label(descriptor, path, value, labels_new_files=is_new and name in present)
+            elif name != attributes.ACL and value != present.get(name):
+                self._set_attribute(descriptor, path, name, value)
         status = os.fstat(descriptor)
         if (status.st_uid, status.st_gid) != (state.uid, state.gid):
             self.step("chown", path)
             os.fchown(descriptor, state.uid, state.gid)
-        if stat.S_IMODE(os.fstat(descriptor).st_mode) != state.mode:
-            self.step("chmod", path)
-            os.fchmod(descriptor, state.mode)
+        acl = kept.get(attributes.ACL, attributes.NO_ACL)
+        if acl != present.get(attributes.ACL, attributes.NO_ACL):
+            self._set_acl(descriptor, path, acl, state.mode)
+        self._set_mode_of_file(descriptor, path, state.mode)
 
-    def _set_attribute(self, descriptor: int, path: str, name: str, value: bytes) -> None:
+    def _set_mode_of_file(self, descriptor: int, path: str, mode: int) -> None:
+        if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
+            self.step("chmod", path)
+            os.fchmod(descriptor, mode)
+
+    def _set_acl(self, descriptor: int, path: str, acl: bytes, mode: int) -> None:
+        """The present ACL is removed even if the wanted one cannot be set: the file gains no reader."""
+        if acl and self._set_attribute(descriptor, path, attributes.ACL, attributes.acl_with_mode(acl, mode)):
+            return
+        if attributes.read(descriptor).get(attributes.ACL):
+            self.step("attribute", path)
+            os.removexattr(descriptor, attributes.ACL)
+
+    def _set_label(self, descriptor: int, path: str, label: bytes, *, labels_new_files: bool) -> None:
+        """With another label the service may not read the file, but only where SELinux enforces it."""
+        self.step("attribute", path)
+        try:
+            os.setxattr(descriptor, attributes.LABEL, label)
+        except OSError as error:
+            name = label.rstrip(b"\0").decode(errors="replace")
+            reason = f"its SELinux label {name} cannot be set: {error.strerror}"
+            is_refused = error.errno in (*_CANNOT_BE_SET, errno.EINVAL)  # EINVAL: unknown to the policy
+            if not is_refused or attributes.is_label_enforced(labels_new_files=labels_new_files):
+                raise OSError(error.errno, reason) from error
+            logger.info("%s: %s; SELinux does not enforce labels here", path, reason)
+
+    def _set_attribute(self, descriptor: int, path: str, name: str, value: bytes) -> bool:
+        """Returns whether it could be set."""
         self.step("attribute", path)
         try:
             os.setxattr(descriptor, name, value)
         except OSError as error:
-            if name == _LABEL or error.errno not in (errno.EPERM, errno.EACCES, errno.ENOTSUP):
+            if error.errno not in _CANNOT_BE_SET:
                 raise
-            logger.debug("%s: attribute %s cannot be kept: %s", path, name, error.strerror)
+            log = logger.warning if name == attributes.ACL else logger.debug
+            log("%s: attribute %s cannot be kept: %s", path, name, error.strerror)
+            return False
+        return True
 
     def _sync(self, descriptor: int, path: str) -> None:
         self.step("sync", path)
@@ -388,17 +464,29 @@ class FileSystem:
 
 def _attributes(place: paths.Place) -> dict[str, bytes]:
     """The extended attributes that belong to the name, read through the folder's descriptor."""
-    path = f"/proc/self/fd/{place.directory}/{place.name}"
+    return attributes.read(f"/proc/self/fd/{place.directory}/{place.name}")
+
+
+@contextlib.contextmanager
+def _opened(place: paths.Place, flags: int) -> Iterator[int]:
+    descriptor = os.open(place.name, flags | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=place.directory)
     try:
-        return {
-            name: os.getxattr(path, name, follow_symlinks=False)
-            for name in os.listxattr(path, follow_symlinks=False)
-            if name in _KEPT_ATTRIBUTES or name.startswith(_KEPT_PREFIX)
-        }
-    except OSError as error:
-        if error.errno in (errno.ENOENT, errno.ENODATA, errno.ENOTSUP):
-            return {}
-        raise
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _check_overwritable(place: paths.Place, status: os.stat_result) -> None:
+    """Unlike a rename, a write reaches all names of a file. Another user must not choose which file it is."""
+    if not stat.S_ISREG(status.st_mode):
+        raise OSError(errno.EINVAL, "not a regular file")
+    folder = os.fstat(place.directory)
+    if status.st_nlink > 1 and (paths.foreign(folder) or folder.st_mode & (stat.S_IWGRP | stat.S_IWOTH)):
+        raise OSError(errno.EPERM, "it has several hard links, in a folder where other users can make them")
+
+
+def _is_writable(path: str) -> bool:
+    return os.access(path, os.W_OK, effective_ids=True)
 
 
 def _threads(name: str) -> ThreadPoolExecutor:
