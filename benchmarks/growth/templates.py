@@ -53,7 +53,7 @@ _FOR_EACH_KEY = {
     "ip, '127.0.0.0/8'": "inNetwork",
     "ip ~ ':80'": "splitHostPort",
     "'lo'": "lookupIfaceIPV4 lookupIfaceIPV6",
-    "key": "exists get getv",
+    "key": "exists get getBytes getv",
     "folder": "children ls lsdir tree",
     "folder ~ '/*'": "gets getvs",
     "name": "service",

@@ -8,6 +8,7 @@ lists are ever removed.
 from __future__ import annotations
 
 import hashlib
+import re
 import stat
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -22,6 +23,7 @@ from etcd_common.textfiles.differences import unified_diff
 NEW_FILE_MODE = 0o644
 SENSITIVE_FILE_MODE = 0o600
 _FEW_KEYS = 3
+_CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1f]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +65,7 @@ def make_plan(
     manifest: Manifest,
     *,
     default_owner: tuple[int, int] = (0, 0),
+    folder_groups: Mapping[str, int] | None = None,
     safety: Safety = Safety(),  # noqa: B008 (frozen)
     force: bool = False,
     leased: Collection[str] = (),
@@ -71,7 +74,8 @@ def make_plan(
 
     ``disk`` must contain every destination of ``files`` and of the manifest (None: no file). Raises
     GuardError if a guard refuses the change; ``force`` skips the guards about content. ``default_owner`` is
-    the uid and gid of new files whose template names none. ``leased``: the applied keys that can expire.
+    the uid and gid of new files whose template names none; ``folder_groups`` has another gid for each
+    destination in a set-group-id folder. ``leased``: the applied keys that can expire.
     """
     if resource.ranges and not safety.accept_cluster:
         guard_cluster(snapshot, manifest)
@@ -84,7 +88,9 @@ def make_plan(
     drift: list[str] = []
     for file in files:
         before = disk[file.dest]
-        after = wanted_state(file, before or _remembered(standing.get(file.dest)), default_owner)
+        known = before or _remembered(standing.get(file.dest))
+        owner = _owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
+        after = wanted_state(file, known, owner)
         records[file.dest] = record_of(after, file.template)
         kind = _kind(before, after)
         if kind is None:
@@ -233,6 +239,15 @@ def wanted_state(file: RenderedFile, before: FileState | None, default_owner: tu
     )
 
 
+def _owner_of_new(known: FileState | None, agent: tuple[int, int], folder_gid: int | None) -> tuple[int, int]:
+    """The owner of a new file. A sensitive file gets it with each apply, but does not move to the folder's
+    group if it has another one.
+    """
+    if folder_gid is None or (known is not None and known.gid != folder_gid):
+        return agent
+    return agent[0], folder_gid
+
+
 def _kept_of_secret(
     file: RenderedFile, before: FileState | None, default_owner: tuple[int, int]
 ) -> FileState | None:
@@ -311,6 +326,9 @@ def diff(plan: Plan, shown: Callable[..., str] = lambda line, is_removed: line) 
             parts.append(f"# {action.dest}: {action.kind} (sensitive, content not shown)\n")
             continue
         parts.extend(_attribute_lines(action))
+        if _is_binary(action):
+            parts.extend(_binary_lines(action))
+            continue
         before, after = _lines(action.before), _lines(action.after)
         names = (
             action.dest if action.before else "/dev/null",
@@ -335,6 +353,31 @@ def _attribute_lines(action: Action) -> list[str]:
     if (before.uid, before.gid) != (after.uid, after.gid):
         lines.append(f"# {action.dest}: owner {before.uid}:{before.gid} -> {after.uid}:{after.gid}\n")
     return lines
+
+
+def _is_binary(action: Action) -> bool:
+    """Whether a diff would show bytes that are no text. Old text in another encoding, such as a comment in
+    Latin-1, still has a diff.
+    """
+    before, after = (state.content if state else b"" for state in (action.before, action.after))
+    if b"\0" in before or b"\0" in after or (not _is_utf8(before) and _CONTROL.search(before)):
+        return True
+    return not _is_utf8(after) and not all(map(_is_utf8, set(after.splitlines()) - set(before.splitlines())))
+
+
+def _is_utf8(content: bytes) -> bool:
+    try:
+        content.decode("utf-8")
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _binary_lines(action: Action) -> list[str]:
+    if action.kind is ActionKind.ATTRIBUTES:
+        return []
+    sizes = " -> ".join(str(len(state.content)) for state in (action.before, action.after) if state)
+    return [f"# {action.dest}: {action.kind} (binary, {sizes} bytes, content not shown)\n"]
 
 
 def _lines(state: FileState | None) -> list[str]:

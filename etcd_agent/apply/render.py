@@ -3,6 +3,7 @@
 Undefined names, missing keys and keys that are not watched are errors. There is no autoescaping; blocks are
 trimmed and the last newline is kept. The same snapshot always renders to the same bytes (see ``sandbox.py``).
 The exception is a resource with an interval, whose templates may read DNS, files and the clock.
+Bytes that are not UTF-8, such as those of a keystore, pass through a template as surrogate escapes.
 """
 
 from __future__ import annotations
@@ -12,11 +13,13 @@ import os
 import posixpath
 import pwd
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any
 
 import jinja2
+from jinja2 import meta
 from jinja2.exceptions import SecurityError
 
 from etcd_agent.apply.sandbox import ADDRESS, Sandbox, printed
@@ -29,10 +32,12 @@ from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
+from etcd_client.types import to_bytes
 from etcd_common import textfiles
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
+_MOST_PARSED = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +71,21 @@ class _Loader(jinja2.FileSystemLoader):
             raise jinja2.TemplateSyntaxError(error.reason, error.line or 1, template, path) from None
 
 
+class _PinnedLoader(jinja2.DictLoader):
+    """Gives each text its name as its file name, so that errors have ``FILE:LINE``."""
+
+    def get_source(
+        self, environment: jinja2.Environment, template: str
+    ) -> tuple[str, str, Callable[[], bool]]:
+        source, _, is_current = super().get_source(environment, template)
+        return source, template, is_current
+
+
 class Renderer:
-    """The templates of one configuration. ``plugin_templates`` maps plugin names to their templates."""
+    """The templates of one configuration. ``plugin_templates`` maps plugin names to their templates.
+
+    ``sources``: the texts of templates by name, as ``sources()`` has returned them. No file is read then.
+    """
 
     def __init__(
         self,
@@ -77,6 +95,7 @@ class Renderer:
         host_id: str = "",
         labels: Mapping[str, str] | None = None,
         error_on_missing_key: bool = True,
+        sources: Mapping[str, str] | None = None,
     ) -> None:
         self._host_id = host_id
         self._labels = dict(labels or {})
@@ -96,8 +115,12 @@ class Renderer:
                 return syntaxes[context.name].check(printed(value))
             return value if type(value) is str else printed(value)
 
+        self._own = _Loader(template_dir) if sources is None else _PinnedLoader(sources)
+        loaders = [_PluginLoader(packaged, delimiter=":")] if sources is None else []
+        self._loader = jinja2.ChoiceLoader([*loaders, self._own])
+        self._references = lru_cache(_MOST_PARSED)(_references)
         self._environment = Sandbox(
-            loader=jinja2.ChoiceLoader([_PluginLoader(packaged, delimiter=":"), _Loader(template_dir)]),
+            loader=self._loader,
             undefined=jinja2.StrictUndefined,
             keep_trailing_newline=True,
             trim_blocks=True,
@@ -124,6 +147,34 @@ class Renderer:
         """Parse the resource's templates. RenderError names the file and line of the first error."""
         for template in resource.templates:
             self._load(template)
+
+    def sources(self, resource: Resource) -> dict[str, str]:
+        """The text of each template file that the resource can load, by name. Raises RenderError."""
+        found: dict[str, str] = {}
+        for template in resource.templates:
+            self._load(template)
+            found |= self._run(template.src, partial(self._sources_of, template))
+        return found
+
+    def _sources_of(self, template: Template) -> dict[str, str]:
+        """A name that the template computes can be that of any file in the template folder."""
+        environment, found = self._environment_of(template), {}
+        contents = template.contents
+        wanted: list[str | None]
+        wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
+        while wanted:
+            name = wanted.pop()
+            if name is None:
+                for each in self._own.list_templates():
+                    with suppress(OSError, jinja2.TemplateError):  # it need not be a template
+                        found[each] = self._loader.get_source(environment, each)[0]
+                        others = self._references(environment, found[each], each)
+                        wanted += (other for other in others if other is not None and other not in found)
+            elif name not in found:
+                with suppress(jinja2.TemplateNotFound):  # `ignore missing`, or one of a list
+                    found[name] = self._loader.get_source(environment, name)[0]
+                    wanted += self._references(environment, found[name], name)
+        return found
 
     def mistakes(self, resource: Resource, functions: Mapping[str, Function]) -> list[str]:
         """Errors in the templates that do not depend on the keys. The templates have passed ``check``."""
@@ -189,7 +240,7 @@ class Renderer:
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
         pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
         dest: str = self._run(template.dest, lambda: pattern.render(variables))
-        _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
+        _encoded(template.dest, dest)  # a key, and so a file name, may contain any byte
         name = posixpath.basename(dest)
         inside = posixpath.dirname(dest) == posixpath.dirname(template.dest)
         if (
@@ -239,6 +290,11 @@ class Renderer:
             raise RenderError(f"{_position(src, error)}: {type(error).__name__}: {error}") from error
 
 
+def _references(environment: Sandbox, text: str, name: str | None) -> tuple[str | None, ...]:
+    """The templates that a text includes, imports or extends; None for a computed name."""
+    return tuple(meta.find_referenced_templates(environment.parse(text, name)))
+
+
 def _refuse_addresses(src: str, text: str, view: View) -> None:
     """RenderError if the output contains an object's address, which is different each time. In a value
     it is allowed.
@@ -249,9 +305,9 @@ def _refuse_addresses(src: str, text: str, view: View) -> None:
             raise RenderError(f"{src}: line {line} of the output holds an object, not its text")
 
 
-def _encoded(src: str, text: str, errors: str = "strict") -> bytes:
+def _encoded(src: str, text: str) -> bytes:
     try:
-        return text.encode("utf-8", errors)
+        return to_bytes(text)
     except UnicodeEncodeError as error:
         line = text.count("\n", 0, error.start) + 1
         raise RenderError(

@@ -220,10 +220,7 @@ class View:
 
     def get(self, key: str) -> Pair:
         """The pair of one key. RenderError if it does not exist."""
-        entry = self._entries.get(self._watched(key))
-        if entry is None:
-            raise RenderError(f"key {self._absolute(key)} does not exist")
-        return Pair(key, self._text(key, entry))
+        return Pair(key, self._text(key, self._entry(key)))
 
     def getv(self, key: str, *default: str) -> str:
         """The value of one key; ``default`` (or "" without ``error_on_missing_key``) if it does not exist."""
@@ -237,6 +234,10 @@ class View:
         if not self._error_on_missing_key:
             return ""
         raise RenderError(f"key {self._absolute(key)} does not exist and getv was given no default")
+
+    def get_bytes(self, key: str) -> bytes:
+        """The value of one key as it is stored, text or not. RenderError if it does not exist."""
+        return self._entry(key).value
 
     def gets(self, pattern: str) -> list[Pair]:
         """The pairs whose keys match, sorted by key.
@@ -285,12 +286,19 @@ class View:
                 key = directory or "/"
         return found
 
+    def _entry(self, key: str) -> Entry:
+        entry = self._entries.get(self._watched(key))
+        if entry is None:
+            raise RenderError(f"key {self._absolute(key)} does not exist")
+        return entry
+
     def _text(self, key: str, entry: Entry) -> str:
         try:
             return entry.value.decode("utf-8")
         except UnicodeDecodeError as error:
             raise RenderError(
-                f"the value of {self._absolute(key)} is not UTF-8 (byte {error.start})"
+                f"the value of {self._absolute(key)} is not UTF-8 (byte {error.start}); "
+                "in a template, getBytes reads a binary value"
             ) from error
 
     def _is_directory(self, key: str) -> bool:

@@ -97,6 +97,7 @@ def functions_of(view: View) -> dict[str, Function]:
     """The functions that depend on the resource: those that read keys, and those that need an interval."""
     return {
         **{name: getattr(view, name) for name in ("exists", "get", "gets", "getv", "getvs", "ls", "lsdir")},
+        "getBytes": lambda key: view.get_bytes(key).decode("utf-8", "surrogateescape"),
         **{name: partial(function, view) for name, function in consul.READERS.items()},
         **(_REFUSED if view.resource.interval_s is None else outside.FUNCTIONS),
     }

@@ -123,7 +123,7 @@ def _formatted(value: Any, verb: str, flags: str = "", width: int = 0, precision
 
 def _string(value: str, verb: str) -> str | None:
     if verb in "xX":
-        digits = value.encode().hex()
+        digits = value.encode(errors="surrogateescape").hex()
         return digits if verb == "x" else digits.upper()
     return quote(value) if verb == "q" else value if verb in "sv" else None
 

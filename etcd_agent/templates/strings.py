@@ -14,6 +14,7 @@ from urllib.parse import quote_plus
 
 from etcd_agent.errors import RenderError
 from etcd_agent.templates.go_format import sprint
+from etcd_client.types import to_bytes
 
 _HTML = str.maketrans({"<": "&lt;", ">": "&gt;", "&": "&amp;", "'": "&#39;", '"': "&#34;", "\0": "\ufffd"})
 _LETTERS = r"[^\W\u3040-\u30ff\u3400-\u9fff]+"  # each Chinese or Japanese character ends a word
@@ -30,14 +31,15 @@ def _directory(path: str) -> str:
 
 
 def _base64_encode(text: str, alphabet: bytes = b"+/") -> str:
-    return base64.b64encode(text.encode(), alphabet).decode()
+    return base64.b64encode(to_bytes(text), alphabet).decode()
 
 
 def _base64_decode(text: str, alphabet: bytes = b"+/") -> str:
     try:
-        return base64.b64decode(re.sub("[\r\n]", "", text), alphabet, validate=True).decode()
+        content = base64.b64decode(re.sub("[\r\n]", "", text), alphabet, validate=True)
     except ValueError as error:
-        raise RenderError("base64Decode: not the base64 of a UTF-8 text") from error
+        raise RenderError("base64Decode: not base64") from error
+    return content.decode("utf-8", "surrogateescape")
 
 
 def _parse_bool(text: str) -> bool:
@@ -105,7 +107,7 @@ def _javascript(*values: Any) -> str:
 
 
 def _hash(algorithm: str, text: str) -> str:
-    return hashlib.new(algorithm, text.encode(), usedforsecurity=False).hexdigest()
+    return hashlib.new(algorithm, to_bytes(text), usedforsecurity=False).hexdigest()
 
 
 FUNCTIONS: Mapping[str, Callable[..., Any]] = {
@@ -118,7 +120,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "camelcase": _camel_case,
     "contains": lambda text, part: part in text,
     "dir": _directory,
-    "hmacSHA256": lambda text, key: hmac.digest(key.encode(), text.encode(), "sha256").hex(),
+    "hmacSHA256": lambda text, key: hmac.digest(to_bytes(key), to_bytes(text), "sha256").hex(),
     "html": lambda *values: sprint(*values).translate(_HTML),
     "indent": _indent,
     "join": lambda parts, separator="": separator.join(str(part) for part in parts),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from decimal import Decimal
 from typing import Any
@@ -10,8 +11,11 @@ from typing import Any
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import Pair
 from etcd_agent.templates.go_format import is_nil
+from etcd_client.types import to_bytes
 
 _MAX_NUMBERS = 100_000
+# The surrogate escape of a byte that is not UTF-8.
+_BYTE = re.compile("[\udc80-\udcff]")
 # Go's encoding/json escapes these, for the sake of HTML.
 _JSON_ESCAPES = {ord(each): f"\\u{ord(each):04x}" for each in "<>&\u2028\u2029"}
 
@@ -26,21 +30,24 @@ def _index(value: Any, *steps: Any) -> Any:
         elif isinstance(value, tuple) and isinstance(step, str) and step[:1].isupper():
             value = getattr(value, step)
         elif isinstance(step, int) and 0 <= step < _length(value):
-            value = (value.encode() if isinstance(value, str) else value)[step]
+            value = (to_bytes(value) if isinstance(value, str) else value)[step]
         else:
             raise RenderError(f"index: expected a position below {_length(value)}")
     return value
 
 
 def _length(value: Any) -> int:
-    return len(value.encode() if isinstance(value, str) else value)
+    return len(to_bytes(value) if isinstance(value, str) else value)
 
 
 def _slice(value: Any, start: int = 0, end: int | None = None) -> Any:
     end = _length(value) if end is None else end
     if not 0 <= start <= end <= _length(value):
         raise RenderError(f"slice: expected 0 <= start <= end <= {_length(value)}")
-    return value.encode()[start:end].decode(errors="replace") if isinstance(value, str) else value[start:end]
+    if not isinstance(value, str):
+        return value[start:end]
+    # A part of a text stays text, even if a character is cut.
+    return to_bytes(value)[start:end].decode(errors="surrogateescape" if _BYTE.search(value) else "replace")
 
 
 def _entries(value: Any) -> list[tuple[Any, Any]]:
@@ -119,6 +126,8 @@ def _plain(value: Any) -> Any:
         raise RenderError("a function has no text: call it")
     if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
         return int(Decimal(repr(value)))  # the shortest digits, and then zeros
+    if isinstance(value, str) and _BYTE.search(value):
+        raise RenderError("a document cannot hold bytes that are not UTF-8: use base64Encode")
     return None if is_nil(value) else value if isinstance(value, int | float) else str(value)
 
 

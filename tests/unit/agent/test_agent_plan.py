@@ -146,10 +146,7 @@ replace /etc/web/main.conf
         None,
         """\
 # /etc/web/main.conf: new, mode 0644, owner 0:0
---- /dev/null
-+++ /etc/web/main.conf
-@@ -0,0 +1 @@
-+\ufffd
+# /etc/web/main.conf: create (binary, 2 bytes, content not shown)
 create /etc/web/main.conf
 """,
     ),

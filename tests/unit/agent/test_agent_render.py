@@ -107,7 +107,7 @@ def test_functions(tmp_path: Path, text: str, wanted: str) -> None:
         ('{% include "nothing.j2" %}', "template 'nothing.j2' does not exist"),
         ('{% include "t.j2" %}', "includes itself"),
         ("{{ 1 + 'a' }}", "t.j2:1: TypeError"),
-        ('{{ base64Decode("%") }}', "not the base64 of a UTF-8 text"),
+        ('{{ base64Decode("%") }}', "not base64"),
     ],
 )
 def test_errors_name_file_and_line(tmp_path: Path, text: str, message: str) -> None:

@@ -1,0 +1,49 @@
+"""The texts of a resource's templates, and rendering from them after the files have changed."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from etcd_agent.apply.render import Renderer
+from etcd_agent.errors import RenderError
+from etcd_agent.model.settings import Resource, Template
+from tests.unit.agent.support import snapshot, write_tree
+
+FILES = {
+    "main": '{% include "parts/a" %}{% include "none" ignore missing %}',
+    "parts/a": '{% import "macros" as macros %}{{ macros.value(getv("/v")) }}',
+    "macros": "{% macro value(text) %}<{{ text }}>{% endmacro %}",
+    "unused": "{% not a template",
+}
+
+
+def resource(src, contents=None):
+    return Resource("a", "a.toml", "", ("",), (Template(src, "/x", contents=contents),))
+
+
+@pytest.mark.parametrize(
+    ("wanted", "names"),
+    [
+        (resource("main"), {"main", "parts/a", "macros"}),
+        (resource("inline", '{% include ["none", "parts/a"] %}'), {"parts/a", "macros"}),
+        (resource("inline", '{% include getv("/name") %}'), set(FILES)),
+    ],
+)
+def test_the_sources_render_without_the_files(tmp_path, wanted, names):
+    write_tree(tmp_path, FILES)
+    sources = Renderer(str(tmp_path)).sources(wanted)
+    assert sources.keys() == names
+    shutil.rmtree(tmp_path)
+    pinned = Renderer(str(tmp_path), sources=sources)
+    assert pinned.render(wanted, snapshot({"/v": "1", "/name": "main"}))[0].content == b"<1>"
+    with pytest.raises(RenderError, match=r"^a:1: key /v does not exist"):
+        pinned.render(wanted, snapshot({"/name": "main"}))
+
+
+@pytest.mark.parametrize(("src", "reason"), [("none", "does not exist"), ("includes", "unused:1: ")])
+def test_a_missing_or_broken_template_is_an_error(tmp_path, src, reason):
+    write_tree(tmp_path, {**FILES, "includes": '{% include "unused" %}'})
+    with pytest.raises(RenderError, match=reason):
+        Renderer(str(tmp_path)).sources(resource(src))
