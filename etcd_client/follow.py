@@ -2,7 +2,7 @@
 
 This is the loop that every program needs which mirrors keys: a listing at one revision, a watch from the
 next one, and a new listing after a compaction or when the store turns out to be another one: another
-cluster, or the same one restored from a backup.
+cluster, or the same one restored from a backup. It also lists again if the watch lags (lag.py).
 
 Invariant: applying the items in order (a Listing replaces everything, a WatchBatch changes what it names)
 gives exactly the keys of the prefix at each item's revision. Revisions rise, except from the last item before
@@ -21,8 +21,9 @@ from etcd_client.arguments import check
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import Scope, With, finish
 from etcd_client.errors import ClusterChanged, Compacted, EtcdError, StoreReplaced
+from etcd_client.lag import CheckedWatch, LagCheck, Lagging
+from etcd_client.ops import prefix_of
 from etcd_client.types import BytesLike, KeyValue, WatchBatch
-from etcd_client.watch import BaseWatch
 
 logger = logging.getLogger(__name__)
 
@@ -53,10 +54,10 @@ class BaseFollow(Scope):
         self.replacements = client.replacements
         self._client = client
         self._prefix = prefix
-        self._idle_timeout_s = idle_timeout_s
+        self._lag_check = LagCheck(client, *prefix_of(prefix), idle_timeout_s=idle_timeout_s)
         self._lock = threading.Lock()
         self._cancelled = False
-        self._watch: BaseWatch | None = None
+        self._watch: CheckedWatch | None = None
         self._listing_error: EtcdError | None = None
 
     @property
@@ -70,9 +71,9 @@ class BaseFollow(Scope):
                 return await self._list()
             try:
                 return await self._watch._next()
-            except (Compacted, ClusterChanged) as error:
-                # A compaction is no trouble: it overtakes each range that rarely changes.
-                level = logging.DEBUG if isinstance(error, Compacted) else logging.INFO
+            except (Compacted, Lagging, ClusterChanged) as error:
+                # A compaction is no trouble: it overtakes each range that rarely changes. A lag is logged.
+                level = logging.INFO if isinstance(error, ClusterChanged) else logging.DEBUG
                 level = logging.WARNING if isinstance(error, StoreReplaced) else level
                 logger.log(level, "follow %r: %s; listing again", self._prefix, error)
                 self._watch, self._listing_error = None, error
@@ -100,9 +101,7 @@ class BaseFollow(Scope):
             except EtcdError as error:
                 self._listing_error = error
                 raise
-            watch = self._client.watch(
-                prefix=self._prefix, start_revision=found.revision + 1, idle_timeout_s=self._idle_timeout_s
-            )
+            watch = self._lag_check.watch(found.revision + 1)
             if self._client.replacements == replacements:
                 break
             # The store was replaced meanwhile: listing and watch may be of different stores.

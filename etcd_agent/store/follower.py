@@ -1,9 +1,9 @@
 """Follows the store: lists of keys at one revision, and one watch for all subtrees below one key.
 
 It lists at revision R, watches from R + 1, and lists again whenever the watch cannot continue (compaction,
-another cluster) and after each ``interval``. A follower only reports; the mirror belongs to the main loop,
-and the manifest records what is *acknowledged*, after a successful apply. While the store is unreachable, the
-last keys and the files made from them stay.
+another cluster), when it lags, and after each ``interval``. A follower only reports; the mirror belongs to
+the main loop, and the manifest records what is *acknowledged*, after a successful apply. While the store is
+unreachable, the last keys and the files made from them stay.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client.lag import LagCheck, Lagging
 from etcd_client.secrets import Secrets, read_secrets
 from etcd_client.v2.keys import NotPermitted
 from etcd_common.textfiles import TextError, doubt_about, read_password
@@ -129,6 +130,7 @@ class Store:
         except ValueError as error:
             raise ConfigError(f"{config.source}: {error}") from error
         self._credentials = config.credentials
+        self._lag_checks: dict[tuple[str, str], LagCheck] = {}
         self._tree: Tree | None = None
         self._falls_back = backend.type == "etcd"
         if backend.type == "etcd":
@@ -229,11 +231,15 @@ class Store:
         return _store_error(error, tops)
 
     def watch(self, above: str, tops: Sequence[str], start_revision: int) -> Changes:
-        """Changes of keys below ``above`` from ``start_revision`` on. It resumes automatically."""
+        """Changes of keys below ``above`` from ``start_revision`` on. It resumes automatically, and
+        raises Lagging if it falls behind the store.
+        """
         if self._tree is not None:
             return self._tree.watch(above, start_revision)
-        start, end = _range(above, tops)
-        return self.client.watch(start, end, start_revision=start_revision, idle_timeout_s=self._idle_s)
+        keys = _range(above, tops)
+        if keys not in self._lag_checks:
+            self._lag_checks[keys] = LagCheck(self.client, *keys, idle_timeout_s=self._idle_s)
+        return self._lag_checks[keys].watch(start_revision)
 
 
 def _range(above: str, tops: Sequence[str]) -> tuple[str, str]:
@@ -411,8 +417,8 @@ class Follower(threading.Thread):
         try:
             for batch in watch if self._store.replacements == replacements else ():
                 self._on_batch(batch)
-        except Compacted as error:
-            # Usual for keys that rarely change, in a store that compacts.
+        except (Compacted, Lagging) as error:
+            # A compaction is usual for keys that rarely change. A lag has been logged.
             logger.debug("watch of %s: %s; listing again", self.above or "/", error)
         except EtcdError as error:
             self._note_denied(error)

@@ -16,6 +16,7 @@ from etcd_server.transport.grpc import AnswerFunction, PartsFunction, Transport
 Beside = Callable[[Callable[[], Callable[[], None]]], None]
 """Runs a function in another thread; the loop then calls the function that it returns."""
 Convert = Callable[[bytes | EtcdError], HttpAnswer]
+_UNBUFFERED = ("X-Accel-Buffering", "no")
 
 
 class Exchange:
@@ -43,7 +44,8 @@ class Exchange:
         beside(made)
 
     def begin(self, status: int, headers: Headers) -> None:
-        self.transport.begin(self.exchange_id, status, [*headers, *self._headers])
+        """The head of an answer that is streamed. nginx would hold its parts back until a buffer is full."""
+        self.transport.begin(self.exchange_id, status, [*headers, _UNBUFFERED, *self._headers])
 
     def chunk(self, body: bytes) -> None:
         """A part of the answer, after `begin`."""
