@@ -30,7 +30,7 @@ from etcd_client.connection.runtime import Condition, Scope, Task, With, blockin
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError
 from etcd_client.follow import BaseFollow, Listing
-from etcd_client.layers import LayeredFollow, expanded
+from etcd_client.layers import LayeredFollow, spellings
 from etcd_client.types import BytesLike, EventKind, WatchBatch, to_bytes
 
 logger = logging.getLogger(__name__)
@@ -89,13 +89,12 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         elif prefix is not None or isinstance(layers, str):
             raise TypeError("layers: expected a list of str, and no prefix")
         else:
-            names = (
-                expanded(each, host or gethostname(), labels or {})
+            spelled = [
+                spellings(each, host or gethostname(), labels or {})
                 for each in all_of("layers", layers, str, "str")
-            )
-            prefixes = [to_bytes(f"{name.rstrip('/')}/") for name in names]
-            self._name, self._prefix = b",".join(prefixes), b""
-            self._follow = LayeredFollow(client, prefixes, idle_timeout_s=idle_timeout_s)
+            ]
+            self._name, self._prefix = b",".join(to_bytes(f"{names[-1]}/") for names in spelled), b""
+            self._follow = LayeredFollow(client, spelled, idle_timeout_s=idle_timeout_s)
         self._on_change = on_change
         self._client = client
         self._backoff = Backoff(client.random)

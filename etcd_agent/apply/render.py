@@ -71,14 +71,11 @@ class _Loader(jinja2.FileSystemLoader):
             raise jinja2.TemplateSyntaxError(error.reason, error.line or 1, template, path) from None
 
 
-class _PinnedLoader(jinja2.DictLoader):
+def _pinned(sources: Mapping[str, str]) -> jinja2.BaseLoader:
     """Gives each text its name as its file name, so that errors have ``FILE:LINE``."""
-
-    def get_source(
-        self, environment: jinja2.Environment, template: str
-    ) -> tuple[str, str, Callable[[], bool]]:
-        source, _, is_current = super().get_source(environment, template)
-        return source, template, is_current
+    return jinja2.FunctionLoader(
+        lambda name: (sources[name], name, lambda: True) if name in sources else None
+    )
 
 
 class Renderer:
@@ -115,9 +112,10 @@ class Renderer:
                 return syntaxes[context.name].check(printed(value))
             return value if type(value) is str else printed(value)
 
-        self._own = _Loader(template_dir) if sources is None else _PinnedLoader(sources)
+        own = _Loader(template_dir) if sources is None else _pinned(sources)
         loaders = [_PluginLoader(packaged, delimiter=":")] if sources is None else []
-        self._loader = jinja2.ChoiceLoader([*loaders, self._own])
+        self._loader = jinja2.ChoiceLoader([*loaders, own])
+        self._own_names = own.list_templates if sources is None else sources.keys
         self._references = lru_cache(_MOST_PARSED)(_references)
         self._environment = Sandbox(
             loader=self._loader,
@@ -165,7 +163,7 @@ class Renderer:
         while wanted:
             name = wanted.pop()
             if name is None:
-                for each in self._own.list_templates():
+                for each in self._own_names():
                     with suppress(OSError, jinja2.TemplateError):  # it need not be a template
                         found[each] = self._loader.get_source(environment, each)[0]
                         others = self._references(environment, found[each], each)
