@@ -9,7 +9,8 @@ from etcd_client.errors import EtcdError
 _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.Compacted, "", "give a newer revision, or none"),
     (errors.FutureRevision, "", "`etcd-pyctl endpoint status -w fields` shows the present revision"),
-    (errors.NoSpace, "", "compact, then `etcd-pyctl defrag`, then `etcd-pyctl alarm disarm`"),
+    (errors.NoSpace, "on device", "free some space on the member's disk; `etcd-pyctl doctor` names it"),
+    (errors.NoSpace, "", "`etcd-pyctl doctor` prints the commands that make room"),
     (errors.InvalidArgument, "key is not provided", 'with --prefix, "" is every key'),
     (errors.InvalidArgument, "trying to send message larger", "raise --max-request-bytes"),
     (

@@ -1,6 +1,7 @@
 """What is wrong with a cluster, judged from what `doctor` has seen. Pure.
 
-The console has the same rules (console/src/model/findings.ts); a browser test compares the results.
+The console has the same rules (console/src/model/findings.ts). Both run the cases of
+tests/data/findings.json.
 """
 
 from __future__ import annotations
@@ -8,29 +9,37 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from etcd_client.admin.gateway import Message
 from etcd_common.display.sizes import size
+from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 
 WARNING, CRITICAL = "warning", "critical"
+SYNCS = "etcd_disk_wal_fsync_duration_seconds"
+SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
+_ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
+_RETENTION = "etcdpy_auto_compaction_retention"
+_COMPACTED = "etcd_debugging_mvcc_compact_revision"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
 _SLOW_SYNC_S, _SLOW_SHARE, _LEAST_SYNCS = 0.256, 0.01, 3
+_DESCRIPTOR_SHARE = 0.9
+_CLOCK_S = 10
 _CERTIFICATE_DAYS, _LAST_DAYS = 30, 7
 _ARCHIVE_S = 600
 _DAY_S = 86_400
-_SYNCS = "etcd_disk_wal_fsync_duration_seconds"
+_MOST_NAMES = 5
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class Finding(NamedTuple):
-    """check: its name, for programs. fix: a command."""
+    """check: its name, for programs. fix: a command line; its comment says where to run it, and the risk."""
 
     level: str
     check: str
@@ -38,69 +47,68 @@ class Finding(NamedTuple):
     fix: str
 
 
-@dataclass(slots=True)
-class Cluster:
-    """is_open: anyone who reaches a port may change everything. rollouts: the groups' keys of the kinds
-    `state`, `halt` and `coordinator`, without their prefix. unchecked: what could not be seen, and why."""
-
-    members: Sequence[Seen]
-    now_s: float
-    alarms: Sequence[Message] = ()
-    is_open: bool = False
-    rollouts: Mapping[str, bytes] = field(default_factory=dict)
-    unchecked: list[str] = field(default_factory=list)
-
-    @property
-    def running(self) -> list[tuple[Seen, Message]]:
-        return [(each, each.status) for each in self.members if each.status is not None]
-
-    @property
-    def survives(self) -> int:
-        """How many more voters may fail; negative: too many have."""
-        voters = [each for each in self.members if each.is_voter]
-        return sum(each.status is not None for each in voters) - quorum_of(len(voters))
-
-
 def findings(cluster: Cluster) -> list[Finding]:
     """The critical ones first."""
     checks = (
-        _quorum,
-        _versions,
-        _hashes,
-        _alarms,
-        _space,
-        _disks,
-        _certificates,
-        _backups,
-        _access,
-        _rollouts,
-    )
-    return sorted((each for check in checks for each in check(cluster)), key=lambda each: each.level)
+        _quorum, _members, _versions, _hashes, _alarms, _quota, _compaction, _disks, _descriptors, _clocks,
+        _certificates, _archives, _snapshots, _access, _agents, _rollouts,
+    )  # fmt: skip
+    # Names come from members and agents. A line break in one would end the comment of a command.
+    found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
+    return sorted(found, key=lambda each: each.level)
+
+
+def no_quorum(text: str) -> Finding:
+    fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md"
+    return Finding(CRITICAL, "quorum", text, fix)
 
 
 def _quorum(cluster: Cluster) -> Iterator[Finding]:
-    has_leader = any(status["leader"] for _, status in cluster.running)
-    if cluster.survives < 0 or not has_leader:
-        fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md"
-        yield Finding(CRITICAL, "quorum", "the cluster has no quorum: it refuses reads and writes", fix)
+    if cluster.has_lost_quorum:
+        found = no_quorum("the cluster has no quorum: it refuses reads and writes")
+        if all(each.status or each.is_stuck for each in cluster.members if each.is_voter):
+            found = found._replace(
+                fix="journalctl -u etcd-py  # on each member; all run, so check disks and network"
+            )
+        yield found
+
+
+def _members(cluster: Cluster) -> Iterator[Finding]:
+    """At most one finding for each member: the cause, not its consequences."""
     newest = max((status["raftIndex"] for _, status in cluster.running), default=0)
+    # A member that could not be asked may be well, so it does not make the fault of another one critical.
+    spare = cluster.survives + sum(each.is_voter for each in cluster.unasked)
+    is_minority = sum(each.is_voter for each, _ in cluster.running) < quorum_of(cluster.voters)
     for each in cluster.members:
         name, status = each.name, each.status
+        level = CRITICAL if each.is_voter and spare <= 0 else WARNING
+        start = f"systemctl start etcd-py  # on {name}"
+        inspect = f"journalctl -u etcd-py  # on {name}; repair its disk or network"
+        if not cluster.has_lost_quorum:  # A change of the members needs one.
+            replace = f"etcd-pyctl member replace {shlex.quote(name)}"
+            start += f"; if its host or its data are lost: {replace}"
+            inspect += f", or stop it and: {replace}"
         if status is None:
-            level = CRITICAL if each.is_voter and cluster.survives <= 0 else WARNING
-            fix = f"etcd-pyctl member replace {shlex.quote(name)}  # or start it: systemctl start etcd-py"
-            yield Finding(level, "member", f"{name} does not answer ({each.error})", fix)
-        elif has_leader and not status["leader"]:
-            yield Finding(CRITICAL, "member", f"{name} is cut off from the leader", _log_of(name))
-        elif (behind := newest - status["raftAppliedIndex"]) > _LAG_ENTRIES:
-            yield Finding(WARNING, "lag", f"{name} is {behind} entries behind", _log_of(name))
+            if each not in cluster.unasked:
+                text = f"{name} does not answer ({each.error})"
+                yield Finding(level, "member", text, inspect if each.is_stuck else start)
+        elif is_disk_full(status):
+            fix = f"df -h /var/lib/etcd-py  # on {name}; free some space, and it accepts writes again"
+            yield Finding(CRITICAL, "space", f"the disk of {name} is full: it refuses writes", fix)
+        elif errors := errors_of(status):
+            yield Finding(level, "member", f"{name} reports: {'; '.join(errors)}", inspect)
+        elif cluster.has_lost_quorum and (is_minority or not status["leader"]):
+            continue
+        elif not status["leader"]:
+            yield Finding(level, "member", f"{name} is cut off from the leader", inspect)
+        elif (each.read_error or not each.is_voter) and newest - status["raftAppliedIndex"] > _LAG_ENTRIES:
+            text = f"{name} is {newest - status['raftAppliedIndex']} entries behind"
+            yield Finding(level, "lag", text, f"journalctl -u etcd-py  # on {name}; wait if it catches up")
         elif not each.is_voter:
             text = f"{name} is a learner, and has no vote"
             yield Finding(WARNING, "learner", text, f"etcd-pyctl member promote {shlex.quote(name)}")
-
-
-def _log_of(name: str) -> str:
-    return f"journalctl -u etcd-py  # on {name}"
+        elif each.read_error:
+            yield Finding(level, "member", f"{name} runs, but does not serve ({each.read_error})", inspect)
 
 
 def _versions(cluster: Cluster) -> Iterator[Finding]:
@@ -110,137 +118,234 @@ def _versions(cluster: Cluster) -> Iterator[Finding]:
     }
     if len(set(versions.values())) > 1:
         text = f"the versions differ: {', '.join(map(' '.join, versions.items()))}"
-        fix = "yum upgrade etcd-py && systemctl restart etcd-py  # on one member after the other"
+        # Neither this host nor a member's answers tell which package manager the members have.
+        fix = "systemctl restart etcd-py  # on each older member in turn, after upgrading its package"
         yield Finding(WARNING, "versions", text, fix)
 
 
 def _hashes(cluster: Cluster) -> Iterator[Finding]:
     """Only hashes since the same compaction can be compared."""
     hashes = {each.name: each.hash for each in cluster.members if each.hash}
-    for name, own in hashes.items():
-        same = [other for other in hashes.values() if other[0] == own[0]]
-        if len(set(same)) > 1 and 2 * same.count(own) <= len(same):
+    for compacted in sorted({own[0] for own in hashes.values()}):
+        comparable = {name: own[1] for name, own in hashes.items() if own[0] == compacted}
+        usual, count = Counter(comparable.values()).most_common(1)[0]
+        if 2 * count <= len(comparable):
+            text = f"the keys of {_listed(list(comparable))} differ, and no majority agrees"
+            fix = "etcd-pyctl endpoint hashkv --cluster  # when all members run; replace none until then"
+            yield Finding(CRITICAL, "hashes", text, fix)
+            continue
+        for name in (name for name, own in comparable.items() if own != usual):
             fix = f"etcd-pyctl member replace {shlex.quote(name)}  # stop it first, and keep its data"
             yield Finding(CRITICAL, "hashes", f"the keys of {name} differ from those of other members", fix)
 
 
 def _alarms(cluster: Cluster) -> Iterator[Finding]:
     kinds = {each["alarm"] for each in cluster.alarms}
-    if "NOSPACE" in kinds:
-        fix = f"{_compaction(cluster)} && etcd-pyctl defrag --cluster && etcd-pyctl alarm disarm"
-        yield Finding(CRITICAL, "alarm", "the alarm NOSPACE refuses writes", fix)
     if "CORRUPT" in kinds:
         fix = "etcd-pyctl alarm disarm  # after you have replaced each member whose keys differ"
         yield Finding(CRITICAL, "alarm", "the alarm CORRUPT refuses writes", fix)
+    if "NOSPACE" in kinds:
+        # `alarm disarm` ends all alarms, also the one that must wait for its own repair.
+        fix = _make_room(cluster, *([] if "CORRUPT" in kinds else ["etcd-pyctl alarm disarm"]))
+        yield Finding(CRITICAL, "alarm", "the alarm NOSPACE refuses writes", fix)
 
 
-def _revision(cluster: Cluster) -> int:
-    return max((int(status["header"]["revision"]) for _, status in cluster.running), default=0)
+def _quota_of(member: Seen) -> int:
+    """0: there is none, or it is unknown."""
+    stated = member.status["dbSizeQuota"] if member.status else 0
+    return int(stated or max(member.metrics.get("etcd_server_quota_backend_bytes", 0), 0))
 
 
-def _compaction(cluster: Cluster) -> str:
-    return f"etcd-pyctl compaction {_revision(cluster)}"
+def _is_near_quota(member: Seen, field: str) -> bool:
+    return member.status is not None and 0 < _quota_of(member) * _QUOTA_SHARE <= member.status[field]
 
 
-def _space(cluster: Cluster) -> Iterator[Finding]:
-    is_uncompacted = []
+def _quota(cluster: Cluster) -> Iterator[Finding]:
     for each, status in cluster.running:
-        metrics = each.metrics
-        quota = status["dbSizeQuota"] or int(metrics.get("etcd_server_quota_backend_bytes", 0))
-        if 0 < quota * _QUOTA_SHARE <= status["dbSize"]:
-            text = f"{each.name} uses {size(status['dbSize'])} of its quota of {size(quota)}"
-            fix = f"{_compaction(cluster)} && etcd-pyctl defrag --cluster  # or raise --quota-backend-bytes"
-            yield Finding(WARNING, "quota", text, fix)
-        if (compacted := metrics.get("etcd_debugging_mvcc_compact_revision")) is not None:
-            last_s = metrics.get("etcd_debugging_mvcc_db_compaction_last") or metrics.get(
-                "process_start_time_seconds", 0
-            )
-            is_recent = compacted > 0 and cluster.now_s - last_s < _DAY_S
-            is_uncompacted.append(_revision(cluster) - compacted > _UNCOMPACTED_REVISIONS and not is_recent)
-    if is_uncompacted and all(is_uncompacted):
-        text = f"the history has over {_UNCOMPACTED_REVISIONS} revisions, and is not compacted"
-        yield Finding(
-            WARNING, "compaction", text, f"{_compaction(cluster)}  # and set --auto-compaction-retention"
+        if _is_near_quota(each, "dbSize"):
+            text = f"{each.name} uses {size(status['dbSize'])} of its quota of {size(_quota_of(each))}"
+            yield Finding(WARNING, "quota", text, _make_room(cluster))
+
+
+def _make_room(cluster: Cluster, *then: str) -> str:
+    """The command that frees space with the least loss of history, and what is lost."""
+    defrag = " && ".join(["etcd-pyctl defrag --cluster", *then])
+    if not any(_is_near_quota(each, "dbSizeInUse") for each in cluster.members):
+        return defrag
+    revision = cluster.revision
+    compacted = int(max([1, *(each.metrics.get(_COMPACTED, 0) for each in cluster.members)]))
+    if compacted >= revision:
+        return f"{defrag}  # after deleting keys and compacting, or after raising --quota-backend-bytes"
+    lost, retention = "the whole history", f"{RETENTIONS_H[0]}h or less"
+    for hours in RETENTIONS_H:
+        if 2 * cluster.past.get(f"{hours}h", 0) >= compacted + revision:
+            revision = cluster.past[f"{hours}h"]
+            lost, retention = f"the history older than {hours}h", f"{hours}h"
+            break
+    return (
+        f"etcd-pyctl compaction --physical {revision} && {defrag}  # deletes {lost}, which log and revert "
+        f"need; to keep it, raise --quota-backend-bytes instead; "
+        f"then set --auto-compaction-retention to {retention}"
+    )
+
+
+def _compaction(cluster: Cluster) -> Iterator[Finding]:
+    def is_growing(member: Seen) -> bool:
+        metrics = member.metrics
+        last_s = metrics.get("etcd_debugging_mvcc_db_compaction_last") or metrics.get(
+            "process_start_time_seconds", 0
         )
+        is_recent = metrics[_COMPACTED] > 0 and cluster.age_s(member, last_s) < _DAY_S
+        return cluster.revision - metrics[_COMPACTED] > _UNCOMPACTED_REVISIONS and not is_recent
+
+    measured = [each for each in cluster.members if _COMPACTED in each.metrics]
+    without = [each.name for each in measured if not each.metrics.get(_RETENTION)]
+    if without and all(map(is_growing, measured)):
+        text = f"the history has over {_UNCOMPACTED_REVISIONS} revisions, and is not compacted"
+        fix = (
+            f"echo ETCD_AUTO_COMPACTION_RETENTION={RETENTIONS_H[0]}h >>/etc/etcd-py/etcd-py.conf && "
+            f"systemctl restart etcd-py  # on {_listed(without)} in turn; deletes the history older than "
+            f"{RETENTIONS_H[0] // 24} days, which log and revert need"
+        )
+        yield Finding(WARNING, "compaction", text, fix)
 
 
 def _disks(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
-        syncs = each.metrics.get(f"{_SYNCS}_count", 0)
-        slow = syncs - each.metrics.get(f'{_SYNCS}_bucket{{le="{_SLOW_SYNC_S}"}}', syncs)
+        syncs = each.metrics.get(f"{SYNCS}_count", 0)
+        slow = syncs - each.metrics.get(f'{SYNCS}_bucket{{le="{_SLOW_SYNC_S}"}}', syncs)
         if slow >= max(_LEAST_SYNCS, syncs * _SLOW_SHARE):
             text = f"{each.name}: {slow:.0f} of {syncs:.0f} syncs of the log took over {_SLOW_SYNC_S} s"
-            yield Finding(WARNING, "disk", text, f"iostat -x 5  # on {each.name}; give it a disk of its own")
+            fix = f"iostat -x 5  # on {each.name}; give it a disk of its own; a restart resets the count"
+            yield Finding(WARNING, "disk", text, fix)
+
+
+def _descriptors(cluster: Cluster) -> Iterator[Finding]:
+    for each in cluster.members:
+        used, limit = (each.metrics.get(f"process_{name}_fds", 0) for name in ("open", "max"))
+        if 0 < limit * _DESCRIPTOR_SHARE <= used:
+            text = f"{each.name} uses {used:.0f} of its {limit:.0f} file descriptors"
+            fix = f"systemctl edit etcd-py  # on {each.name}; raise LimitNOFILE and restart it"
+            yield Finding(WARNING, "descriptors", text, fix)
+
+
+def _clocks(cluster: Cluster) -> Iterator[Finding]:
+    """The clock of the asking host has one vote, like each member's."""
+    offsets = {each.name: each.clock_offset_s for each in cluster.members if each.clock_offset_s is not None}
+    clocks = sorted([0.0, *offsets.values()])
+    for name, own in offsets.items():
+        others = [each for each in clocks if abs(each - own) > _CLOCK_S]
+        if 2 * len(others) > len(clocks):
+            difference_s = own - others[len(others) // 2]
+            side = "ahead of" if difference_s > 0 else "behind"
+            text = f"the clock of {name} is {abs(difference_s):.0f} s {side} the others"
+            yield Finding(WARNING, "clock", text, f"timedatectl set-ntp true  # on {name}")
 
 
 def _certificates(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         for name, days in each.metrics.items():
-            found = re.fullmatch(r'etcdpy_tls_certificate_days_left\{file="(.*)"\}', name)
+            found = re.fullmatch(r'etcdpy_tls_certificate_days_left\{file="(.*)"\}', name, re.DOTALL)
             if found and days < _CERTIFICATE_DAYS:
-                text = f"{each.name}: {found[1]} " + (f"ends in {days:.0f} days" if days > 0 else "has ended")
-                level = CRITICAL if days < _LAST_DAYS else WARNING
-                yield Finding(
-                    level,
-                    "certificate",
-                    text,
-                    f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt  # then install them",
+                when = f"expires in {days:.0f} days" if days > 0 else "has expired"
+                fix = (
+                    f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
+                    f"  # in the folder of the CA; then copy the changed files to {each.name}"
                 )
+                level = CRITICAL if days < _LAST_DAYS else WARNING
+                yield Finding(level, "certificate", f"{each.name}: {found[1]} {when}", fix)
 
 
-def backup_s(cluster: Cluster) -> tuple[float, float] | None:
-    """The times of the newest archive and snapshot, 0 without one; None if the members do not tell them."""
-    names = ("etcdpy_archive_complete_until_seconds", "etcdpy_snapshot_saved_timestamp_seconds")
-    known = [each.metrics for each in cluster.members if names[1] in each.metrics]
-    if not known:
-        return None
-    archive_s, snapshot_s = (max(metrics.get(name, 0) for metrics in known) for name in names)
-    return archive_s, snapshot_s
+def _is_archive_failing(member: Seen) -> bool:
+    metrics = member.metrics
+    was_never_written = metrics.get("etcdpy_archive_failures_total") and not metrics.get(_ARCHIVE_TIME)
+    return bool(metrics.get("etcdpy_archive_failing", was_never_written))
 
 
-def _backups(cluster: Cluster) -> Iterator[Finding]:
-    if (times := backup_s(cluster)) is None:
+def _archives(cluster: Cluster) -> Iterator[Finding]:
+    """Each member has its own."""
+    for each in cluster.members:
+        fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; make its --archive-dir writable"
+        complete_s = each.metrics.get(_ARCHIVE_TIME, 0)
+        if _is_archive_failing(each):
+            yield Finding(WARNING, "backup", f"{each.name} cannot write its archive", fix)
+        elif complete_s and (age_s := cluster.age_s(each, complete_s)) > _ARCHIVE_S:
+            text = f"the archive of {each.name} is {age_s / 60:.0f} minutes behind"
+            yield Finding(WARNING, "backup", text, fix)
+
+
+def _snapshots(cluster: Cluster) -> Iterator[Finding]:
+    """Any member may have the backup, so all that run must have told."""
+    members = [each for each, _ in cluster.running]
+    if not members or cluster.unasked or any(SNAPSHOT_TIME not in each.metrics for each in members):
         return
-    archive_s, snapshot_s = times
-    url = next(each.url for each in cluster.members if each.metrics)
+    if any(each.metrics.get(_ARCHIVE_TIME) or _is_archive_failing(each) for each in members):
+        return
+    url = (cluster.serving or members)[0].url
     save = f"etcd-pyctl snapshot save backup.db --endpoints {shlex.quote(url)}  # or set --archive-dir"
-    if archive_s and cluster.now_s - archive_s > _ARCHIVE_S:
-        text = f"the archive is {(cluster.now_s - archive_s) / 60:.0f} minutes behind"
-        yield Finding(WARNING, "backup", text, "journalctl -u etcd-py --grep archive")
-    elif not (archive_s or snapshot_s):
-        yield Finding(
-            WARNING, "backup", "there is no archive, and no snapshot since the members' start", save
-        )
-    elif not archive_s and cluster.now_s - snapshot_s > _DAY_S + 3600:
-        text = f"the last snapshot is {(cluster.now_s - snapshot_s) / 3600:.0f} hours old"
+    ages_s = [cluster.age_s(each, saved_s) for each in members if (saved_s := each.metrics[SNAPSHOT_TIME])]
+    if not ages_s:
+        text = "there is no archive, and no snapshot since the members' start"
         yield Finding(WARNING, "backup", text, save)
+    elif min(ages_s) > _DAY_S + 3600:
+        yield Finding(WARNING, "backup", f"the last snapshot is {min(ages_s) / 3600:.0f} hours old", save)
 
 
 def _access(cluster: Cluster) -> Iterator[Finding]:
-    if cluster.is_open:
-        text = "authentication is off: whoever reaches a member may read and change everything"
-        yield Finding(WARNING, "access", text, "etcd-pyctl user add root && etcd-pyctl auth enable")
+    if not cluster.is_open:
+        return
+    text = "authentication is off: whoever reaches a member may read and change everything"
+    enable = "etcd-pyctl user add root && etcd-pyctl auth enable"
+    fix = f"{enable}  # first give each program and agent a user, or they are locked out"
+    if cluster.agents:
+        fix = (
+            f"etcd-py-agent roles  # on {_listed(sorted(cluster.agents))}; run the commands that it prints, "
+            f"and set the user in agent.toml, or the agents are locked out; only then: {enable}"
+        )
+    yield Finding(WARNING, "access", text, fix)
+
+
+def _agents(cluster: Cluster) -> Iterator[Finding]:
+    agents = sorted(cluster.agents.items())
+    if absent := [host for host, agent in agents if not agent.running]:
+        text = f"{len(absent)} of {len(agents)} agents are stopped, cut off or locked out: {_listed(absent)}"
+        fix = (
+            f"systemctl restart etcd-py-agent  # on {absent[0]}; if it runs, its log has the cause; "
+            f"if the host is gone: etcd-py-agent fleet --forget {shlex.quote(absent[0])}"
+        )
+        yield Finding(WARNING, "agents", text, fix)
+    if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
+        fix = "etcd-py-agent fleet  # shows the errors; correct or revert the keys"
+        yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
 
 
 def _rollouts(cluster: Cluster) -> Iterator[Finding]:
     """The keys are those of etcd_agent/fleet/records.py."""
     for key, value in cluster.rollouts.items():
-        group, kind, resource = [*key.split("/"), "", ""][:3]
-        record, show = _record(value), f"etcd-py-agent rollout status {shlex.quote(unquote(group))}"
+        part, kind, resource = [*key.split("/"), "", ""][:3]
+        group, record = unquote(part), record_of(value)
+        show = f"etcd-py-agent rollout status {shlex.quote(group)}"
         state = record.get("state")
-        if state == "in progress" and f"{group}/coordinator" not in cluster.rollouts:
+        if state == "in progress" and f"{part}/coordinator" not in cluster.rollouts:
             state, record = "blocked", {"reason": "no agent coordinates the group"}
         if kind == "halt":
-            text = f"the group {unquote(group)} is halted: {record.get('error') or 'by an operator'}"
-            yield Finding(WARNING, "rollout", text, show)
-        elif kind == "state" and state in ("blocked", "halted") and f"{group}/halt" not in cluster.rollouts:
-            text = (
-                f"the rollout of {unquote(resource)} in {unquote(group)} is {state}: {record.get('reason')}"
+            text = f"the group {group} is halted: {record.get('error') or 'by an operator'}"
+            fix = (
+                f"etcd-py-agent rollout resume {shlex.quote(group)}  # after removing the cause; see: {show}"
             )
+            yield Finding(WARNING, "rollout", text, fix)
+        elif kind == "state" and state in ("blocked", "halted") and f"{part}/halt" not in cluster.rollouts:
+            text = f"the rollout of {unquote(resource)} in {group} is {state}: {record.get('reason')}"
             yield Finding(WARNING, "rollout", text, show)
 
 
-def _record(value: bytes) -> dict[str, Any]:
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
+    return ", ".join(names[:_MOST_NAMES]) + more
+
+
+def record_of(value: bytes) -> dict[str, Any]:
+    """A JSON object that an agent has written; empty if the value is anything else."""
     with suppress(ValueError, RecursionError):
         if isinstance(document := json.loads(value), dict):
             return document

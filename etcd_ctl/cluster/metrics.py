@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
+from http.client import HTTPException
 from urllib.request import urlopen
 
 from etcd_ctl.commandline import Failure
@@ -22,12 +23,12 @@ def read(settings: Settings, endpoint: str, parse: Callable[[str], dict[str, flo
         context = settings.tls().context() if url.startswith("https:") else None
         with urlopen(url, timeout=settings.command_timeout_s, context=context) as page:
             return parse(page.read().decode())
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, HTTPException) as error:
         raise Failure(f"{url}: {error}") from None
 
 
 def parsed(text: str) -> dict[str, float]:
-    """Prometheus' text format: `name{label="value"} number`."""
+    """Prometheus' text format, added up by name. The name of a counter always ends in `_total`."""
     found: dict[str, float] = defaultdict(float)
     for name, value in series(text).items():
         found[name.partition("{")[0]] += value
@@ -35,6 +36,12 @@ def parsed(text: str) -> dict[str, float]:
 
 
 def series(text: str) -> dict[str, float]:
-    """By name with labels. Raises ValueError."""
-    lines = (line.rpartition(" ") for line in text.splitlines() if line and not line.startswith("#"))
-    return {name: float(value) for name, _, value in lines}
+    """By name with labels, which are sorted and not escaped: `name{a="1",b="2"}`. Raises ValueError."""
+    from prometheus_client.parser import text_string_to_metric_families  # most commands do without
+
+    found = {}
+    for family in text_string_to_metric_families(text):
+        for sample in family.samples:
+            labels = ",".join(f'{name}="{value}"' for name, value in sorted(sample.labels.items()))
+            found[f"{sample.name}{{{labels}}}" if labels else sample.name] = float(sample.value)
+    return found

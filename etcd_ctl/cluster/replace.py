@@ -53,7 +53,7 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
     """
     settings = settings.with_password()
     with settings.client() as client, waiting("asking the members"):
-        members = survey(client)
+        members = survey(client, member_list(client)["members"])
     urls = [url.strip() for url in peer_urls.split(",") if url.strip()]
     old, learner = _roles(members, name, urls)
     if old is not None and old.status is not None:

@@ -1,144 +1,283 @@
-"""`doctor` names each fault that is caused here, and nothing in a healthy cluster; and `member replace`."""
+"""For each finding of `doctor`: cause the fault, follow the advice, and see the finding end with no other one
+left. Where the advice only shows the cause (`journalctl`, `df`), the test repairs what its comment names.
+"""
 
 from __future__ import annotations
 
 import json
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from etcd_client import Client, ops
+from etcd_agent.cli.main import cli
+from etcd_client import Client
 from etcd_client.admin.gateway import call
-from etcd_client.certificates.issue import Use
 from etcd_client.errors import NoSpace
-from etcd_ctl.cluster import findings, replace
-from tests.ctl import Done, run_ctl
+from etcd_ctl.cluster import replace
+from tests.ctl import run_ctl
+from tests.integration.doctor_support import PASSWORD, Patient
+from tests.integration.fleet_support import AgentFleet
 from tests.integration.test_corrupt_members import change_behind_its_back
 from tests.live import wait_until
-from tests.live_cluster import LiveCluster, LiveMember
+from tests.live_cluster import LiveMember
+from tests.proxies import Proxy, free_address
 from tests.servers import available_servers, start_server
-from tests.tls import Issuer
 
-SERVER = "import sys\n{}\nfrom etcd_server.cli import main\nsys.exit(main(sys.argv[1:]))"
 OTHER_VERSION = "import etcd_server.version as v; v.VERSION = '0.9.0'"
-SLOW_DISK = """import time
-from etcd_server.storage.raftlog import RaftLog
-write = RaftLog.append
-RaftLog.append = lambda *a, **k: (time.sleep(0.3), write(*a, **k))[1]"""
-
-
-class Patient(LiveCluster):
-    """Three members with users and a backup."""
-
-    def ctl(self, *arguments: str) -> Done:
-        urls = ",".join(each.url for each in self.members)
-        return run_ctl(urls, "--user", "root:root's password", *arguments)
-
-    def client(self) -> Client:
-        return Client(self.leader().url, user="root", password="root's password")
-
-    def findings(self) -> set[str]:
-        """Each as "level check"."""
-        done = self.ctl("doctor", "--json")
-        self.report = json.loads(done.stdout)
-        found = self.report["findings"]
-        assert done.returncode == max(
-            ({"warning": 1, "critical": 2}[each["level"]] for each in found), default=0
-        )
-        assert all(each["text"] and each["fix"] for each in found)
-        return {f"{each['level']} {each['check']}" for each in found}
-
-    def restart(self, member: LiveMember, *flags: str, patch: str = "") -> None:
-        member.stop()
-        member.add_flags(*flags)
-        if patch:
-            member.run_through("-c", SERVER.format(patch))
-        self.start(member)
-        self.leader()
+IMPATIENT = ("--command-timeout", "2s")
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Patient]:
-    with Patient(tmp_path, flags=("--bcrypt-cost", "4", "--quota-backend-bytes", "2000000")) as cluster:
+    """Three members with users and a backup."""
+    with Patient(tmp_path, 3, "--quota-backend-bytes", "2000000") as cluster:
         cluster.start()
         cluster.protect()
-        with cluster.client() as client, (tmp_path / "backup.db").open("wb") as file:
+        with cluster.client() as client:
             client.put("/key", "value")
-            client.snapshot(file)
+        for member in cluster.members:
+            cluster.back_up(member)
         yield cluster
 
 
-def test_faults_that_the_printed_command_mends(cluster: Patient, monkeypatch: pytest.MonkeyPatch) -> None:
-    def mend() -> None:
-        for command in cluster.report["findings"][0]["fix"].partition("#")[0].split("&&"):
-            assert cluster.ctl(*command.split()[1:]).returncode == 0, command
-        wait_until(lambda: not cluster.findings(), "no finding")
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[Patient]:
+    """One member with users and a backup."""
+    with Patient(tmp_path, 1) as cluster:
+        cluster.start()
+        cluster.protect()
+        cluster.back_up()
+        yield cluster
 
-    assert cluster.findings() == set() and cluster.report["not_checked"] == []
-    assert cluster.ctl("doctor").stdout == "OK: 3 of 3 voters answer; the cluster survives 1 failure\n"
+
+def test_a_healthy_cluster_and_its_quota(cluster: Patient) -> None:
     with cluster.client() as client:
-        with monkeypatch.context() as patch:
-            patch.setattr(findings, "_UNCOMPACTED_REVISIONS", 20)
-            for _ in range(30):
-                client.put("/key", "value")
-            assert cluster.findings() == {"warning compaction"}
-            mend()
+        revision = client.range("/key").revision
+        assert cluster.findings() == set() and cluster.report["not_checked"] == []
+        assert cluster.ctl("doctor").stdout == "OK: 3 of 3 voters answer; the cluster survives 1 failure\n"
+        as_user = run_ctl(cluster.leader().url, "doctor", "--user", "app:app's password")
+        assert as_user.returncode == 0 and "not checked: hash of infra0: etcdserver: perm" in as_user.stdout
+        assert client.range("/key").revision == revision
+
         for _ in range(16):
             client.put("/key", "v" * 100_000)
-        wait_until(lambda: cluster.findings() == {"warning quota"}, "the quota is named")
+        cluster.expect("warning quota")
+        assert "deletes the whole history, which log and revert need" in cluster.finding("quota")["fix"]
+        cluster.follow(cluster.finding("quota")["fix"])
+        cluster.expect()
+
         with pytest.raises(NoSpace):
             for _ in range(100):
-                client.put("/key", "v" * 100_000)
-        assert cluster.findings() == {"critical alarm", "warning quota"}
-        mend()
+                client.put("/key", "w" * 100_000)
+        cluster.expect("critical alarm", "warning quota")
+        cluster.follow(cluster.finding("alarm")["fix"])
+        cluster.expect()
+        assert client.put("/key", "v", prev_kv=True).prev_kv.value == b"w" * 100_000
 
 
-def test_faults_of_keys_and_settings(cluster: Patient) -> None:
-    with cluster.client() as client:
-        for key, record in (("halt", {"error": "bad"}), ("state/app", {"state": "blocked", "reason": "bad"})):
-            client.put(f"/_agents/rollout/web/{key}", json.dumps(record))
-            assert (
-                cluster.findings() == {"warning rollout"} and "bad" in cluster.report["findings"][0]["text"]
-            )
-            client.txn(success=[ops.delete_prefix("/_agents/")])
-        refused = run_ctl(cluster.leader().url, "doctor", "--json", "--user", "root:wrong")
-        assert refused.returncode == 3 and json.loads(refused.stdout)["status"] == "unknown"
-        as_user = run_ctl(cluster.leader().url, "doctor", "--user", "app:app's password")
+@pytest.mark.parametrize(
+    ("role", "fault"), [("follower", "hanging"), ("leader", "hanging"), ("follower", "frozen")]
+)
+def test_a_member_hangs_in_an_idle_cluster(cluster: Patient, role: str, fault: str) -> None:
+    sick = cluster.leader() if role == "leader" else cluster.followers()[0]
+    with cluster.fault(sick, fault):
+        assert "critical member" in cluster.findings(*IMPATIENT), str(cluster.report)
+        assert cluster.report["survives_failures"] == 0
+        assert any(each["text"].startswith(sick.folder.name) for each in cluster.report["findings"])
+    cluster.expect()
+    assert cluster.report["survives_failures"] == 1
+
+
+def test_a_disk_is_full_and_another_is_slow(cluster: Patient) -> None:
+    full, slow = cluster.followers()
+    with cluster.fault(full, "full"):
+        cluster.expect("critical space")
         assert (
-            as_user.returncode == 0
-            and "not checked: hash of infra0: etcdserver: permission" in as_user.stdout
+            full.folder.name in cluster.finding("space")["text"] and cluster.report["survives_failures"] == 0
         )
-        call(client, "AuthDisable")
-    assert cluster.findings() == {"warning access"}
+    cluster.expect()
+    with cluster.fault(slow, "slow"):
+        cluster.expect("warning disk")
+    assert cluster.finding("disk")["text"].startswith(slow.folder.name)
+    cluster.restart(slow)
+    cluster.expect()
 
 
-def test_faults_of_members(cluster: Patient, tmp_path: Path) -> None:
-    leader, (first, second) = cluster.leader(), cluster.followers()
-    certificate, key = Issuer(tmp_path).issue("m", use=Use.SERVER, days=110)
-    url = f"https://127.0.0.1:{LiveMember(tmp_path).client_port}"
-    tls = ("--cert-file", certificate, "--key-file", key, "--listen-client-urls", f"{first.url},{url}")
-    cluster.restart(first, *tls, patch=OTHER_VERSION)
-    expected = {"warning certificate", "warning versions"}
-    assert cluster.findings() == expected
-    change_behind_its_back(second)
-    assert cluster.findings() == {*expected, "critical member"} and cluster.report["survives_failures"] == 0
-    cluster.start(second)
-    assert cluster.findings() == {*expected, "critical hashes"}
-    assert second.folder.name in cluster.report["findings"][0]["text"]
-    cluster.restart(leader, patch=SLOW_DISK)
-    with cluster.client() as client:
-        wait_until(
-            lambda: client.put("/key", "v") and "warning disk" in cluster.findings(), "the disk is named"
-        )
-    assert "warning backup" in cluster.findings()
+def test_members_are_down_or_of_another_version(cluster: Patient) -> None:
+    kept, (first, second) = cluster.leader(), cluster.followers()
+    cluster.restart(first, patch=OTHER_VERSION)
+    cluster.expect("warning versions")
+    cluster.follow(cluster.finding("versions")["fix"], first)
+    cluster.expect()
+
+    first.kill()
+    cluster.expect("critical member")
+    assert cluster.report["survives_failures"] == 0
+    cluster.follow(cluster.finding("member")["fix"])
+    cluster.expect()
+
     first.kill()
     second.kill()
-    assert "critical quorum" in cluster.findings()
-    refused = cluster.ctl("member", "replace", first.folder.name, "--yes")
+    wait_until(lambda: "critical quorum" in cluster.findings(*IMPATIENT), "the lost quorum is named")
+    assert "member replace" not in json.dumps(cluster.report)
+    refused = cluster.ctl("member", "replace", first.folder.name, "--yes", *IMPATIENT)
     assert refused.returncode == 1 and "removed" not in refused.stdout
-    leader.kill()
-    assert cluster.findings() == {"critical quorum"}
+    cluster.follow(cluster.finding("quorum")["fix"], first, second)
+    cluster.expect()
+    assert kept.running
+
+
+def test_a_member_has_other_keys(cluster: Patient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    damaged = cluster.followers()[0]
+    name = damaged.folder.name
+    change_behind_its_back(damaged)
+    cluster.start(damaged)
+    with cluster.client() as client:
+        alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": str(damaged.status().header.member_id)}
+        call(client, "Alarm", alarm)
+    cluster.expect("critical hashes", "critical alarm")
+    assert cluster.finding("hashes")["fix"].startswith(f"etcd-pyctl member replace {name}  # stop it first")
+    disarm = cluster.finding("alarm")["fix"]
+
+    damaged.stop()
+    damaged.data_dir.rename(tmp_path / "kept")
+    assert "still a learner" in cluster.ctl("member", "replace", name, "--yes", "--wait", "0").stderr
+    damaged.add_flags("--initial-cluster-state", "existing")
+    damaged.launch()
+    cluster.expect("warning learner", "critical alarm")
+    cluster.follow(cluster.finding("learner")["fix"])
+    cluster.follow(disarm)
+    cluster.expect()
+
+
+def test_a_member_that_only_this_host_cannot_reach(cluster: Patient) -> None:
+    hidden = cluster.followers()[0]
+    cluster.restart(hidden, "--advertise-client-urls", f"http://{free_address()}")
+    others = ",".join(each.url for each in cluster.members if each is not hidden)
+    cluster.expect("unknown", options=("--endpoints", others))
+    said = cluster.ctl("doctor", "--endpoints", others).stdout
+    assert said.startswith("UNKNOWN: 2 of 3 voters answer; 1 could not be asked\n") and "replace" not in said
+    assert f"not checked: {hidden.folder.name}, which could not be asked from here" in said
+    cluster.expect()
+
+
+def test_through_proxies(cluster: Patient, tmp_path: Path) -> None:
+    members = ("--endpoints", cluster.addresses)
+    with Proxy("grpc-proxy", tmp_path, *members) as proxy:
+        done = cluster.ctl("doctor", "--endpoints", proxy.url)
+        assert (done.returncode, done.stdout) == (3, "") and "is a proxy" in done.stderr
+    for name, flags in (("grpc-proxy", ("--advertise-client-url=",)), ("gateway", ())):
+        with Proxy(name, tmp_path, *members, *flags) as proxy:
+            assert cluster.findings("--endpoints", proxy.url) == set(), cluster.report
+            assert cluster.report["survives_failures"] == 1
+
+
+def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
+    secure = f"https://{free_address()}"
+    single.restart(
+        single.members[0], "--auto-tls", "--listen-client-urls", f"{single.members[0].url},{secure}"
+    )
+    for options, reason in (
+        (("--user", "root:wrong"), "invalid user ID or password"),
+        (("--endpoints", free_address()), "Connection refused"),
+        (("--endpoints", secure), "certificate"),
+        (("--endpoints", single.members[0].url.replace("http:", "https:")), "cannot connect"),
+    ):
+        assert single.findings(*options, *IMPATIENT) == {"unknown"} and single.report["findings"] == []
+        assert reason in single.report["not_checked"][0]
+
+
+def test_backups(single: Patient, tmp_path: Path) -> None:
+    (member,), archive = single.members, tmp_path / "not-mounted" / "archive"
+    single.restart(member)
+    single.expect("warning backup")
+    single.follow(single.finding("backup")["fix"])
+    single.expect()
+
+    single.restart(member, "--archive-dir", str(archive))
+    single.back_up()
+    single.expect("warning backup")
+    assert single.finding("backup")["text"] == "infra0 cannot write its archive"
+    archive.mkdir(parents=True)
+    single.expect()
+
+
+def test_a_certificate_expires(single: Patient, tmp_path: Path) -> None:
+    (member,) = single.members
+    single.follow(
+        "etcd-pyctl cert init-ca && etcd-pyctl cert server --hosts 127.0.0.1 --name m/server --days 20"
+    )
+    files = ("--cert-file", f"{tmp_path}/m/server.crt", "--key-file", f"{tmp_path}/m/server.key")
+    single.restart(member, *files, "--listen-client-urls", f"{member.url},https://{free_address()}")
+    single.back_up()
+    single.expect("warning certificate")
+    single.follow(single.finding("certificate")["fix"])
+    single.expect()
+
+
+def test_agents(tmp_path: Path) -> None:
+    with Patient(tmp_path, 1) as store, AgentFleet(tmp_path, 2, [store.members[0].url]) as fleet:
+        store.start()
+        store.back_up()
+        first, second = fleet.names
+
+        def roll_out(value: str) -> None:
+            assert store.ctl("put", "/app/value", value).returncode == 0
+            wait_until(lambda: all(value in fleet.content(each) for each in fleet.names), value)
+
+        def stop(name: str) -> None:
+            fleet.signal(name, signal.SIGTERM)
+            wait_until(lambda: not store.ctl("get", f"/_agents/status/{name}").stdout, f"{name} has left")
+            wait_until(
+                lambda: "Z" in Path(f"/proc/{fleet.pids[name]}/stat").read_text().split()[2], "its end"
+            )
+
+        fleet.start(first, second)
+        roll_out("one")
+        wait_until(
+            lambda: store.findings() and second in store.finding("access")["fix"], "both have reported"
+        )
+        advice = store.finding("access")["fix"]
+        assert advice.startswith(f"etcd-py-agent roles  # on {first}, {second};")
+
+        stop(second)
+        store.expect("warning access", "warning agents")
+        assert store.finding("agents")["fix"].startswith(f"systemctl restart etcd-py-agent  # on {second};")
+        fleet.start(second)
+        store.expect("warning access")
+
+        # The first host follows the advice, the second does not.
+        stop(first)
+        password = tmp_path / "password"
+        password.write_text("the agent's password")
+        password.chmod(0o600)
+        config = fleet.config(first)
+        config.write_text(f'username = "{first}"\npassword_file = "{password}"\n{config.read_text()}')
+        for line in CliRunner().invoke(cli, ["--config", str(config), "roles"]).stdout.splitlines():
+            if line.startswith("etcd-pyctl user add"):
+                store.follow(f'etcd-pyctl user add "{first}:{password.read_text()}"')
+            elif line.startswith("etcd-pyctl"):
+                store.follow(line)
+        store.follow(advice.partition("only then: ")[2])
+        store.user = ("--user", f"root:{PASSWORD}")
+        fleet.start(first)
+        wait_until(lambda: store.findings() and f'out: {second}"' in json.dumps(store.report), "locked out")
+        stop(second)
+        store.follow(store.finding("agents")["fix"].partition("if the host is gone: ")[2])
+        fleet.names.remove(second)
+        store.expect()
+
+        assert store.ctl("put", "/app/value", "BAD").returncode == 0
+        store.expect("warning resources", "warning rollout")
+        assert store.finding("resources")["text"].endswith(f"app on {first}")
+        resume = store.finding("rollout")["fix"]
+        assert store.ctl("put", "/app/value", "two").returncode == 0
+        store.follow(resume)
+        roll_out("three")
+        store.expect()
 
 
 @pytest.mark.parametrize("kind", [each for each in available_servers() if each != "etcd-py"])

@@ -1,43 +1,63 @@
-"""The findings of `doctor` that take hours or thousands of entries to cause in a real cluster."""
+"""The rules of `doctor`, by the cases that the console runs too. tests/integration/test_doctor.py causes the
+faults in real clusters."""
 
 from __future__ import annotations
 
+import json
+import subprocess
+
 import pytest
 
-from etcd_ctl.cluster.findings import Cluster, findings
+from etcd_ctl.cluster.findings import findings
+from etcd_ctl.cluster.metrics import series
+from etcd_ctl.cluster.observed import Agent, Cluster
 from etcd_ctl.cluster.survey import Seen
+from tests.markdown import read
 
-NOW_S = 1_800_000_000
-SNAPSHOT, ARCHIVE = "etcdpy_snapshot_saved_timestamp_seconds", "etcdpy_archive_complete_until_seconds"
+SHARED = json.loads(read("tests/data/findings.json"))
+DEFAULTS = SHARED["defaults"]
 
 
-def member(name, *, metrics=None, is_learner=False, **status):
-    usual = {"leader": 1, "raftIndex": 9000, "raftAppliedIndex": 9000, "version": "3.7.0", "dbSizeQuota": 0}
+def member_of(given: dict) -> Seen:
+    fields = DEFAULTS["member"] | given
+    status = None if fields["status"] is None else DEFAULTS["status"] | fields["status"]
     return Seen(
-        {"name": name, "ID": 1, "isLearner": is_learner},
-        f"http://{name}.example.com:2379",
-        {**usual, "header": {"revision": 1}, **status},
-        metrics=metrics or {},
+        {"name": fields["name"], "ID": int(fields["id"], 16), "isLearner": not fields["is_voter"]},
+        status=status,
+        hash=fields["hash"] and tuple(fields["hash"]),
+        **{name: fields[name] for name in fields.keys() - {"name", "id", "is_voter", "status", "hash"}},
     )
 
 
-@pytest.mark.parametrize(
-    ("third", "expected"),
-    [
-        ({"raftIndex": 4000, "raftAppliedIndex": 4000}, []),
-        ({"raftIndex": 3000, "raftAppliedIndex": 3000}, ["warning lag: c is 6000 entries behind"]),
-        ({"raftAppliedIndex": 3000}, ["warning lag: c is 6000 entries behind"]),
-        ({"leader": 0}, ["critical member: c is cut off from the leader"]),
-        ({"is_learner": True}, ["warning learner: c is a learner, and has no vote"]),
-        ({"metrics": {SNAPSHOT: NOW_S - 24 * 3600}}, []),
-        ({"metrics": {SNAPSHOT: NOW_S - 30 * 3600}}, ["warning backup: the last snapshot is 30 hours old"]),
-        ({"metrics": {SNAPSHOT: 0, ARCHIVE: NOW_S - 60}}, []),
-        (
-            {"metrics": {SNAPSHOT: NOW_S, ARCHIVE: NOW_S - 1200}},
-            ["warning backup: the archive is 20 minutes behind"],
-        ),
-    ],
-)
-def test_one_member_of_three_differs(third, expected):
-    cluster = Cluster([member("a"), member("b"), member("c", **third)], NOW_S)
-    assert [f"{each.level} {each.check}: {each.text}" for each in findings(cluster)] == expected
+def cluster_of(case: dict) -> Cluster:
+    fields = DEFAULTS["cluster"] | case
+    return Cluster(
+        [member_of(each) for each in fields["members"]],
+        agents={host: Agent(**agent) for host, agent in fields["agents"].items()},
+        rollouts={key: json.dumps(record).encode() for key, record in fields["rollouts"].items()},
+        **{name: fields[name] for name in ("now_s", "alarms", "is_open", "past")},
+    )
+
+
+@pytest.mark.parametrize("case", SHARED["cases"], ids=lambda case: case["name"])
+def test_shared_case(case):
+    cluster = cluster_of(case)
+    assert [each._asdict() for each in findings(cluster)] == case["findings"]
+    assert max(cluster.survives, 0) == case["survives"]
+    assert [each.name for each in cluster.unasked] == case.get("unasked", [])
+
+
+def test_each_advice_is_a_line_of_shell():
+    lines = [each["fix"] for case in SHARED["cases"] for each in case["findings"]]
+    assert not any("\n" in line for line in lines)
+    subprocess.run(["sh", "-n"], input="\n".join(lines), text=True, check=True, timeout=60)
+
+
+def test_the_manual_has_each_check():
+    checks = {each["check"] for case in SHARED["cases"] for each in case["findings"]}
+    assert {check for check in checks if f"| `{check}` |" not in read("docs/doctor.md")} == set()
+
+
+def test_metrics_with_escapes_and_timestamps():
+    page = 'left{file="C:\\\\a \\"b\\".crt"} 3 1700000000000\npeers{Remote="b",Local="a"} 1\n'
+    assert series(page) == {'left{file="C:\\a "b".crt"}': 3, 'peers{Local="a",Remote="b"}': 1}

@@ -212,7 +212,7 @@ def test_the_authors_of_a_key() -> None:
 
 
 def test_metrics_are_added_up() -> None:
-    assert parsed('# TYPE a counter\na{x="1 2"} 1\na{x="2"} 2.5\nb 3e2\n') == {"a": 3.5, "b": 300}
+    assert parsed('# TYPE a counter\na{x="1 2"} 1\na{x="2"} 2.5\nb 3e2\n') == {"a_total": 3.5, "b": 300}
 
 
 def test_portions_of_a_mirror() -> None:

@@ -1,0 +1,111 @@
+"""What `doctor` has seen of a cluster, and which members count as serving. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from etcd_client.admin.gateway import Message
+from etcd_ctl.cluster.survey import Seen, quorum_of
+
+RETENTIONS_H = (720, 168, 24, 1)
+"""Those that `doctor` may advise, the preferred one first."""
+_DISK_FULL = "no space left on device"
+
+
+class Agent(NamedTuple):
+    """running: its key with a lease exists. failed: its resources that are FAILED or ROLLED_BACK."""
+
+    running: bool
+    failed: Sequence[str] = ()
+
+
+@dataclass(slots=True)
+class Cluster:
+    """now_s: by the clock of the asking host. is_open: anyone who reaches a port may change everything.
+    agents: by host. rollouts: the groups' keys of the kinds `state`, `halt` and `coordinator`, without their
+    prefix. past: the revision of some time ago, such as {"24h": 7}. unchecked: what was not seen, and why.
+    """
+
+    members: Sequence[Seen]
+    now_s: float
+    alarms: Sequence[Message] = ()
+    is_open: bool = False
+    agents: Mapping[str, Agent] = field(default_factory=dict)
+    rollouts: Mapping[str, bytes] = field(default_factory=dict)
+    past: Mapping[str, int] = field(default_factory=dict)
+    unchecked: list[str] = field(default_factory=list)
+
+    @property
+    def running(self) -> list[tuple[Seen, Message]]:
+        return [(each, each.status) for each in self.members if each.status is not None]
+
+    @property
+    def reading(self) -> list[Seen]:
+        """The voters that have just applied a new entry and served a linearizable read."""
+        return [
+            each
+            for each, status in self.running
+            if each.is_voter and status["leader"] and not each.read_error
+        ]
+
+    @property
+    def serving(self) -> list[Seen]:
+        """Those of them that report no fault of their own. Only these count towards the tolerance."""
+        return [
+            each
+            for each in self.reading
+            if each.status and not (is_disk_full(each.status) or errors_of(each.status))
+        ]
+
+    @property
+    def unasked(self) -> list[Seen]:
+        """The members that gave no answer for a reason that may lie with the asker, such as a firewall.
+
+        Such a member is known to be down only if the others show their links, and none has one to it.
+        """
+        witnesses = [each.metrics for each in self.members if each.metrics]
+
+        def may_run(member: Seen) -> bool:
+            remote = f'Remote="{member.member["ID"]:x}"'
+            return not witnesses or any(
+                value and name.startswith("etcd_network_active_peers{") and remote in name
+                for metrics in witnesses
+                for name, value in metrics.items()
+            )
+
+        return [each for each in self.members if each.status is None and not each.is_stuck and may_run(each)]
+
+    @property
+    def voters(self) -> int:
+        return sum(each.is_voter for each in self.members)
+
+    @property
+    def survives(self) -> int:
+        """How many more voters may fail, as far as it is proven; negative: fewer than a quorum serve."""
+        return len(self.serving) - quorum_of(self.voters)
+
+    @property
+    def has_lost_quorum(self) -> bool:
+        """One linearizable read proves a quorum. Without any, the members that were not asked may be one."""
+        hidden = sum(each.is_voter for each in self.unasked)
+        return not self.reading and hidden < quorum_of(self.voters)
+
+    @property
+    def revision(self) -> int:
+        return max((int(status["header"]["revision"]) for _, status in self.running), default=0)
+
+    def age_s(self, member: Seen, time_s: float) -> float:
+        """Of a time by the member's clock."""
+        return self.now_s + (member.clock_offset_s or 0) - time_s
+
+
+def is_disk_full(status: Message) -> bool:
+    return any(_DISK_FULL in each for each in status["errors"])
+
+
+def errors_of(status: Message) -> list[str]:
+    """What a member says about itself, apart from what has a finding of its own."""
+    known = (_DISK_FULL, "etcdserver: no leader", "alarm:")
+    return [each for each in status["errors"] if not any(part in each for part in known)]
