@@ -180,6 +180,7 @@ class ResourceApplier:
             safety=safety,
             force=force,
             leased=self._executor.leased(resource),
+            folder_groups=self._executor.folder_groups(disk),
         )
         return replace(plan, warnings=(*apis.warnings(backend, snapshot), *plan.warnings, *warnings))
 
