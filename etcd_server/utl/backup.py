@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from etcd_common.display.streams import echo
+from etcd_common.times import TimeError, parse_time
 from etcd_server.utl.options import member_options, new_member
 
 POLL_S = 0.2
@@ -19,7 +20,7 @@ DAY_MS = 24 * 3600 * 1000
 
 
 class Moment(click.ParamType[int]):
-    """A time such as 2026-07-01T12:00:00Z, in milliseconds since 1970; without a zone it is a local time."""
+    """A time as etcd-pyctl reads it, in milliseconds since 1970."""
 
     name = "time"
 
@@ -27,9 +28,9 @@ class Moment(click.ParamType[int]):
         if isinstance(value, int):
             return value
         try:
-            return int(datetime.fromisoformat(value).timestamp() * 1000)
-        except ValueError:
-            self.fail(f"{value!r}: expected a time such as 2026-07-01T12:00:00Z", parameter, context)
+            return round(parse_time(value, datetime.now()).timestamp() * 1_000_000) // 1000
+        except TimeError as error:
+            self.fail(str(error), parameter, context)
 
 
 def _named(context: click.Context, parameter: click.Parameter, value: str) -> str:
@@ -135,7 +136,7 @@ def _warn(texts: Iterable[str]) -> None:
 @backup.command()
 @archive_argument
 @click.option("--to-revision", type=click.IntRange(min=1), help="restore the state of this revision")
-@click.option("--to-time", "time_ms", type=Moment(), help="restore the state of this time")
+@click.option("--to-time", "time_ms", type=Moment(), help="restore the state of this time: 2h-ago, 10:00")
 @click.option("--before-key-change", "key", help="restore the state before the last change of this key")
 @click.option("--allow-earlier", is_flag=True, help="if that state is lost, restore the latest one before it")
 @member_options
