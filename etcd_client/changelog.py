@@ -9,20 +9,20 @@ its changes are read by a watch of the past, all of them before the first is ret
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import groupby
 from operator import attrgetter
 
+from etcd_client import capabilities, past_events
 from etcd_client.admin.permissions import Span
+from etcd_client.capabilities import Capability
 from etcd_client.client import Client
-from etcd_client.errors import Compacted, PermissionDenied, Unsupported
+from etcd_client.errors import Compacted, Unsupported
 from etcd_client.ops import prefix_of
-from etcd_client.past import oldest_revision
 from etcd_client.types import BytesLike, Event, Json, base64_text
 
-_PATH = "/v3/history/changes"
 _FIRST_PAGE_EVENTS = 200
 """Many callers want only the latest changes."""
 
@@ -54,11 +54,7 @@ class Change:
 
 def records_authors(client: Client) -> bool:
     """Whether the server keeps times, users and notes. etcd does not, nor does etcd-py before 0.2.0."""
-    try:
-        client._call("/v3/history/secrets", {}, dict, repeatable=True)
-    except Unsupported:
-        return False
-    return True
+    return capabilities.supports(client, Capability.CHANGE_LOG)
 
 
 def log(
@@ -75,11 +71,24 @@ def log(
     changes from `min_revision` on are gone, and PermissionDenied unless the user may read all of `keys`.
     """
     spans = [Span(*prefix_of(keys))] if isinstance(keys, bytes | str) else keys
-    parts = _parts(client, spans, min_revision, max_revision, keys_only)
+    parts = _parts(client, spans, min_revision, max_revision, keys_only) if spans else ()
     for _, group in groupby(parts, attrgetter("revision")):
         same = list(group)
         events = sorted((event for part in same for event in part.events), key=attrgetter("kv.key"))
         yield replace(same[0], events=tuple(events))
+
+
+def net_changes(client: Client, spans: Sequence[Span], first: int, last: int = 0) -> dict[bytes, Event]:
+    """For each key its last event of the revisions `first` to `last` (0: now), with the key as it was before
+    all of them as `prev_kv`. Raises Compacted, PermissionDenied."""
+    if spans and not records_authors(client):
+        _refuse_compacted(first, past_events.oldest_revision(client, spans[0].key))
+        return {event.kv.key: event for event in past_events.net_events(client, spans, first, last)}
+    found: dict[bytes, Event] = {}
+    for change in log(client, spans, min_revision=first, max_revision=last):
+        for event in change.events:
+            found[event.kv.key] = replace(found.get(event.kv.key, event), prev_kv=event.prev_kv)
+    return found
 
 
 def _parts(client: Client, spans: Sequence[Span], first: int, last: int, keys_only: bool) -> Iterator[Change]:
@@ -95,7 +104,7 @@ def _parts(client: Client, spans: Sequence[Span], first: int, last: int, keys_on
     }
     while True:
         try:
-            changes, position, compacted = client._call(_PATH, body, _page, repeatable=True)
+            changes, position, compacted = capabilities.call(client, Capability.CHANGE_LOG, body, _page)
         except Unsupported:
             yield from _watched(client, spans, first, last)
             return
@@ -118,34 +127,9 @@ def _refuse_compacted(first: int, compacted: int) -> None:
 
 
 def _watched(client: Client, spans: Sequence[Span], first: int, last: int) -> Iterator[Change]:
-    compacted = oldest_revision(client, spans[0].key)
+    compacted = past_events.oldest_revision(client, spans[0].key)
     _refuse_compacted(first, compacted)
-    first = max(first, compacted + 1)
-    try:
-        # Only a watch of all keys is sure to get an event of the last revision, which tells the end.
-        now = client.range(b"\0", b"\0", limit=1, keys_only=True).revision
-        events = _until(client, Span(b"\0", b"\0"), first, min(last or now, now))
-        found = [each for each in events if any(each.kv.key in span for span in spans)]
-    except PermissionDenied:
-        found = [each for span in spans for each in _until(client, span, first, _last_put(client, span))]
+    found = past_events.events(client, spans, max(first, compacted + 1), last)
     by_revision = attrgetter("kv.mod_revision")
     for revision, same in groupby(sorted(found, key=by_revision, reverse=True), by_revision):
-        if not last or revision <= last:
-            yield Change(revision, None, "", "", tuple(same))
-
-
-def _last_put(client: Client, span: Span) -> int:
-    kvs = client.range(span.key, span.range_end or None, keys_only=True).kvs
-    return max((kv.mod_revision for kv in kvs), default=0)
-
-
-def _until(client: Client, span: Span, first: int, last: int) -> Iterable[Event]:
-    """The events from revision `first` on, at least up to `last`, which has one."""
-    if first > last:
-        return
-    end = span.range_end or None
-    with client.watch(span.key, end, start_revision=first, prev_kv=True, progress_notify=False) as watch:
-        for batch in watch:
-            yield from batch.events
-            if batch.revision >= last:
-                return
+        yield Change(revision, None, "", "", tuple(same))

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from operator import attrgetter
+from typing import Unpack
 
 from etcd_client import compare, ops
 from etcd_client.client import Client
@@ -100,9 +101,9 @@ def plan(present: Mapping[bytes, KeyValue], wanted: Mapping[bytes, bytes]) -> li
     return [each for each in changes if each.value != each.old_value]
 
 
-def stored(client: Client, keys: Iterable[bytes]) -> dict[bytes, KeyValue]:
-    """Those of the keys that exist."""
-    return _read(client, list(keys), keys_only=False)
+def stored(client: Client, keys: Iterable[bytes], *, revision: int = 0) -> dict[bytes, KeyValue]:
+    """Those of the keys that exist now, or at `revision`."""
+    return _read(client, list(keys), revision=revision)
 
 
 def check(client: Client, changes: Sequence[KeyChange]) -> None:
@@ -223,14 +224,14 @@ def _changed(client: Client, changes: Sequence[KeyChange]) -> list[bytes]:
     return [each.key for each in changes if revisions.get(each.key, 0) != each.mod_revision]
 
 
-def _read(client: Client, keys: Sequence[bytes], *, keys_only: bool) -> dict[bytes, KeyValue]:
+def _read(
+    client: Client, keys: Sequence[bytes], **options: Unpack[ops.RangeOptions]
+) -> dict[bytes, KeyValue]:
     found: dict[bytes, KeyValue] = {}
     start, most = 0, MAX_TXN_OPS
     while start < len(keys):
         try:
-            done = client.txn(
-                success=[ops.get(key, keys_only=keys_only) for key in keys[start : start + most]]
-            )
+            done = client.txn(success=[ops.get(key, **options) for key in keys[start : start + most]])
         except InvalidArgument:  # the server's --max-txn-ops is lower
             if most == 1:
                 raise

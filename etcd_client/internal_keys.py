@@ -18,15 +18,16 @@ SCHEMAS = "/_schemas"
 SECRETS = "/_secrets"
 DISCOVERY = "/_etcd/registry"
 
-PREFIXES = tuple(f"{each}/".encode() for each in (AGENTS, DISCOVERY, LAST_GOOD, SCHEMAS, SECRETS))
+RECORDS = tuple(f"{each}/".encode() for each in (AGENTS, DISCOVERY, LAST_GOOD))
+"""Programs write these. An old value is a wrong one."""
+DECLARATIONS = tuple(f"{each}/".encode() for each in (SCHEMAS, SECRETS))
+"""People write these."""
+PREFIXES = (*RECORDS, *DECLARATIONS)
 
 
-def left_out(prefix: bytes, more: Iterable[bytes] = ()) -> list[bytes]:
-    """The internal prefixes below `prefix` that it does not name, in order.
-
-    more: further ones, where agents are configured to use others than the defaults.
-    """
-    known = {*PREFIXES, *(each.rstrip(b"/") + b"/" for each in more)}
+def left_out(prefix: bytes, internal: Iterable[bytes] = PREFIXES) -> list[bytes]:
+    """The `internal` prefixes below `prefix` that it does not name, in order."""
+    known = {each.rstrip(b"/") + b"/" for each in internal}
     return sorted(each for each in known if each.startswith(prefix) and prefix not in (each, each[:-1]))
 
 

@@ -69,9 +69,13 @@ def releases() -> tuple[Programs, ...]:
 
 @cache
 def programs(name: str) -> dict[str, str]:
-    """The paths of "etcd" or "etcdctl" in the versions that the other tests compare with, "3.4" and "3.5"."""
+    """The paths of "etcd" or "etcdctl" in the versions that the other tests compare with, "3.4" and "3.5".
+
+    ETCD_STORES adds versions of the server: with "3.7", tests that take each store use that one too.
+    """
+    wanted = os.environ.get("ETCD_STORES", "").split() if name == "etcd" else []
     found = {each.version.rpartition(".")[0]: str(each.folder / name) for each in releases()}
-    return {version: path for version, path in found.items() if version in ("3.4", "3.5")}
+    return {version: path for version, path in found.items() if version in ("3.4", "3.5", *wanted)}
 
 
 def etcdctl37() -> str | None:

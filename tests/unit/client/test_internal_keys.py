@@ -26,7 +26,7 @@ def test_exactly_the_internal_keys_are_cut_from_a_span() -> None:
         each[:-1] + end for each in (*PREFIXES, b"/fleet/") for end in (b"", b".", b"/", b"/x", b"0", b"2/x")
     ]
     for prefix, key in product([b"", b"/", b"/_", b"/_s", b"/f"], [b"\0", b"/", b"/app", b"\xff", *keys]):
-        spans = without([Span(*prefix_of(prefix))], left_out(prefix, [b"/fleet"]))
+        spans = without([Span(*prefix_of(prefix))], left_out(prefix, [*PREFIXES, b"/fleet"]))
         is_wanted = key.startswith(prefix) and not key.startswith((*PREFIXES, b"/fleet/"))
         assert sum(key in span for span in spans) == is_wanted, (prefix, key)
 
