@@ -2,26 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 
 import click
 
 from etcd_client.client import Client
 from etcd_client.errors import NotFound, Unsupported
-from etcd_common import durations
+from etcd_common.times import TimeError, local_time, parse_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
-
-_AGE = durations.Syntax("s|m|h|d", number="[0-9]+")
-
-
-def parse_time(text: str, now: datetime) -> datetime:
-    """A time such as "2026-12-22 10:00" (in the zone of `now` unless it names one), or an age such as "90m"
-    or "1h30m-ago". Raises ValueError, OverflowError."""
-    age_s = _AGE.seconds(text.removesuffix("-ago"))
-    if age_s is not None:
-        return now - timedelta(seconds=age_s)
-    moment = datetime.fromisoformat(text)
-    return moment if moment.tzinfo is not None else moment.replace(tzinfo=now.tzinfo)
 
 
 class PastTime(click.ParamType[datetime]):
@@ -34,22 +22,17 @@ class PastTime(click.ParamType[datetime]):
     ) -> datetime:
         if isinstance(value, datetime):
             return value
-        now = datetime.now().astimezone()
+        now = datetime.now()  # without an offset: each day has its own
         try:
             moment = parse_time(str(value), now)
-        except (ValueError, OverflowError):
-            self.fail(f"{value!r}: expected 10m-ago, or a time such as 2026-12-22T10:00:00Z", param, context)
-        if moment > now:
-            self.fail(f"{value!r} is in the future", param, context)
+        except TimeError as error:
+            self.fail(str(error), param, context)
+        if moment > now.astimezone():
+            self.fail(f"{value!r} is in the future: it is {local_time(now)}", param, context)
         return moment
 
 
 AT = click.option("--at", "moment", type=PastTime(), help="As it was then: 10m-ago, 2026-12-22T10:00:00Z.")
-
-
-def local_time(moment: datetime) -> str:
-    """In the form that `parse_time` reads."""
-    return moment.astimezone().strftime("%Y-%m-%d %H:%M:%S")
 
 
 def revision_of(client: Client, moment: datetime) -> int:

@@ -11,7 +11,6 @@ from contextlib import suppress
 from etcd_client import changeset
 from etcd_client.admin import gateway
 from etcd_client.changeset import KeyChange, KeysChanged
-from etcd_client.changeset import stored as stored
 from etcd_client.client import Client
 from etcd_client.copies.mirror import portions
 from etcd_client.errors import EtcdError, InvalidArgument, OutcomeUnknown, PermissionDenied

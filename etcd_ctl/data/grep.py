@@ -14,8 +14,8 @@ from etcd_common.display import printable
 from etcd_common.display.streams import write_lines
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.readable import readable_spans
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.formats import Unsupported
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
@@ -33,12 +33,13 @@ _CONTEXT = 100
 @click.option("-E", "--regexp", is_flag=True, help="TEXT is a regular expression of Python.")
 @click.option("-l", "--keys-only", is_flag=True, help="Only the keys.")
 @SHOW_SECRETS
+@with_selection
 @with_settings
 def grep(
     settings: Settings,
     *,
     text: str,
-    prefix: str,
+    selection: Selection,
     ignore_case: bool,
     regexp: bool,
     keys_only: bool,
@@ -47,7 +48,8 @@ def grep(
     """Find TEXT in the names and values of the keys below PREFIX that you may read.
 
     Prints KEY:LINE: TEXT for each line of a value that has it, and the key alone if only its name has it.
-    Secrets are searched too, but masked. Exit status 1: nothing was found.
+    Secrets are searched too, but masked. Internal keys are searched if PREFIX names them. Exit status 1:
+    nothing was found.
 
     \b
     Examples:
@@ -63,7 +65,7 @@ def grep(
     is_found = False
     with settings.client(lasting=True) as client:
         secrets = secrets_of(client, show_secrets or keys_only)
-        for kv in _keys(client, readable_spans(settings, client, prefix)):
+        for kv in _keys(client, selection.readable_spans(settings, client)):
             is_in_value = pattern.search(_text(kv.value)) is not None
             if not (is_in_value or pattern.search(_text(kv.key))):
                 continue

@@ -2,27 +2,34 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Any
 
 import click
 
 from etcd_client import changelog
 from etcd_client.changelog import Change
+from etcd_client.client import Client
+from etcd_client.errors import EtcdError
+from etcd_client.past import oldest_revision, times_of
 from etcd_client.secrets import Secrets
 from etcd_client.types import Event, EventKind
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, joined, styled
+from etcd_common.times import local_time
+from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.chronology import Period
 from etcd_ctl.data.confirmation import COLOURS, PATCH
-from etcd_ctl.data.readable import readable_spans
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.formats import Unsupported
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, local_time, revision_of
+from etcd_ctl.times import PastTime, revision_of
 
 
 @click.command()
@@ -30,47 +37,76 @@ from etcd_ctl.times import PastTime, local_time, revision_of
 @PATCH
 @click.option("-n", "--limit", type=click.IntRange(1), help="At most so many changes.")
 @click.option("--since", type=PastTime(), help="Only from this time on: 2h-ago, 2026-12-22T10:00:00Z.")
+@click.option("--until", type=PastTime(), help="Only up to this time: 10:00, 'yesterday 18:00'.")
 @click.option("--author", metavar="USER", help="Only the changes of this user.")
 @SHOW_SECRETS
+@EXACT
+@with_selection
 @with_settings
 def log(
     settings: Settings,
     *,
-    prefix: str,
+    selection: Selection,
     patch: bool,
     limit: int | None,
     since: datetime | None,
+    until: datetime | None,
     author: str | None,
     show_secrets: bool,
 ) -> None:
     """Show the changes below PREFIX since the last compaction, the newest first.
 
     Each has its revision, time, user, note and keys: + is a new key, ~ a put, - a deletion. Keys that you may
-    not read are left out. With -w json each change is one line.
+    not read are left out, and internal keys unless PREFIX names them. With -w json each change is one line.
 
     \b
     Examples:
       etcd-pyctl log /app/ -n 10
-      etcd-pyctl log /app/db -p --since 2h-ago
+      etcd-pyctl log /app/db --exact -p --since 2h-ago
     """
     if settings.write_out not in ("simple", "json"):
         raise Unsupported(settings.write_out)
+    if since and until and since > until:
+        raise Failure(f"--since {local_time(since)} is after --until {local_time(until)}", ARGUMENTS)
     with settings.client(lasting=True) as client:
-        spans = readable_spans(settings, client, prefix)
+        spans = selection.readable_spans(settings, client)
         secrets = secrets_of(client, show_secrets or not patch)
-        first = 0
+        period, first, last = Period(since, until, _warn), 0, 0
         if not changelog.records_authors(client):
-            echo("Warning: this server records no time, user or note; etcd-py 0.2.0 does", err=True)
+            _warn("this server records no time, user or note; etcd-py 0.2.0 does")
+            period = Period(None, None, _warn)
             first = revision_of(client, since) + 1 if since else 0
-        changes = changelog.log(client, spans, min_revision=first, keys_only=not patch)
-        if since and not first:
-            start = since.replace(microsecond=0)
-            changes = takewhile(lambda each: each.time is not None and each.time >= start, changes)
-        for change in islice((each for each in changes if author in (None, each.user)), limit):
+            last = revision_of(client, until) if until else 0
+        changes = changelog.log(client, spans, min_revision=first, max_revision=last, keys_only=not patch)
+        count = 0
+        for change in islice((each for each in period.select(changes) if author in (None, each.user)), limit):
+            count += 1
             if settings.write_out == "json":
                 write_json(_document(change, secrets if patch else None))
             else:
                 _show(change, secrets if patch else None)
+        if spans and count != limit and not (first or period.has_older):
+            tell_reach(client, spans[0].key, since)
+
+
+def tell_reach(client: Client, key: bytes, since: datetime | None = None) -> None:
+    """Say where the history begins, if a compaction has removed changes (from `since` on).
+
+    key: one that the user may read.
+    """
+    oldest = oldest_revision(client, key)
+    if oldest == 1:
+        return
+    time = None
+    with suppress(EtcdError):  # the revision alone is an answer too
+        (time,) = times_of(client, [oldest])
+    if not (time and since and time < since):
+        when = f" ({local_time(time)})" if time else ""
+        echo(f"The history begins after revision {oldest}{when}: older changes were compacted", err=True)
+
+
+def _warn(text: str) -> None:
+    echo(f"Warning: {text}", err=True)
 
 
 def byline(change: Change) -> str:

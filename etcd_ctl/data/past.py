@@ -18,17 +18,19 @@ from etcd_client.secrets import Secrets
 from etcd_client.types import Event, EventKind, RangeResult, WatchBatch, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
+from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.log import byline
+from etcd_ctl.data.log import byline, tell_reach
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.data.watch import message_of
 from etcd_ctl.formats import show, write
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, local_time, revision_of
+from etcd_ctl.times import PastTime, revision_of
 
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
@@ -55,12 +57,15 @@ def history(settings: Settings, *, key: str, audit_log: TextIO | None, show_secr
       etcd-pyctl history /app/db --audit-log /var/log/etcd-py/audit.log
     """
     is_table = settings.write_out == "table" or audit_log is not None
-    with settings.client() as client, waiting("reading the history"):
-        events = _masked(tuple(changes(client, key)), secrets_of(client, show_secrets))
-        is_simple = not is_table and settings.write_out == "simple"
-        times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
-        # Scripts read the plain lines.
-        recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}
+    is_simple = not is_table and settings.write_out == "simple"
+    with settings.client() as client:
+        with waiting("reading the history"):
+            events = _masked(tuple(changes(client, key)), secrets_of(client, show_secrets))
+            times = times_of(client, [event.kv.mod_revision for event in events]) if is_table else []
+            # Scripts read the plain lines.
+            recorded = _recorded(client, key) if is_table or (is_simple and sys.stdout.isatty()) else {}
+        # Also before a version 1: the key may have been deleted once.
+        tell_reach(client, to_bytes(key))
     if is_table:
         authors = {} if audit_log is None else authors_of(audit_log, key)
         for number, made in recorded.items():
@@ -117,16 +122,20 @@ def lines_of(events: tuple[Event, ...]) -> Iterator[str]:
 )
 @click.option("--at", "times_given", type=PastTime(), multiple=True, help="As --rev, with a time: 10m-ago.")
 @SHOW_SECRETS
+@EXACT
+@with_selection
 @with_settings
 def diff(
     settings: Settings,
     *,
-    prefix: str,
+    selection: Selection,
     revisions: tuple[int, ...],
     times_given: tuple[datetime, ...],
     show_secrets: bool = False,
 ) -> None:
     """Compare the keys below PREFIX at two revisions or times, or at one and now.
+
+    The first one that is given is the old side. Internal keys are left out unless PREFIX names them.
 
     \b
     Examples:
@@ -136,9 +145,12 @@ def diff(
     """
     if len(revisions) + len(times_given) not in (1, 2):
         raise Failure("expected --rev or --at, once or twice", ARGUMENTS)
-    with settings.client() as client, waiting(f"reading {prefix}"):
-        revisions += tuple(revision_of(client, moment) for moment in times_given)
-        old, new = (client.get_prefix(prefix, revision=revision) for revision in (*revisions, 0)[:2])
+    with settings.client() as client, waiting("reading the keys"):
+        of_times = tuple(revision_of(client, moment) for moment in times_given)
+        given = list(click.get_current_context().params)  # in the order of the command line
+        is_time_first = given.index("times_given") < given.index("revisions")
+        revisions = of_times + revisions if is_time_first else revisions + of_times
+        old, new = (selection.values(client, revision) for revision in (*revisions, 0)[:2])
         secrets = secrets_of(client, show_secrets)
     echo_diff(
         differences(old, new, revisions[0], revisions[1] if len(revisions) == 2 else new.revision, secrets)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import click
 
@@ -16,12 +17,14 @@ from etcd_client.types import Event, EventKind, KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.chronology import last_until
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.log import byline
-from etcd_ctl.data.readable import readable_spans
 from etcd_ctl.data.secrets import SHOW_SECRETS
+from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_of
 
@@ -37,11 +40,13 @@ _NAMED = 20
 @PATCH
 @SHOW_SECRETS
 @plan_options
+@EXACT
+@with_selection
 @with_settings
 def revert(
     settings: Settings,
     *,
-    prefix: str,
+    selection: Selection,
     target: str | None,
     change: int | None,
     skip_changed: bool,
@@ -54,25 +59,33 @@ def revert(
     """Undo changes below PREFIX, by a new change that can be reverted too.
 
     Shows the plan first. Nothing is changed if a key was changed after --change, or after the plan. Keys with
-    a lease stay as they are. Up to 1,500 changes are made in one transaction.
+    a lease stay as they are, and so do internal keys unless PREFIX names them. Up to 1,500 changes are made
+    in one transaction.
 
     \b
     Examples:
       etcd-pyctl revert /app/ --change 1204
       etcd-pyctl revert /app/ --to 10m-ago -p --dry-run
+      etcd-pyctl revert /app/db --exact --to 'yesterday 18:00'
     """
     if (target is None) == (change is None):
         raise Failure("expected either --to or --change; `etcd-pyctl log` shows the revisions", ARGUMENTS)
-    if target is not None and not prefix:
+    if target is not None and not selection.prefix:
         raise Failure("--to needs a PREFIX, such as /app/", ARGUMENTS)
+    # One change is undone as a whole, with the schemas and secrets that it has declared.
+    selection = replace(selection, include_declarations=change is not None)
     with settings.client(lasting=True) as client:
+        spans = selection.readable_spans(settings, client)
+        if not spans:
+            raise Failure("this user may read only internal keys here: name them, or give --include-internal")
+        first = change or _revision(client, spans, target or "") + 1
         with waiting("reading the changes"):
-            spans = readable_spans(settings, client, prefix)
-            first = change or _revision(client, spans, target or "") + 1
-            undone = _net_effect(client, spans, first, change or 0)
-            if change and not undone:
-                raise Failure(f"revision {change} has changed no key below {prefix or '/'}; see `log`")
+            undone = _net_changes(client, spans, first, change or 0)
             present = stored(client, undone)
+        if change and not undone:
+            raise _not_changed(selection, change)
+        if not change:
+            selection.tell_left_out(client, "reverts them too")
         _leave_out(undone, [key for key, each in undone.items() if _has_lease(each, present)], "has a lease")
         if changed := [key for key, each in undone.items() if change and _has_changed(each, present)]:
             if not skip_changed:
@@ -84,6 +97,7 @@ def revert(
             echo("there is nothing to revert")
             return
         show_plan(changes)
+        selection.warn_of_neighbours((each.key for each in changes), "--exact reverts only that one key")
         if patch:
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
@@ -99,25 +113,33 @@ def _revision(client: Client, spans: Sequence[Span], target: str) -> int:
             raise Failure(f"--to {target}: expected a revision from 1 to {now}, or a time", ARGUMENTS)
         return int(target)
     moment: datetime = PastTime().convert(target, None, None)
-    for change in changelog.log(client, spans, keys_only=True):
-        if change.time is None:
-            break
-        if change.time <= moment:
-            return change.revision
-    return revision_of(client, moment)
+    last = following = None
+    if changelog.records_authors(client):
+        with waiting("reading the times"):
+            last, following = last_until(changelog.log(client, spans, keys_only=True), moment)
+    revision = last.revision if last else revision_of(client, moment)
+    if following and following.revision <= revision:
+        revision = following.revision - 1  # a member's own record is less exact than the log
+    about = f" ({byline(last)})" if last else ""
+    echo(f"{local_time(moment)} is revision {revision}{about}", err=True)
+    if following and following.time and following.time > datetime.now(UTC) + timedelta(seconds=2):
+        text = f"revision {following.revision} has a time in the future, {local_time(following.time)}"
+        echo(f"Warning: {text}: the clock of this host or of a member is wrong", err=True)
+    return revision
 
 
-def _net_effect(client: Client, spans: Sequence[Span], first: int, last: int) -> dict[bytes, Event]:
-    """For each key its last event of these revisions, with the value before all of them as `prev_kv`."""
-    found: dict[bytes, Event] = {}
+def _not_changed(selection: Selection, revision: int) -> Failure:
+    prefix = printable(selection.prefix)
+    what = f"not changed {prefix}" if selection.exact else f"changed no key below {prefix or '/'}"
+    internal = " (internal keys need --include-internal)" if selection.left_out else ""
+    return Failure(f"revision {revision} has {what}{internal}; see `log`")
+
+
+def _net_changes(client: Client, spans: Sequence[Span], first: int, last: int) -> dict[bytes, Event]:
     try:
-        for change in changelog.log(client, spans, min_revision=first, max_revision=last):
-            for event in change.events:
-                latest = found.get(event.kv.key, event)
-                found[event.kv.key] = Event(latest.kind, latest.kv, event.prev_kv)
+        return changelog.net_changes(client, spans, first, last)
     except Compacted as error:
         raise Failure(f"{error.text}; older values are only in backups: see `etcd-pyutl backup`") from None
-    return found
 
 
 def _has_lease(event: Event, present: Mapping[bytes, KeyValue]) -> bool:

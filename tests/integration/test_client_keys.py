@@ -36,7 +36,9 @@ class Store:
 
     def __call__(self, *arguments: str, **environment: str) -> str:
         done = self.run(*arguments, **environment)
-        assert (done.returncode, done.stderr) == (0, ""), done
+        # The tests share a store, and one of them compacts it.
+        told = [line for line in done.stderr.splitlines() if not line.startswith("The history begins after")]
+        assert (done.returncode, told) == (0, []), done
         return done.stdout
 
     def put(self, key: str, value: str) -> int:

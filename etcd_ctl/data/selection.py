@@ -1,0 +1,117 @@
+"""Which keys a command on a prefix works on: not the internal ones, and only those that the user may read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import wraps
+from typing import Any
+
+import click
+
+from etcd_client import internal_keys
+from etcd_client.admin.permissions import Span, readable
+from etcd_client.admin.users import Users
+from etcd_client.client import Client
+from etcd_client.errors import Compacted, PermissionDenied
+from etcd_client.ops import prefix_of
+from etcd_client.types import RangeResult, to_bytes
+from etcd_common.display import printable
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.settings import Settings
+
+_NAMED = 5
+
+EXACT = click.option("--exact", is_flag=True, help="PREFIX is one key: not those that begin with it.")
+_INCLUDE = click.option(
+    "--include-internal", is_flag=True, help="Also the keys of etcd-py itself, such as those below /_agents/."
+)
+_INTERNAL_PREFIX = click.option(
+    "--internal-prefix", multiple=True, metavar="KEY", help="Agents keep records below this key too."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """exact: the prefix is the only key. internal_prefixes: those that agents use instead of the defaults."""
+
+    prefix: bytes
+    exact: bool = False
+    include_internal: bool = False
+    internal_prefixes: tuple[bytes, ...] = ()
+    include_declarations: bool = False
+
+    @property
+    def span(self) -> Span:
+        """With the internal keys."""
+        return Span(self.prefix) if self.exact else Span(*prefix_of(self.prefix))
+
+    @property
+    def left_out(self) -> list[bytes]:
+        """Prefixes of internal keys."""
+        if self.exact or self.include_internal:
+            return []
+        known = internal_keys.RECORDS if self.include_declarations else internal_keys.PREFIXES
+        return internal_keys.left_out(self.prefix, (*known, *self.internal_prefixes))
+
+    def values(self, client: Client, revision: int = 0) -> RangeResult:
+        """The keys at one revision; 0 is now."""
+        found = client.range(self.span.key, self.span.range_end or None, revision=revision)
+        left_out = tuple(self.left_out)
+        return replace(found, kvs=tuple(kv for kv in found.kvs if not kv.key.startswith(left_out)))
+
+    def readable_spans(self, settings: Settings, client: Client) -> list[Span]:
+        """For commands that show what they can. Raises PermissionDenied if the user may read nothing."""
+        wanted = self.span
+        spans = [wanted]
+        try:
+            with suppress(Compacted):  # revision 1 has no keys to count, and permissions are checked first
+                client.range(wanted.key, wanted.range_end or None, limit=1, keys_only=True, revision=1)
+        except PermissionDenied:
+            name, users = settings.user_name(), Users(client)
+            roles = users.roles_of(name) if name else ()
+            spans = readable((each for role in roles for each in users.permissions_of(role)), wanted)
+            if not spans:
+                raise
+            echo(f"Only what {name} may read: {', '.join(map(str, spans))}", err=True)
+        return internal_keys.without(spans, self.left_out)
+
+    def tell_left_out(self, client: Client, verb: str) -> None:
+        """Name the internal prefixes that have keys. verb: what the command would do to them."""
+        names = []
+        for each in self.left_out:
+            with suppress(PermissionDenied):
+                if client.get_prefix(each, count_only=True).count:
+                    names.append(printable(each))
+        if names:
+            echo(f"Left out: the internal keys below {', '.join(names)}; --include-internal {verb}", err=True)
+
+    def neighbours(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Keys such as /shop/db_password, where /shop/db may have been meant as a whole name."""
+        if not self.prefix or self.prefix.endswith(b"/"):
+            return []
+        return [key for key in keys if key != self.prefix and not key.startswith(self.prefix + b"/")]
+
+    def warn_of_neighbours(self, keys: Iterable[bytes], advice: str) -> None:
+        if found := self.neighbours(keys):
+            more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
+            names = ", ".join(map(printable, found[:_NAMED])) + more
+            echo(
+                f"Warning: {printable(self.prefix)} is a prefix, so this includes {names}; {advice}", err=True
+            )
+
+
+def with_selection(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds the options for internal keys, and passes them, `prefix` and EXACT as `selection`."""
+
+    @wraps(command)
+    def run(*arguments: Any, prefix: str, exact: bool = False, **options: Any) -> None:
+        if exact and not prefix:
+            raise Failure("--exact needs a key", ARGUMENTS)
+        others = tuple(map(to_bytes, options.pop("internal_prefix", ())))
+        selection = Selection(to_bytes(prefix), exact, options.pop("include_internal", False), others)
+        command(*arguments, selection=selection, **options)
+
+    return _INCLUDE(_INTERNAL_PREFIX(run))
