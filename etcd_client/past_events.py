@@ -6,20 +6,22 @@ reads, which events must come.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from threading import Timer
 from time import monotonic
 
 from etcd_client.admin.permissions import EVERYTHING, Span
 from etcd_client.changeset import stored
 from etcd_client.client import Client
-from etcd_client.errors import Compacted, PermissionDenied
-from etcd_client.types import Event, EventKind, KeyValue
+from etcd_client.errors import Compacted, NotNow, PermissionDenied
+from etcd_client.types import Event, EventKind, KeyValue, WatchBatch
+from etcd_client.watch import Watch
 
 _FIRST_SILENCE_S, _LATER_SILENCE_S = 2.0, 0.5
 """etcd sends past events in batches, ten times a second."""
+_CONNECTING_S = 0.02
 _MOST_WATCHES = 16
 
 
@@ -105,16 +107,10 @@ def _until_silent(client: Client, span: Span, first: int, last: int) -> Iterator
     end = span.range_end or None
     with client.watch(span.key, end, start_revision=first, prev_kv=True, progress_notify=False) as watch:
         while reached < last:
-            timer, began_s = Timer(silence_s, watch.cancel), monotonic()
-            if reached >= last_put and not undeleted:
-                timer.start()
-            try:
-                batch = next(watch, None)
-            finally:
-                timer.cancel()
+            began_s = monotonic()
+            is_whole = reached >= last_put and not undeleted
+            batch = _next_within(watch, silence_s) if is_whole else next(watch, None)
             if batch is None:
-                if watch.last_error is not None:  # the store was away, not silent
-                    raise watch.last_error
                 return
             slowest_s = max(slowest_s, monotonic() - began_s)
             reached, silence_s = batch.revision, _LATER_SILENCE_S + 2 * slowest_s
@@ -124,3 +120,25 @@ def _until_silent(client: Client, span: Span, first: int, last: int) -> Iterator
                 elif event.kv.key not in remaining:
                     undeleted.add(event.kv.key)
                 yield event
+
+
+def _next_within(watch: Watch, silence_s: float) -> WatchBatch | None:
+    """None if the store accepts the watch, and then is silent for so long. Raises NotNow if it is away."""
+    has_answer = threading.Event()
+
+    def cancel_after_silence() -> None:
+        was_connected = watch.connected
+        while not has_answer.wait(silence_s if was_connected else _CONNECTING_S):
+            if (was_connected and watch.connected) or isinstance(watch.last_error, NotNow):
+                watch.cancel()
+                return
+            was_connected = watch.connected
+
+    threading.Thread(target=cancel_after_silence, name="etcd-silence", daemon=True).start()
+    try:
+        batch = next(watch, None)
+    finally:
+        has_answer.set()
+    if batch is None and isinstance(watch.last_error, NotNow):
+        raise watch.last_error
+    return batch
