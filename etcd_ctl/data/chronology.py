@@ -24,6 +24,7 @@ class Period:
     """
 
     def __init__(self, since: datetime | None, until: datetime | None, warn: Callable[[str], object]) -> None:
+        self.is_bounded = bool(since or until)
         self.has_older = False
         self._since = since and since.replace(microsecond=0)
         self._until = until
@@ -34,7 +35,7 @@ class Period:
         has_warned, untimed = False, 0
         for change in newest_first:
             if change.time is None:
-                if not (self._since or self._until):
+                if not self.is_bounded:
                     yield change
                 elif not self.has_older:
                     untimed += 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from itertools import islice
@@ -10,6 +11,7 @@ from typing import Any
 import click
 
 from etcd_client import changelog
+from etcd_client.admin.permissions import Span
 from etcd_client.changelog import Change
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
@@ -77,9 +79,14 @@ def log(
             period = Period(None, None, _warn)
             first = revision_of(client, since) + 1 if since else 0
             last = revision_of(client, until) if until else 0
-        changes = changelog.log(client, spans, min_revision=first, max_revision=last, keys_only=not patch)
+        # A period is looked for in the whole log, but only its own values are needed.
+        has_values = patch and not period.is_bounded
+        changes = changelog.log(
+            client, spans, min_revision=first, max_revision=last, keys_only=not has_values
+        )
+        changes = islice((each for each in period.select(changes) if author in (None, each.user)), limit)
         count = 0
-        for change in islice((each for each in period.select(changes) if author in (None, each.user)), limit):
+        for change in _with_values(client, spans, changes) if patch and not has_values else changes:
             count += 1
             if settings.write_out == "json":
                 write_json(_document(change, secrets if patch else None))
@@ -87,6 +94,17 @@ def log(
                 _show(change, secrets if patch else None)
         if spans and count != limit and not (first or period.has_older):
             tell_reach(client, spans[0].key, since)
+
+
+def _with_values(client: Client, spans: Sequence[Span], changes: Iterable[Change]) -> Iterator[Change]:
+    """Reads the log a second time, from the first of the changes to the last."""
+    whole = None
+    for change in changes:
+        whole = whole or changelog.log(client, spans, max_revision=change.revision)
+        found = next((each for each in whole if each.revision == change.revision), None)
+        if found is None:
+            raise Failure(f"revision {change.revision} was compacted while the log was read")
+        yield found
 
 
 def tell_reach(client: Client, key: bytes, since: datetime | None = None) -> None:

@@ -109,7 +109,8 @@ def with_times(store: Store, monkeypatch, *minutes_ago: int) -> list[int]:
 
 def test_since_and_until(ours: Store, monkeypatch) -> None:
     _, second, third, _ = with_times(ours, monkeypatch, 40, 30, 20, 10)
-    done = ours.ctl("log", "~/", "--since", "35min ago", "--until", "15min ago")
+    done = ours.ctl("log", "~/", "--since", "35min ago", "--until", "15min ago", "-p")
+    assert re.findall(r"^[-+](\d+)$", done.stdout, re.MULTILINE) == ["30", "20", "40", "30"]
     assert (revisions_in(done.stdout), done.stderr) == ([third, second], "")
     assert "is after --until" in ours.ctl("log", "--since", "1m", "--until", "1h", status=128).stderr
     assert f"is revision {second} " in ours.ctl("revert", "~/", "--to", "25m-ago", "--yes").stderr
