@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import itertools
 import os
 import stat
 import struct
@@ -16,7 +15,7 @@ import pytest
 from etcd_agent.disk import attributes, paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.errors import FilesError
-from etcd_agent.model.results import APPLIED, ROLLED_BACK, FileState
+from etcd_agent.model.results import APPLIED, ROLLED_BACK, UNCHANGED, FileState
 from tests.unit.agent.support import (
     ROOT,
     Crash,
@@ -86,24 +85,30 @@ for_each = "/app/*"\ndest = "{tmp_path}/{{{{ item.name }}}}.conf"\n{IN_PLACE}"""
 
 @pytest.mark.parametrize("change", ["two", "BAD", "rollback"])
 def test_a_torn_file_is_repaired_after_a_crash_at_any_step(tmp_path, change):
-    for at in itertools.count():
-        (folder := tmp_path / str(at)).mkdir()
-        with existing(folder).open() as mounted:
-            host_of(folder, IN_PLACE).apply("the first")
-            files = CrashingFileSystem(at)
-            host = host_of(folder, IN_PLACE, files)
-            host.revision += 1
-            try:
-                host.applier.roll_back(host.resource, 1) if change == "rollback" else host.apply(change)
-            except Crash:
-                restarted = host_of(folder, IN_PLACE)
-                restarted.executor.settle(restarted.resource)
-            else:
-                break
-            new = {"two": "two\n", "BAD": "the first\n", "rollback": ORIGINAL}[change]
-            assert mounted.read() in ("the first\n", new), files.steps[-1:]
+    def run(folder, files):
+        host = host_of(folder, IN_PLACE, files)
+        host.revision += 1
+        host.applier.roll_back(host.resource, 1) if change == "rollback" else host.apply(change)
+
+    def prepared(name):
+        (folder := tmp_path / name).mkdir()
+        existing(folder)
+        host_of(folder, IN_PLACE).apply("the first")
+        return folder
+
+    run(prepared("whole"), whole := CrashingFileSystem(sys.maxsize))
+    steps = [at for at, step in enumerate(whole.steps) if step.endswith("/whole/a.conf")]
+    assert len(steps) >= 3, "write, truncate, sync"
+    new = {"two": "two\n", "BAD": "the first\n", "rollback": ORIGINAL}[change]
+    for at in steps:
+        folder = prepared(str(at))
+        with (folder / "a.conf").open() as mounted:
+            with pytest.raises(Crash):
+                run(folder, CrashingFileSystem(at))
+            restarted = host_of(folder, IN_PLACE)
+            restarted.executor.settle(restarted.resource)
+            assert mounted.read() in ("the first\n", new), whole.steps[at]
             assert os.path.samestat(os.fstat(mounted.fileno()), (folder / "a.conf").stat())
-    assert f"truncate {folder}/a.conf" in files.steps
 
 
 def test_a_full_disk_during_the_overwrite_leaves_the_old_content(tmp_path):
@@ -255,6 +260,33 @@ def test_a_new_file_gets_the_default_acl_within_its_mode(tmp_path, template, exp
     allow(tmp_path, OTHER, "default")
     host_of(tmp_path, template).apply("one")
     assert readers(tmp_path / "a.conf") == expected
+
+
+# --- set-group-id folders
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("name", "template", "group"),
+    [
+        ("new.conf", 'mode = "0640"', OTHER),
+        ("new.conf", "sensitive = true", OTHER),
+        ("new.conf", 'sensitive = true\nmode = "0640"', OTHER),
+        ("sub/sub/new.conf", "make_directories = true", OTHER),
+        ("new.conf", "group = 4711", 4711),
+        ("a.conf", "", 0),
+        ("a.conf", 'sensitive = true\nmode = "0640"', 0),
+    ],
+)
+def test_only_a_new_file_takes_the_group_of_its_folder(tmp_path, name, template, group):
+    (folder := tmp_path / "etc").mkdir()
+    existing(folder, 0o600)
+    os.chown(folder, 0, OTHER)
+    folder.chmod(0o2750)
+    resource = f'[resource]\nkeys = ["/app"]\n[[template]]\nsrc = "a"\ndest = "{folder / name}"\n{template}'
+    host = Host(tmp_path, load_config(tmp_path, {"app": resource}, {"a": '{{ getv("/app/value") }}'}))
+    assert (host.apply("one"), host.again("one"), host.apply("two")) == (APPLIED, UNCHANGED, APPLIED)
+    assert (folder / name).stat().st_gid == group
 
 
 # --- labels
