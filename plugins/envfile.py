@@ -12,14 +12,16 @@ from __future__ import annotations
 import re
 from collections.abc import Container, Mapping
 
-from etcd_agent import RenderError, tables
+from etcd_agent import RenderError, tables, warn
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _BARE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f]")
 _SPECIAL = re.compile(r'(["\\$`])')
-READER = tables.choice("any", "shell")
+READER = tables.choice("any", "dotenv", "shell")
 """The setting ``env_reader``."""
+UNSTATED = ""
+"""Its default: the file may be read by dotenv, but nothing says so."""
 
 
 def quoted(value: str) -> str:
@@ -39,14 +41,21 @@ def is_changed_by_dotenv(value: str) -> bool:
     return has_variable or (quoted(value).startswith('"') and ("$" in value or "`" in value))
 
 
-def lines(variables: Mapping[str, str], exact: Container[str] = ()) -> str:
-    """The file. RenderError for an invalid name, and if dotenv would change a variable of ``exact``."""
+def lines(variables: Mapping[str, str], exact: Container[str] = (), reader: str = "any") -> str:
+    """The file. RenderError for an invalid name.
+
+    A variable of ``exact`` that dotenv would change is refused if ``reader`` includes dotenv. If no reader is
+    stated it is only a warning, because the file is right for a shell and systemd.
+    """
     for name, value in variables.items():
         if not NAME.fullmatch(name):
             raise RenderError(f"{name!r} is not the name of an environment variable")
-        if name in exact and is_changed_by_dotenv(value):
-            raise RenderError(
+        if reader != "shell" and name in exact and is_changed_by_dotenv(value):
+            problem = (
                 f"{name}: dotenv libraries would read another value, because of a $ or a backquote; "
                 'change the value, or set env_reader = "shell" if only a shell or systemd reads the file'
             )
+            if reader != UNSTATED:
+                raise RenderError(problem)
+            warn(problem)
     return "".join(f"{name}={quoted(value)}\n" for name, value in variables.items())

@@ -33,7 +33,7 @@ class Settings:
     section: str
     env_prefix: str
     env_case: str
-    env_reader: str = "any"
+    env_reader: str = envfile.UNSTATED
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -48,7 +48,7 @@ def settings_of(resource: Resource) -> Settings | None:
         section=table.take("section", tables.string, ""),
         env_prefix=table.take("env_prefix", _env_prefix, ""),
         env_case=table.take("env_case", tables.choice("upper", "keep"), "upper"),
-        env_reader=table.take("env_reader", envfile.READER, "any"),
+        env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
     )
     table.finish()
     return settings
@@ -82,14 +82,16 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         return list(model.leaves(view, settings.top if top is None else top))
 
     def environment(view: View, top: str | None = None) -> str:
-        """Only secrets are refused: in another value, ${NAME} may be meant for dotenv to replace."""
+        """Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace."""
         is_sensitive = any(template.sensitive for template in view.resource.templates)
 
         def is_exact(name: str) -> bool:
-            return settings.env_reader == "any" and (is_sensitive or bool(_SECRET.search(name)))
+            return is_sensitive or bool(_SECRET.search(name))
 
         upper = settings.env_case == "upper"
-        return formats.to_env(leaves(view, top), settings.env_prefix, upper=upper, is_exact=is_exact)
+        return formats.to_env(
+            leaves(view, top), settings.env_prefix, upper=upper, is_exact=is_exact, reader=settings.env_reader
+        )
 
     return {
         "tree": tree,

@@ -89,10 +89,12 @@ def to_env(
     *,
     upper: bool = True,
     is_exact: Callable[[str], bool] = lambda name: False,
+    reader: str = "any",
 ) -> str:
     """``PREFIX_A_B=value`` of ``/a/b`` (see ``envfile``); other characters than those become _.
 
-    ``is_exact``: whether dotenv must read the value of that variable unchanged, too.
+    ``is_exact``: whether dotenv must read the value of that variable unchanged, too. ``reader``: the
+    setting ``env_reader``.
     """
     found: dict[str, str] = {}
     origins: dict[str, str] = {}
@@ -105,4 +107,4 @@ def to_env(
         if not envfile.NAME.fullmatch(name):
             raise RenderError(f"{shown} would be {name!r}, which is not the name of a variable")
         found[name], origins[name] = value, shown
-    return envfile.lines(found, set(filter(is_exact, found)))
+    return envfile.lines(found, set(filter(is_exact, found)), reader)

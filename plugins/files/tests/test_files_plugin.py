@@ -20,6 +20,7 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
+from etcd_agent.model import omissions
 from tests.plugin_support import (
     SECTIONS,
     Readme,
@@ -108,9 +109,20 @@ def test_environment_files_are_read_back(tree: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("value", ["a${b}c", "it's$5", "a\\`b"])
-def test_a_secret_that_dotenv_would_change_is_refused(value: str) -> None:
+def test_a_secret_that_dotenv_would_change_is_a_warning_unless_a_reader_is_stated(value: str) -> None:
+    with omissions.collected() as warnings:
+        for_shell = call("tree_env", {"/db/password": value}, env_reader="shell")
+        assert not warnings
+        assert call("tree_env", {"/db/password": value}) == for_shell
+    (warning,) = warnings
+    assert warning.startswith("DB_PASSWORD: dotenv") and value not in warning
+
+
+@pytest.mark.parametrize("reader", ["any", "dotenv"])
+@pytest.mark.parametrize("value", ["a${b}c", "it's$5", "a\\`b"])
+def test_a_secret_that_dotenv_would_change_is_refused(value: str, reader: str) -> None:
     with pytest.raises(RenderError, match=r"^DB_PASSWORD: dotenv .* env_reader") as refused:
-        call("tree_env", {"/db/password": value})
+        call("tree_env", {"/db/password": value}, env_reader=reader)
     assert value not in str(refused.value)
     for_shell = call("tree_env", {"/db/password": value}, env_reader="shell")
     assert dotenv.dotenv_values(stream=io.StringIO(for_shell)) != {"DB_PASSWORD": value}
@@ -120,7 +132,7 @@ def test_a_secret_that_dotenv_would_change_is_refused(value: str) -> None:
 @given(st.text("a$`'\"\\{}:-# \n", max_size=8))
 def test_dotenv_reads_each_secret_that_is_written(value: str) -> None:
     with suppress(RenderError):
-        text = call("tree_env", {"/password": value})
+        text = call("tree_env", {"/password": value}, env_reader="dotenv")
         assert dotenv.dotenv_values(stream=io.StringIO(text)) == {"PASSWORD": value}
 
 
