@@ -1,6 +1,7 @@
 """The options with which a person runs a command under their own name, also on a machine without an agent.
 
-They and their variables are those of ``etcd-pyctl``.
+They and their variables are those of ``etcd-pyctl``. A script may have set the variables for that program
+only. So if their credentials are incomplete or refused, those of agent.toml are used, with a warning.
 """
 
 from __future__ import annotations
@@ -8,8 +9,9 @@ from __future__ import annotations
 import getpass
 import os
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import wraps
 from typing import Any
@@ -17,9 +19,11 @@ from typing import Any
 import click
 
 from etcd_agent.cli.support import common, config_of, with_options
+from etcd_agent.cli.terminal import echo
 from etcd_agent.config import converters
 from etcd_agent.config.agent_file import DEFAULT_PATH
 from etcd_agent.errors import AgentError, ConfigError, StoreError
+from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import (
     AgentConfig,
     Backend,
@@ -30,8 +34,12 @@ from etcd_agent.model.settings import (
     Safety,
 )
 from etcd_agent.store.follower import connect
-from etcd_client import Client, EtcdError, PermissionDenied, Unauthenticated
+from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
 
+_CREDENTIALS = ("user", "password", "cert", "key")
+# In click's context: the command will run again with the credentials of agent.toml if it is refused.
+_HAS_FALLBACK = f"{__name__}.has_fallback"
+_OPERATIONS_AT_ONCE = 100
 _OPTIONS = {
     "endpoints": ("URLS", "the store's members, separated by commas, instead of those of agent.toml"),
     "user": ("NAME[:PASSWORD]", "your user in the store, instead of the agent's"),
@@ -49,21 +57,80 @@ def as_person(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def run(**arguments: Any) -> None:
         given = {name: arguments.pop(name) for name in _OPTIONS}
-        command(_config(click.get_current_context(), given), **arguments)
+        context = click.get_current_context()
+        config, fallback = _configs(context, given)
+        context.meta[_HAS_FALLBACK] = fallback is not None
+        try:
+            command(config, **arguments)
+        except ConfigError as error:
+            if fallback is None or not isinstance(error.__cause__, PermissionDenied | Unauthenticated):
+                raise
+            context.meta[_HAS_FALLBACK] = False
+            command(_fall_back(fallback, f"are refused ({error.__cause__})"), **arguments)
 
     for name, (metavar, text) in reversed(_OPTIONS.items()):
         run = click.option(f"--{name.replace('_', '-')}", metavar=metavar, help=text)(run)
     return run
 
 
-def _config(context: click.Context, given: dict[str, str | None]) -> AgentConfig:
-    """ETCDCTL_ENDPOINTS and ETCDCTL_CACERT do not override agent.toml: they may be of another store."""
+def check_access(config: AgentConfig, subtrees: Iterable[str], keys: Iterable[str]) -> None:
+    """For a command that shows or asks something before it writes: find out first whether the credentials of
+    the environment may read the subtrees and write the keys. Changes nothing. Raises as ``client_of``.
+    """
+    if not click.get_current_context().meta.get(_HAS_FALLBACK):
+        return
+    operations = [*(ops.get(*subtree_range(top)) for top in subtrees), *map(ops.delete, keys)]
+    with client_of(config) as client, suppress(InvalidArgument):  # the write will report that
+        for at in range(0, len(operations), _OPERATIONS_AT_ONCE):
+            # The store checks the permissions of both branches; without a comparison it runs only the first.
+            client.txn(failure=operations[at : at + _OPERATIONS_AT_ONCE])
+
+
+def _configs(context: click.Context, given: dict[str, str | None]) -> tuple[AgentConfig, AgentConfig | None]:
+    """The configuration to run with, and the one for a second attempt if its credentials are refused.
+
+    ETCDCTL_ENDPOINTS and ETCDCTL_CACERT do not override agent.toml: they may be of another store.
+    """
     has_agent = common(context, "path") or common(context, "instance") or os.access(DEFAULT_PATH, os.R_OK)
-    for name in ("user", "password", "cert", "key", *(() if has_agent else ("endpoints", "cacert"))):
-        given[name] = given[name] or os.environ.get(f"ETCDCTL_{name.upper()}")
-    config = (
-        config_of(context) if has_agent else with_options(_without_agent(given["agents_prefix"]), context)
-    )
+    names = (*_CREDENTIALS, *(() if has_agent else ("endpoints", "cacert")))
+    merged = given | {name: given[name] or os.environ.get(f"ETCDCTL_{name.upper()}") for name in names}
+    if not has_agent:
+        return _as_given(with_options(_without_agent(given["agents_prefix"]), context), merged), None
+    config = config_of(context)
+    if any(given[name] for name in _CREDENTIALS) or not (merged["user"] or merged["cert"] or merged["key"]):
+        return _as_given(config, merged), None
+    own = _as_given(config, given)
+    lacks_password = bool(merged["user"]) and merged["password"] is None and ":" not in str(merged["user"])
+    if bool(merged["cert"]) != bool(merged["key"]):
+        return _fall_back(own, "are incomplete (ETCDCTL_CERT and ETCDCTL_KEY belong together)"), None
+    if lacks_password and not sys.stdin.isatty():
+        return _fall_back(own, "are incomplete (ETCDCTL_PASSWORD is not set)"), None
+    personal = _as_given(config, merged)
+    if lacks_password and not personal.credentials.password:
+        return _fall_back(own, "are incomplete (no password was entered)"), None
+    if merged["cert"] and (problem := _problem_with_certificate(personal)):
+        return _fall_back(own, f"cannot be used ({problem})"), None
+    # A person who has just typed a password does not want to act as the agent.
+    return personal, None if lacks_password else own
+
+
+def _problem_with_certificate(config: AgentConfig) -> str:
+    """A store refuses a certificate in the handshake, which a command would report as a lost connection."""
+    try:
+        with client_of(config) as client:
+            client.member_list()
+    except AgentError as error:
+        return str(error.__cause__ or error)
+    return ""
+
+
+def _fall_back(own: AgentConfig, reason: str) -> AgentConfig:
+    variables = "ETCDCTL_USER or ETCDCTL_CERT"
+    echo(f"etcd-py-agent: the credentials of {variables} {reason}; using those of {own.source}", err=True)
+    return own
+
+
+def _as_given(config: AgentConfig, given: dict[str, str | None]) -> AgentConfig:
     credentials = _credentials(config.credentials, given)
     if given["endpoints"]:
         scheme = "https" if credentials.client_cakeys or credentials.client_cert else "http"
@@ -87,9 +154,18 @@ def _credentials(own: Credentials, given: dict[str, str | None]) -> Credentials:
         if password is None and ":" in user:
             user, _, password = user.partition(":")
         if password is None:
-            password = click.prompt("Password", hide_input=True, err=True)
+            password = _ask_for_password(user)
         found = replace(found, username=user, password_file=None, password=password)
     return found
+
+
+def _ask_for_password(user: str) -> str:
+    """At the terminal; a job that has none may give it on standard input."""
+    with suppress(OSError), open("/dev/tty", "rb"):
+        return str(click.prompt("Password", hide_input=True, err=True, default="", show_default=False))
+    if password := sys.stdin.readline().rstrip("\r\n"):
+        return password
+    raise ConfigError(f"user {user}: expected a password in --password, ETCDCTL_PASSWORD or standard input")
 
 
 def _without_agent(prefix: str | None) -> AgentConfig:
