@@ -6,6 +6,9 @@ history that is not compacted is included, so a member of etcd that starts from 
 `python -m etcd_server.interchange.export STATE-DB DESCRIPTOR VERSION` writes to an open file. The server runs
 it as a process, because Python would delay the requests of clients if it ran in a thread. Its standard input
 is empty, or has the key of the state and that for the file.
+
+Between an upgrade of the package and its restart, a member of an earlier release starts this program. So its
+name, its arguments and its output must stay as they are, and it reads the state in each earlier format.
 """
 
 from __future__ import annotations
@@ -25,9 +28,10 @@ from etcd_server.machine.hashing import etcd_row
 from etcd_server.machine.v2.users import V2Users
 from etcd_server.storage.bolt import writer
 from etcd_server.storage.directory.files import abandon, connect
+from etcd_server.storage.directory.upgrade import show_missing_tables
 from etcd_server.storage.encryption import DataKey, use_key
 from etcd_server.storage.errors import StorageError, translated
-from etcd_server.storage.schema import last_of
+from etcd_server.storage.schema import STATE_ADDITIONS, last_of
 from etcd_server.storage.tables.auth import AuthTables
 from etcd_server.storage.tables.changes import ChangeTables
 from etcd_server.storage.tables.keys import KeyTables
@@ -59,6 +63,7 @@ def write(state_path: str, file: BinaryIO, storage_version: str, *, for_client: 
         try:
             # If the server has ended meanwhile, its next start has to find the journal.
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+            show_missing_tables(connection, STATE_ADDITIONS)
             connection.execute("BEGIN")
             size_bytes = writer.write(file, _buckets(connection, storage_version, for_client))
         finally:

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 
 from etcd_common import durations
+from etcd_common.display import printable
 from etcd_server.config.log_rotation import LogRotation
 from etcd_server.config.settings import ConfigError
 from etcd_server.runtime.log_rotation import RotatedFile
@@ -139,10 +140,6 @@ def _fields(formatter: logging.Formatter, record: logging.LogRecord) -> dict[str
 
 def one_line(text: str) -> str:
     """The text with its control characters escaped."""
-    if text.isprintable():
-        return text
-    from etcd_common.display import printable  # Most members never import the client.
-
     return printable(text)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -23,15 +23,15 @@ from etcd_server.storage.database import APPLICATION_ID
 from etcd_server.storage.directory import journal_link
 from etcd_server.storage.directory.datadir import is_of_format_1
 from etcd_server.storage.directory.files import (
-    FIRST_VERSION_WITH_CHECKSUMS,
     abandon,
     check_format,
     connect_read_only,
 )
+from etcd_server.storage.directory.upgrade import FORMER_VERSION
 from etcd_server.storage.encryption import key_of
 from etcd_server.storage.errors import StorageError, translate
 from etcd_server.storage.extensions.checksums import PLAIN_VFS
-from etcd_server.storage.schema import STATE_SCHEMA_VERSION
+from etcd_server.storage.schema import FIRST_VERSION_WITH_AUTH, STATE_SCHEMA_VERSION
 
 STEPS_BETWEEN_LOOKS = 10_000
 """Of SQLite's virtual machine: less than a millisecond."""
@@ -168,6 +168,14 @@ def _version(path: str) -> tuple[int, ...]:
     return status.st_ino, status.st_size, status.st_mtime_ns
 
 
+def _views(version: int) -> Mapping[str, str]:
+    """The first formats have no users."""
+    if version >= FIRST_VERSION_WITH_AUTH:
+        return VIEWS
+    views = {name: statement for name, statement in VIEWS.items() if name not in ("users", "permissions")}
+    return {**views, "store": VIEWS["store"].replace("main.auth", "(SELECT 0 AS enabled)")}
+
+
 def _open(path: str, end_s: float) -> apsw.Connection:
     is_repairable = journal_link.is_repairable(path, is_of_format_1=is_of_format_1(os.path.dirname(path)))
     try:
@@ -180,7 +188,7 @@ def _open(path: str, end_s: float) -> apsw.Connection:
             path,
             APPLICATION_ID,
             STATE_SCHEMA_VERSION,
-            oldest_version=FIRST_VERSION_WITH_CHECKSUMS,
+            oldest_version=FORMER_VERSION,
         )
         if key_of(path) is not None:
             apsw.hard_heap_limit(_SORTED_BYTES)
@@ -188,7 +196,7 @@ def _open(path: str, end_s: float) -> apsw.Connection:
         functions: dict[str, Any] = {"text": _text, "key_of": _key_of, "time_of": times.of}
         for name, function in functions.items():
             connection.create_scalar_function(name, function, 1, deterministic=True)
-        for name, statement in VIEWS.items():
+        for name, statement in _views(connection.pragma("user_version")).items():
             connection.execute(f"CREATE TEMP VIEW {name} AS {statement}")
         connection.pragma("query_only", True)
         connection.authorizer = _authorize

@@ -91,6 +91,16 @@ def has_former_format(connection: apsw.Connection, schema_version: int) -> bool:
     return is_former and lacks_checksums(connection)
 
 
+def show_missing_tables(connection: apsw.Connection, additions: Mapping[int, str]) -> None:
+    """For a reader that must not convert the file: the tables of later formats, as a conversion would add
+    them, but only for this connection. Raises apsw.Error.
+    """
+    found = connection.pragma("user_version")
+    for version, statements in additions.items():
+        if version >= found:
+            connection.execute(statements.replace("CREATE TABLE", "CREATE TEMP TABLE"))
+
+
 def _add(
     connection: apsw.Connection,
     path: str,
