@@ -26,7 +26,7 @@ from etcd_agent import (
 )
 
 from .. import envfile, extra_lines
-from . import drivers, formats, model, pool
+from . import drivers, formats, model, pool, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -122,7 +122,9 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "libpq_dsn": single(formats.libpq_dsn),
         "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), for_dotenv=for_dotenv),
         "pgpass": lambda view: formats.pgpass(model.databases(view)),
-        "pgbouncer_ini": lambda view: pool.ini(model.databases(view), model.pool(view)),
+        "pgbouncer_ini": lambda view: pool.ini(
+            model.databases(view), model.pool(view), has_console=bool(settings.pgbouncer)
+        ),
         "pgbouncer_userlist": lambda view: pool.userlist(model.databases(view), model.pool(view)),
         "sqlalchemy_url": lambda view, name="", driver="": formats.sqlalchemy_url(
             one(view, name), driver or settings.driver
@@ -133,6 +135,9 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "django_databases": lambda view: formats.django_databases(model.databases(view), settings.name),
         "mysql_url": single(formats.mysql_url),
         "redis_url": single(formats.redis_url),
+        "mongodb_url": single(formats.mongodb_url),
+        "spring_properties": single(spring.spring_properties),
+        "spring_yaml": single(spring.spring_yaml),
         "go_dsn": single(drivers.go_dsn),
         "dotnet_string": single(drivers.dotnet_string),
         "dotnet_settings": single(drivers.dotnet_settings),
@@ -205,6 +210,8 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         return Problem("pgbouncer does not run") if settings.require_running else None
     if files is not None and held.marker != files.marker:
         return Problem("pgbouncer has not read the files on disk to their end; see its log")
+    if files is not None and (weak := pool.weak_tls(settings.console, files, resource.health.timeout_s)):
+        return Problem(weak)
     if files is not None and (kept := pool.kept(settings.console, files, resource.health.timeout_s)):
         return Problem(
             f"pgbouncer differs from its file in {kept}, which only a restart changes; set "

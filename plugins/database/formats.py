@@ -8,20 +8,34 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from typing import Any
 from urllib.parse import quote
 
 from etcd_agent import RenderError
 
 from .. import envfile
-from .model import MYSQL, POSTGRESQL, REDIS, Database
+from . import mysql_drivers, postgresql_drivers
+from .model import MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
+from .option_names import POSTGRESQL_OPTIONS, is_about_security
+from .options import CA_ONLY, VERIFY_CA, Driver, flag, refused, standard, translated
 
-# libpq's names -> pgjdbc's, where they differ; options without an equivalent are refused.
-_JDBC_NAMES = {"application_name": "ApplicationName", "connect_timeout": "connectTimeout"}
-_JDBC_SAME = {"sslmode", "sslcert", "sslkey", "sslrootcert", "sslpassword", "gssencmode", "options"}
 _DJANGO = {POSTGRESQL: "django.db.backends.postgresql", MYSQL: "django.db.backends.mysql"}
 _DRIVERS = {POSTGRESQL: "postgresql+psycopg", MYSQL: "mysql+pymysql"}
 _DRIVER = re.compile(r"[a-z0-9_]+(?:\+[a-z0-9_]+)?")
+_PDO_ATTRIBUTE = re.compile(r"(?:[A-Z]+_)?ATTR_[A-Z0-9_]+")
+_LITERAL = re.compile(r"0|[1-9][0-9]{0,17}|true|false")
+_DJANGO_TEXTS = re.compile(r"ssl\..*|password|assume_role")
+_TLS_VARIABLES = {
+    "sslmode": "SSL_MODE", "sslrootcert": "SSL_CA", "sslcert": "SSL_CERT", "sslkey": "SSL_KEY",
+    "ssl-mode": "SSL_MODE", "ssl-ca": "SSL_CA", "ssl-cert": "SSL_CERT", "ssl-key": "SSL_KEY",
+    "ssl": "SSL", "tls": "SSL",
+}  # fmt: skip
+_REDIS = Driver("Redis", own_tls=r"ssl|ssl_\w+")
+# MongoDB, "Connection String Options". Its drivers ignore other names.
+_MONGODB_FILES = ("tlscafile", "tlscertificatekeyfile", "tlscertificatekeyfilepassword", "tlscrlfile")
+_MONGODB_TLS = "(?i:ssl|tls|tlsInsecure|tlsAllowInvalid\\w+|tlsDisable\\w+|" + "|".join(_MONGODB_FILES) + ")"
 _DEFAULT_SOCKET_FOLDERS = ("/tmp", "/run/postgresql", "/var/run/postgresql")
 
 
@@ -54,10 +68,11 @@ def libpq_uri(database: Database) -> str:
         for host, port in database.hosts
     )
     path = f"{hosts}/{encoded(database.database)}"
-    return f"postgresql://{_credentials(database)}{path}{query(database.options.items())}"
+    options = translated(database, postgresql_drivers.LIBPQ)
+    return f"postgresql://{_credentials(database)}{path}{query(options.items())}"
 
 
-def libpq_dsn(database: Database) -> str:
+def libpq_dsn(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> str:
     """``host='...' port='...'`` (PostgreSQL, "Keyword/Value Connection Strings")."""
     database.need("libpq_dsn", POSTGRESQL)
     fields = {
@@ -66,7 +81,7 @@ def libpq_dsn(database: Database) -> str:
         "dbname": database.database,
         "user": database.user,
         **({} if database.password is None else {"password": database.password}),
-        **database.options,
+        **translated(database, driver),
     }
     return " ".join(f"{name}='{_escaped(value, chr(92) + chr(39))}'" for name, value in fields.items())
 
@@ -99,10 +114,10 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
         raise RenderError(f"sqlalchemy_url: expected a driver such as postgresql+psycopg, not {driver!r}")
     # SQLAlchemy's versions differ in whether they decode the path.
     if encoded(database.database) != database.database:
-        raise RenderError(
-            f"database {database.name}: SQLAlchemy's URL cannot hold the database name {database.database!r}"
-        )
-    pairs = list(database.options.items())
+        database.refuse(f"SQLAlchemy's URL cannot hold the database name {database.database!r}")
+    tables = mysql_drivers if database.engine == MYSQL else postgresql_drivers
+    table = tables.SQLALCHEMY.get(driver.partition("+")[2], tables.OTHER_SQLALCHEMY)
+    pairs = list(translated(database, table).items())
     first, port = database.hosts[0]
     where = f"{bracketed(first)}:{port}"
     if first.startswith("/") and len(database.hosts) == 1:
@@ -120,27 +135,29 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
 
 
 def jdbc_url(database: Database) -> str:
-    """``jdbc:postgresql://...`` or ``jdbc:mysql://...``, without user and password."""
+    """``jdbc:postgresql://...``, and the like for mysql and mariadb, without user and password."""
     database.need("jdbc_url", POSTGRESQL, MYSQL)
     if any(host.startswith("/") for host, _ in database.hosts):
-        raise RenderError(f"database {database.name}: JDBC knows no Unix sockets")
+        database.refuse("JDBC knows no Unix sockets")
     hosts = ",".join(f"{bracketed(host)}:{port}" for host, port in database.hosts)
-    options = {**_jdbc_options(database), **database.jdbc}
+    if database.variant == MARIADB:
+        return f"jdbc:mariadb://{hosts}/{_for_mariadb_j(database)}"
+    if database.engine == MYSQL:
+        options = translated(database, mysql_drivers.CONNECTOR_J)
+    else:
+        options = translated(postgresql_drivers.with_implied_mode(database), postgresql_drivers.PGJDBC)
     return f"jdbc:{database.engine}://{hosts}/{encoded(database.database)}{query(sorted(options.items()))}"
 
 
-def _jdbc_options(database: Database) -> dict[str, str]:
-    """libpq's options under pgjdbc's names; MySQL's have none in common with Connector/J."""
-    found: dict[str, str] = {}
-    for name, value in database.options.items():
-        if database.engine == POSTGRESQL and (name in _JDBC_SAME or name in _JDBC_NAMES):
-            found[_JDBC_NAMES.get(name, name)] = value
-        elif name not in database.jdbc:
-            raise RenderError(
-                f"database {database.name}: option {name!r} has no name in JDBC; put it under jdbc, too, "
-                "with the driver's own name and value"
-            )
-    return found
+def _for_mariadb_j(database: Database) -> str:
+    """The database and the options of a URL for MariaDB's driver, which decodes nothing."""
+    options = sorted(translated(database, mysql_drivers.MARIADB_J).items())
+    for name, value in options:
+        if "&" in value:
+            database.refuse(f"MariaDB's JDBC driver cannot read an ampersand in its option {name!r}")
+    if "?" in database.database:
+        database.refuse("MariaDB's JDBC driver cannot read a question mark in the name of the database")
+    return database.database + "?" * bool(options) + "&".join(f"{name}={value}" for name, value in options)
 
 
 def jdbc_properties(database: Database) -> str:
@@ -148,6 +165,10 @@ def jdbc_properties(database: Database) -> str:
     fields = {"url": jdbc_url(database), "user": database.user}
     if database.password is not None:
         fields["password"] = database.password
+    return java_properties(fields)
+
+
+def java_properties(fields: Mapping[str, str]) -> str:
     return "".join(f"{name}={_java(value)}\n" for name, value in fields.items())
 
 
@@ -172,11 +193,21 @@ def my_cnf(database: Database) -> str:
     database.need("my_cnf", MYSQL)
     host, port = database.only_host("my_cnf")
     where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
-    client = {**where, "user": database.user, **database.options}
+    options = translated(database, mysql_drivers.OPTION_FILE)
+    of_mariadb = _taken(options, "mariadb.")
+    if command := standard(database, database.options, set()).get("init-command"):
+        options["init-command"] = command
+    client = {**where, "user": database.user, **options}
     if database.password is not None:
         client["password"] = database.password
     # "database" is known to mysql, not to every program that reads [client].
-    return "[client]\n" + _my_lines(client) + "[mysql]\n" + _my_lines({"database": database.database})
+    groups = {"client": client, "client-mariadb": of_mariadb, "mysql": {"database": database.database}}
+    return "".join(f"[{name}]\n{_my_lines(fields)}" for name, fields in groups.items() if fields)
+
+
+def _taken(options: dict[str, Any], prefix: str) -> dict[str, Any]:
+    """Remove the options whose names have this prefix, and return them without it."""
+    return {name.removeprefix(prefix): options.pop(name) for name in list(options) if name.startswith(prefix)}
 
 
 def _my_lines(fields: Mapping[str, str]) -> str:
@@ -187,9 +218,9 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
     """A Python module with ``DATABASES``; ``default`` names the database for Django's "default"."""
     found: dict[str, dict[str, object]] = {}
     for database in databases:
-        if database.engine == REDIS or database.is_pool_only:
+        if database.engine not in _DJANGO or database.is_pool_only:
             continue
-        options: dict[str, object] = dict(database.options)
+        options = _django_options(database)
         alias = "default" if database.name == default else database.name
         entry: dict[str, object] = {
             "ENGINE": _DJANGO[database.engine],
@@ -202,10 +233,26 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
             database.only_host("django_databases")
         if database.password is not None:
             entry["PASSWORD"] = database.password
+        entry |= {name: options.pop(name) for name in list(options) if name.isupper()}
         if options:
             entry["OPTIONS"] = options
         found[alias] = entry
     return f"DATABASES = {_python(found)}\n"
+
+
+def _django_options(database: Database) -> dict[str, Any]:
+    """The keyword arguments of the driver, with Python's types."""
+    driver = mysql_drivers.DJANGO if database.engine == MYSQL else postgresql_drivers.DJANGO
+    options: dict[str, Any] = {}
+    for name, value in translated(database, driver).items():
+        if not all(part.isidentifier() for part in name.split(".")):
+            database.refuse(f"for Django, the option {name!r} is no name of an argument")
+        is_text = name in POSTGRESQL_OPTIONS and database.engine == POSTGRESQL
+        is_literal = not is_text and _LITERAL.fullmatch(value) and not _DJANGO_TEXTS.fullmatch(name)
+        options[name] = json.loads(value) if is_literal else value
+    for outer in {name.partition(".")[0]: None for name in options if "." in name}:
+        options[outer] = _taken(options, f"{outer}.")
+    return options
 
 
 def _python(value: object, depth: int = 0) -> str:
@@ -219,12 +266,20 @@ def _python(value: object, depth: int = 0) -> str:
 
 
 def php_array(database: Database) -> str:
-    """A PHP file that returns ``dsn``, ``username`` and ``password`` for PDO."""
+    """A PHP file that returns the arguments of ``new PDO``: dsn, username, password and options."""
     database.need("php_array", POSTGRESQL, MYSQL)
-    fields = {"dsn": _pdo(database), "username": database.user}
+    options = translated(database, mysql_drivers.PDO if database.engine == MYSQL else postgresql_drivers.PDO)
+    attributes = {name: options.pop(name) for name in list(options) if _PDO_ATTRIBUTE.fullmatch(name)}
+    fields = {"dsn": _pdo(database, options), "username": database.user}
     if database.password is not None:
         fields["password"] = database.password
     lines = [f"    {_php(name)} => {_php(value)},\n" for name, value in fields.items()]
+    if attributes:
+        lines.append("    // PDO uses TLS only if it gets these as its fourth argument.\n")
+        lines.append("    'options' => [\n")
+        for name, value in attributes.items():
+            lines.append(f"        PDO::{name} => {value if _LITERAL.fullmatch(value) else _php(value)},\n")
+        lines.append("    ],\n")
     return "<?php\n\nreturn [\n" + "".join(lines) + "];\n"
 
 
@@ -232,31 +287,33 @@ def _php(text: str) -> str:
     return "'" + _escaped(text, "\\'") + "'"
 
 
-def _pdo(database: Database) -> str:
+def _pdo(database: Database, options: Mapping[str, str]) -> str:
     """PDO's drivers split at semicolons first, so no value may contain one."""
     if database.engine == POSTGRESQL:
         fields = {
             "host": database.host_list,
             "port": database.port_list,
             "dbname": database.database,
-            **database.options,
+            **options,
         }
         parts = [f"{name}='{_escaped(value, chr(92) + chr(39))}'" for name, value in fields.items()]
     else:
         host, port = database.only_host("php_array")
         fields = {"unix_socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
-        fields = {**fields, "dbname": database.database, **database.options}
+        fields = {**fields, "dbname": database.database, **options}
         parts = [f"{name}={value}" for name, value in fields.items()]
     if any(";" in part for part in parts):
-        raise RenderError(f"database {database.name}: a PDO data source name cannot hold a semicolon")
+        database.refuse("a PDO data source name cannot hold a semicolon")
     return f"{'pgsql' if database.engine == POSTGRESQL else 'mysql'}:" + ";".join(parts)
 
 
 def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: bool = False) -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
-    url = {POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url}[database.engine](database)
+    forms: Mapping[str, Callable[[Database], str]] = {
+        POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url, MONGODB: mongodb_url,
+    }  # fmt: skip
     fields = {
-        "URL": url,
+        "URL": forms[database.engine](database),
         "HOST": database.host_list,
         "PORT": database.port_list,
         "NAME": database.database,
@@ -264,6 +321,9 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: b
     }
     if database.password is not None:
         fields["PASSWORD"] = database.password
+    for name, value in standard(database, database.options, set()).items():
+        if name in _TLS_VARIABLES:  # for programs that read the single variables instead of the URL
+            fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
     return envfile.lines(variables, variables if for_dotenv else ())
 
@@ -271,9 +331,6 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: b
 def libpq_env(database: Database, *, for_dotenv: bool = False) -> str:
     """``PGHOST``, ``PGPASSWORD`` and the others that libpq itself reads."""
     database.need("libpq_env", POSTGRESQL)
-    names = {"sslmode": "PGSSLMODE", "connect_timeout": "PGCONNECT_TIMEOUT", "application_name": "PGAPPNAME",
-             "sslrootcert": "PGSSLROOTCERT", "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY",
-             "target_session_attrs": "PGTARGETSESSIONATTRS", "options": "PGOPTIONS"}  # fmt: skip
     fields = {
         "PGHOST": database.host_list,
         "PGPORT": database.port_list,
@@ -282,10 +339,7 @@ def libpq_env(database: Database, *, for_dotenv: bool = False) -> str:
     }
     if database.password is not None:
         fields["PGPASSWORD"] = database.password
-    for name, value in database.options.items():
-        if name not in names:
-            raise RenderError(f"database {database.name}: libpq reads {name!r} from no environment variable")
-        fields[names[name]] = value
+    fields |= translated(database, postgresql_drivers.ENVIRONMENT)
     return envfile.lines(fields, fields if for_dotenv else ())
 
 
@@ -293,6 +347,8 @@ def mysql_url(database: Database) -> str:
     """``mysql://...`` (MySQL, "Connecting to the Server Using URI-Like Strings")."""
     database.need("mysql_url", MYSQL)
     host, port = database.only_host("mysql_url")
+    # Each program that reads such a URL has its own names, so the options are checked and stay as they are.
+    standard(database, database.options, set())
     if host.startswith("/"):
         options = query([("socket", host), *database.options.items()])
         return f"mysql://{_credentials(database)}localhost/{encoded(database.database)}{options}"
@@ -300,24 +356,54 @@ def mysql_url(database: Database) -> str:
     return f"mysql://{_credentials(database)}{where}{query(database.options.items())}"
 
 
-def redis_url(database: Database) -> str:
+def redis_url(database: Database, group: str = "") -> str:
     """``redis://...``; ``rediss://...`` with the option ``ssl``; ``unix://...`` for a socket."""
     database.need("redis_url", REDIS)
     host, port = database.only_host("redis_url")
-    options = dict(database.options)
-    scheme = {"false": "redis", "true": "rediss"}.get(options.pop("ssl", "false"))
-    if scheme is None:
-        raise RenderError(f"database {database.name}: option 'ssl': expected true or false")
+    options = translated(database, replace(_REDIS, group=group))
+    if (uses_tls := flag(options.pop("ssl", "false"))) is None:
+        database.refuse("option 'ssl': expected true or false")
+    if (
+        not uses_tls
+        and "ssl" not in database.options
+        and (name := next(filter(is_about_security, options), ""))
+    ):
+        database.refuse(f"the option {name!r} has no effect without the option 'ssl'")
+    if uses_tls and host.startswith("/"):
+        database.refuse("the option 'ssl' cannot be translated for a Unix socket of Redis")
+    scheme = "rediss" if uses_tls else "redis"
     if host.startswith("/"):
         return f"unix://{_credentials(database)}{host}{query([('db', database.database), *options.items()])}"
     where = f"{bracketed(host)}:{port}/{database.database}"
     return f"{scheme}://{_credentials(database)}{where}{query(options.items())}"
 
 
+def mongodb_url(database: Database, group: str = "") -> str:
+    """``mongodb://...`` or ``mongodb+srv://...``; ``group`` names the field of a language's own options."""
+    database.need("mongodb_url", MONGODB)
+    # The drivers for Java and .NET take certificates only from their code.
+    files = [name for name in database.options if name.lower() in _MONGODB_FILES]
+    table = dict.fromkeys(files if group in ("jdbc", "dotnet") else (), refused)
+    options = translated(database, Driver("this driver of MongoDB", group, table, own_tls=_MONGODB_TLS))
+    names = {name.lower() for name in (*database.options, *options)}
+    if any(map(is_about_security, names)) and not names & {"ssl", "tls"}:
+        options["tls"] = "true"  # only some drivers conclude this
+    hosts = ",".join(
+        encoded(host)
+        if host.startswith("/") or database.variant == MONGODB_SRV
+        else f"{bracketed(host)}:{port}"
+        for host, port in database.hosts
+    )
+    # Lists and pairs, as in "dc:east,rack:1", are split before they are decoded.
+    parameters = query(options.items()).replace("%2C", ",").replace("%3A", ":")
+    scheme = database.variant or MONGODB
+    return f"{scheme}://{_credentials(database)}{hosts}/{encoded(database.database)}{parameters}"
+
+
 def as_json(database: Database) -> str:
     """All fields as one JSON object, for programs without a format of their own."""
     fields: dict[str, object] = {
-        "engine": database.engine,
+        "engine": database.variant or database.engine,
         "hosts": [{"host": host, "port": port} for host, port in database.hosts],
         "user": database.user,
         "database": database.database,

@@ -1,8 +1,8 @@
 """Reads how databases are reached from the keys, once for every format. Pure.
 
-A database is either one JSON object at ``/databases/NAME`` or one key for each field below it, whose value is
-used unchanged. Names, hosts, ports and options must match a whitelist. User, password and database name may
-be any text without control characters; ``formats`` quotes them.
+A database is one JSON object or one URL at ``/databases/NAME``, or one key for each field below it, whose
+value is used unchanged. Names, hosts, ports and options must match a whitelist. User, password and database
+name may be any text without control characters; ``formats`` quotes them.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn
 
 from etcd_agent import RenderError, View, syntax
 
 from ..extra_lines import Extra, Lines
 from ..key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
-from . import patroni
+from . import patroni, urls
 
 PLUGIN = "database"
-POSTGRESQL, MYSQL, REDIS = "postgresql", "mysql", "redis"
+POSTGRESQL, MYSQL, REDIS, MONGODB = "postgresql", "mysql", "redis", "mongodb"
+MARIADB, MONGODB_SRV = "mariadb", "mongodb+srv"
 MARKER = "etcd_py_agent"  # the last entry of pgbouncer's [databases]
 FALLBACK = "*"
 """The name of pgbouncer's entry for all databases that have no entry of their own."""
-_PORTS = {POSTGRESQL: 5432, MYSQL: 3306, REDIS: 6379}
-_FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role")
-_GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails")
+_FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role", "url")
+_GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails", "django", "php", "sqlalchemy")
 _SECTIONS = ("users", "peers")
 LEVELS = ("/pgbouncer", "/pgbouncer/users", "/pgbouncer/peers", "/databases")
 # With these settings of pgbouncer a key could write any file of its user, or make that user root.
@@ -42,6 +42,7 @@ class Database:
     """The connection data for all formats.
 
     ``hosts`` are names, IP addresses without brackets, or socket folders. ``user`` is "" if there is none.
+    ``variant`` is MARIADB, MONGODB_SRV or "".
     """
 
     name: str
@@ -56,6 +57,10 @@ class Database:
     go: Mapping[str, str] = field(default_factory=dict)
     dotnet: Mapping[str, str] = field(default_factory=dict)
     rails: Mapping[str, str] = field(default_factory=dict)
+    django: Mapping[str, str] = field(default_factory=dict)
+    php: Mapping[str, str] = field(default_factory=dict)
+    sqlalchemy: Mapping[str, str] = field(default_factory=dict)
+    variant: str = ""
 
     @property
     def host_list(self) -> str:
@@ -70,18 +75,25 @@ class Database:
         """Whether this is only an entry of pgbouncer, whose clients bring the user or the database's name."""
         return self.engine == POSTGRESQL and not (self.user and self.database)
 
+    def own_options(self, group: str) -> Mapping[str, str]:
+        """The options in the terms of one driver; none for the group ""."""
+        found: Mapping[str, str] = getattr(self, group) if group else {}
+        return found
+
+    def refuse(self, reason: str) -> NoReturn:
+        # The path of a key stays readable if the name is also the user's, which is masked.
+        raise RenderError(f"/databases/{self.name}: {reason}")
+
     def only_host(self, form: str) -> tuple[str, int]:
         """The host for a format that supports only one. RenderError if there are several."""
         if len(self.hosts) != 1:
-            raise RenderError(f"database {self.name}: {form} knows one host, not {len(self.hosts)}")
+            self.refuse(f"{form} knows one host, not {len(self.hosts)}")
         return self.hosts[0]
 
     def need(self, form: str, *engines: str) -> None:
         """RenderError if the format is for other engines."""
         if self.engine not in engines:
-            raise RenderError(
-                f"database {self.name}: {form} is for {' and '.join(engines)}, not for {self.engine}"
-            )
+            self.refuse(f"{form} is for {' and '.join(engines)}, not for {self.engine}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,9 +155,12 @@ class _Reader(Reader):
 
     def database(self, name: str) -> Database:
         top = f"/databases/{name}"
-        data = self._object(top) if self.exists(top) else self._tree(top)
+        data = self._object(top, "url") if self.exists(top) else self._tree(top)
         self.names(top, data, (*_FIELDS, *_GROUPS))
-        engine = self.field(top, data, "engine", choice(tuple(_PORTS)), POSTGRESQL)
+        if has_url := "url" in data:
+            data = self._with_url(top, data)
+        named = self.field(top, data, "engine", choice(tuple(urls.ENGINES)), POSTGRESQL)
+        engine, default_port = urls.ENGINES[named]
         if engine != POSTGRESQL and (name == FALLBACK or "patroni" in data):
             self.fail(top, f"'*' and patroni are for {POSTGRESQL}, not for {engine}")
         needs_user = engine == MYSQL or (engine == POSTGRESQL and "password" in data)
@@ -154,15 +169,33 @@ class _Reader(Reader):
             database = self.field(top, data, "database", _number, "0")
         else:
             database = self.field(top, data, "database", _filled, "" if name == FALLBACK else name)
+        if has_url and "database" not in data and name != FALLBACK:
+            # What these URLs mean. MongoDB would look for the user in a database that we added.
+            database = {POSTGRESQL: user or name, MONGODB: ""}.get(engine, database)
+        if engine == MONGODB and "password" in data and not user:
+            self.fail(top, "the field 'user' is missing")
+        servers = self._servers(top, data, default_port)
+        if named == MONGODB_SRV and (len(servers) > 1 or "port" in data):
+            self.fail(top, f"{MONGODB_SRV} takes one host name and no port")
+        groups: dict[str, Any] = {each: self._options(top, data.get(each, {}), each) for each in _GROUPS}
         return Database(
             name,
             engine,
-            self._servers(top, data, _PORTS[engine]),
+            servers,
             user,
             self.field(top, data, "password", _text) if "password" in data else None,
             database,
-            *(self._options(top, data.get(group, {}), group) for group in _GROUPS),
+            variant=named if named in (MARIADB, MONGODB_SRV) else "",
+            **groups,
         )
+
+    def _with_url(self, top: str, data: Mapping[str, Any]) -> dict[str, Any]:
+        """The fields of the URL, with those beside it in their place."""
+        found = self.field(top, data, "url", _url)
+        for name, value in data.items():
+            is_group = isinstance(value, dict) and isinstance(found.get(name), dict)
+            found[name] = found[name] | value if is_group else value
+        return found
 
     def _servers(self, top: str, data: Mapping[str, Any], default_port: int) -> tuple[tuple[str, int], ...]:
         if ("host" if "patroni" in data else "role") in data:
@@ -200,9 +233,11 @@ class _Reader(Reader):
             self.fail(key, "expected the name of a setting of pgbouncer, such as pool_mode")
         return value
 
-    def _object(self, top: str) -> Mapping[str, Any]:
+    def _object(self, top: str, plain: str | None = None) -> Mapping[str, Any]:
         self.leaf(top)
-        return self.fields(top, None)
+        # Any other text is more likely a JSON object with a mistake.
+        is_url = re.match(r"\s*[\w+:]+://", self._view.getv(top))
+        return self.fields(top, plain if is_url else None)
 
     def _tree(self, top: str) -> Mapping[str, Any]:
         self.known(top, (*_FIELDS, *_GROUPS))
@@ -233,6 +268,15 @@ class _Reader(Reader):
             except ValueError as error:
                 self.fail(top, f"{group}.{name}: {error}")
         return dict(sorted(found.items()))
+
+
+def _url(value: Any) -> dict[str, Any]:
+    fields = urls.fields_of(_text(value.strip() if isinstance(value, str) else value))
+    try:
+        _hosts(fields.get("host", "localhost"), fields.get("port", 1))
+    except ValueError:
+        raise ValueError("expected valid host names and ports in the URL") from None  # and quote none
+    return fields
 
 
 def _hosts(host: Any, ports: Any) -> tuple[tuple[str, int], ...]:

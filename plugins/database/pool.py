@@ -20,13 +20,18 @@ from functools import lru_cache
 
 from etcd_agent import ReloadError, RenderError, commands, idle
 
-from . import differences
+from . import differences, pool_tls
 from .model import FALLBACK, MARKER, POSTGRESQL, Database, Pool
 
 _MARKER_LINE = re.compile(rf"^{MARKER} = .* dbname=([0-9a-f]{{16}})\b", re.MULTILINE)
 _AWAY = re.compile(r"Connection refused|No such file or directory")
 _POLL_S = 0.05
 _HASH_ROUNDS = 20_000
+# The fields of a database in the marker. One more would change the file on every host at an upgrade.
+_HASHED = (
+    "name", "engine", "hosts", "user", "password", "database", "options", "jdbc", "pgbouncer", "go", "dotnet",
+    "rails",
+)  # fmt: skip
 # Further settings in a line of [databases] (pgbouncer.org/config.html, "Section [databases]").
 DATABASE_SETTINGS = (
     "application_name", "auth_dbname", "auth_query", "auth_user", "client_encoding", "connect_query",
@@ -55,8 +60,10 @@ class Console:
     passfile: str
 
 
-def ini(databases: Iterable[Database], pool: Pool) -> str:
+def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False) -> str:
     """pgbouncer.ini; without settings only its ``[databases]``, to be included at the end of another file."""
+    pooled = [each for each in databases if each.engine == POSTGRESQL]
+    pool, comments = pool_tls.secured(pooled, pool, has_console=has_console)
     sections = {
         "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],
         "users": [_entry("users", name, each) for name, each in pool.users.items()],
@@ -66,8 +73,7 @@ def ini(databases: Iterable[Database], pool: Pool) -> str:
     for section, entries in sections.items():
         if entries or pool.extra[section]:
             lines += [f"[{section}]", *entries, *pool.extra[section], ""]
-    lines.append("[databases]")
-    pooled = [each for each in databases if each.engine == POSTGRESQL]
+    lines += [*comments, "[databases]"]
     for database in pooled:
         if database.name == MARKER:
             raise RenderError(f"the database name {MARKER} is taken by the marker")
@@ -95,7 +101,7 @@ def _connection(database: Database) -> str:
     """Without ``dbname`` or ``user``, pgbouncer uses those of each client."""
     ports = {port for _, port in database.hosts}
     if len(ports) != 1:
-        raise RenderError(f"database {database.name}: pgbouncer knows one port for all hosts")
+        database.refuse("pgbouncer knows one port for all hosts")
     fields = {
         "host": database.host_list,
         "port": str(ports.pop()),
@@ -103,8 +109,10 @@ def _connection(database: Database) -> str:
         **({"user": database.user} if database.user else {}),
         **({} if database.password is None else {"password": database.password}),
     }
-    _refuse_unknown(f"database {database.name}: pgbouncer", database.pgbouncer, DATABASE_SETTINGS)
-    return _pairs({**fields, **database.pgbouncer})
+    left_out = pool_tls.left_out(database)
+    own = {name: value for name, value in database.pgbouncer.items() if name not in left_out}
+    _refuse_unknown(f"/databases/{database.name}: pgbouncer", own, DATABASE_SETTINGS)
+    return _pairs({**fields, **own})
 
 
 def _pairs(fields: Mapping[str, str]) -> str:
@@ -135,7 +143,8 @@ def _user(text: str) -> str:
 
 
 def _canonical(databases: Iterable[Database], pool: Pool) -> str:
-    return json.dumps([[asdict(each) for each in databases], asdict(pool)], sort_keys=True)
+    hashed = [{name: getattr(each, name) for name in _HASHED} for each in databases]
+    return json.dumps([hashed, asdict(pool)], sort_keys=True)
 
 
 @lru_cache(maxsize=64)
@@ -237,6 +246,16 @@ def kept(console: Console, files: Files, timeout_s: float) -> str:
     is_whole = is_main and "%include" not in files.text
     found = differences.between(files.text, databases, users, config, is_whole=is_whole)
     return ", ".join(found[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
+
+
+def weak_tls(console: Console, files: Files, timeout_s: float) -> str:
+    """Why pgbouncer's TLS to the servers is less than the file expects, or "". ReloadError as ``held``."""
+    if not (wanted := pool_tls.expected_mode(files.text)):
+        return ""
+    config = {row["key"]: row["value"] for row in differences.rows(_asked(console, "SHOW CONFIG", timeout_s))}
+    if pool_tls.suffices(config.get(pool_tls.MODE, ""), wanted):
+        return ""
+    return f"the option 'sslmode' of a database needs a stricter {pool_tls.MODE} in pgbouncer's main file"
 
 
 def reload(console: Console, files: Files, before: Shown, settle_s: float, timeout_s: float) -> bool:

@@ -171,7 +171,8 @@ _MYSQL = {
         "host": "::1",
         "user": "u",
         "password": "p",
-        "options/ssl-mode": "x",
+        "options/ssl-mode": "REQUIRED",
+        "options/ssl-ca": "/a",
     }.items()
 }
 _POOL = {
@@ -187,6 +188,7 @@ _DRIVERS = {
 _REDIS = {
     "/databases/app": '{"engine": "redis", "user": "u", "password": "p", "database": 1, "options": {"a": 1}}'
 }
+_MONGODB = {"/databases/app": '{"url": "mongodb://u:p@a,b/d?replicaSet=r", "options": {"appName": "a"}}'}
 _ZONES = {
     "/zones/a.test/ttl": "60", "/zones/a.test/contact": "me", "/zones/a.test/serial": "1",
     **{
@@ -283,6 +285,9 @@ CASES = (
     Case("database", "pgbouncer.ini.j2", _POOL, _begins_a_line, {}),
     Case("database", "mysql.url.j2", _MYSQL, _begins_a_line, {}),
     Case("database", "redis.url.j2", _REDIS, _begins_a_line, {}),
+    Case("database", "mongodb.url.j2", _MONGODB, _begins_a_line, {}),
+    Case("database", "spring.properties.j2", _DATABASE, _begins_a_line, {}),
+    Case("database", "spring.yaml.j2", _DATABASE, _begins_a_line, {}),
     Case("database", "go.dsn.j2", _DRIVERS, _is_a_go_parameter, {}),
     Case("database", "dotnet.json.j2", _DRIVERS, _is_a_dotnet_keyword, {}),
     Case("database", "rails.yml.j2", _DRIVERS, _is_in_rails, {}),

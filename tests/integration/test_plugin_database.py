@@ -20,6 +20,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
+from etcd_agent import Applied
 from etcd_client import Client
 from tests import postgres
 from tests.plugin_support import (
@@ -484,6 +485,31 @@ def test_pgbouncer_serves(
     finally:
         pool.stop()
     assert " ERROR " not in (tmp_path / "log").read_text()
+
+
+@pytest.mark.parametrize("mode", ["prefer", "require"])
+def test_an_included_file_is_healthy_only_with_the_tls_that_it_needs(
+    mode: str, shared_folder: Path, tmp_path: Path
+) -> None:
+    (port,) = free_ports(1)
+    (tmp_path / "passfile").write_text("*:*:*:blue:blue's\n")
+    (tmp_path / "passfile").chmod(0o600)
+    console = f"host=127.0.0.1 port={port} user=blue dbname=pgbouncer"
+    resource = resource_of("database", {"pgbouncer": console, "passfile": str(tmp_path / "passfile")})
+    keys = {**own_settings(shared_folder, port), "/pgbouncer/server_tls_sslmode": mode}
+    included, url = shared_folder / "databases.ini", "postgres://127.0.0.1/app?sslmode=require"
+    included.write_text(rendered("database", resource, {"/databases/app": url}, "pgbouncer.ini.j2"))
+    main = rendered("database", resource, keys, "pgbouncer.ini.j2").partition("[databases]")[0]
+    (shared_folder / "pgbouncer.ini").write_text(f"{main}%include {included}\n")
+    (shared_folder / "userlist.txt").write_text(rendered("database", resource, keys, "userlist.txt.j2"))
+    plugin = plugin_module("database")
+    pool = Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log")
+    try:
+        wait_for(lambda: plugin.pool.held(plugin.settings_of(resource).console, 30), "pgbouncer answers")
+        problem = plugin.agent_health(resource=resource, applied=Applied(1, (str(included),), ()))
+    finally:
+        pool.stop()
+    assert problem is None if mode == "require" else "needs a stricter server_tls_sslmode" in str(problem)
 
 
 @pytest.mark.parametrize("backend", ["etcdv3", "etcd"])

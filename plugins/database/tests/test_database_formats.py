@@ -103,7 +103,7 @@ def test_mysql_reads_its_option_file(tmp_path: Path) -> None:
     program = need("my_print_defaults")
     for number, text in enumerate([*HARD, *(a + b for a in HARD[:12] for b in HARD[:12])]):
         made = database(
-            text, user="u" + text, name="n" + text, engine="mysql", options={"ssl-ca": f"/{text}"}
+            text, user="u" + text, name="n" + text, engine="mysql", options={"ssl-key": f"/{text}"}
         )
         path = tmp_path / f"{number}.cnf"
         path.write_text(formats().my_cnf(made))
@@ -112,7 +112,7 @@ def test_mysql_reads_its_option_file(tmp_path: Path) -> None:
             capture_output=True, text=True, timeout=60, check=True,
         ).stdout  # fmt: skip
         assert shown.splitlines() == [
-            "--host=db.example", "--port=5432", f"--user=u{text}", f"--ssl-ca=/{text}", f"--password={text}",
+            "--host=db.example", "--port=5432", f"--user=u{text}", f"--ssl-key=/{text}", f"--password={text}",
             f"--database=n{text}",
         ]  # fmt: skip
 
@@ -147,8 +147,8 @@ def test_jdbc_urls_and_their_options() -> None:
         hosts=(("::1", 1), ("b", 2)), name="a b/c", options={"sslmode": "require"}, jdbc={"x": "&"}
     )
     assert formats().jdbc_url(made) == "jdbc:postgresql://[::1]:1,b:2/a%20b%2Fc?sslmode=require&x=%26"
-    with pytest.raises(RenderError, match="'target_session_attrs' has no name in JDBC"):
-        formats().jdbc_url(database(options={"target_session_attrs": "read-write"}))
+    with pytest.raises(RenderError, match="'sslcrl' cannot be translated"):
+        formats().jdbc_url(database(options={"sslcrl": "/a"}))
     with pytest.raises(RenderError, match="no Unix sockets"):
         formats().jdbc_url(database(hosts=(("/run", 1),)))
 
@@ -230,8 +230,8 @@ def test_mysql_urls_in_the_environment() -> None:
     for form in (formats().libpq_uri, formats().libpq_dsn, formats().libpq_env):
         with pytest.raises(RenderError, match="is for postgresql, not for mysql"):
             form(made)
-    with pytest.raises(RenderError, match="reads 'gssencmode' from no environment"):
-        formats().libpq_env(database(options={"gssencmode": "disable"}))
+    with pytest.raises(RenderError, match="variables, the option 'keepalives' cannot be translated"):
+        formats().libpq_env(database(options={"keepalives": "1"}))
 
 
 def drivers() -> Any:

@@ -1,0 +1,101 @@
+"""Makes sure that pgbouncer reaches each server with the TLS that its database requires. Pure.
+
+pgbouncer has one set of TLS settings for all servers. Other options of a database, such as a timeout, are
+for its clients and do not concern the pool.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from . import differences
+from .model import Database, Pool
+from .option_names import is_about_security
+from .options import POSTGRESQL_MODES, flag
+from .postgresql_drivers import with_implied_mode
+
+MODE = "server_tls_sslmode"
+_SETTINGS = {
+    "sslmode": MODE,
+    "sslrootcert": "server_tls_ca_file",
+    "sslcert": "server_tls_cert_file",
+    "sslkey": "server_tls_key_file",
+}
+_REQUIRING = POSTGRESQL_MODES[POSTGRESQL_MODES.index("require") :]
+_EXPECTS = f";; The main file needs at least: {MODE} = "
+_LEAVE_OUT = "give it an empty value under pgbouncer to leave it out"
+
+
+def left_out(database: Database) -> set[str]:
+    """The options that have an empty value under ``pgbouncer``."""
+    about_servers = (
+        name for name in database.pgbouncer if is_about_security(name) or name == "target_session_attrs"
+    )
+    return {name for name in about_servers if not database.pgbouncer[name]}
+
+
+def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> tuple[Pool, list[str]]:
+    """The pool with the settings that the databases need, and comments for ``expected_mode``.
+
+    Raises RenderError if a requirement can be neither written nor verified.
+    """
+    needs = [(each, _needs(each)) for each in databases]
+    strict = [(each, settings) for each, settings in needs if settings]
+    if not strict:
+        return pool, []
+    database, wanted = max(strict, key=lambda pair: _REQUIRING.index(pair[1][MODE]))
+    extra = differences.sections("\n".join(("[pgbouncer]", *pool.extra["pgbouncer"])))["pgbouncer"]
+    given = {**pool.settings, **extra}
+    if MODE in given:
+        if not suffices(given[MODE], wanted[MODE]):
+            database.refuse(f"the option 'sslmode' needs a stricter {MODE} of pgbouncer; or {_LEAVE_OUT}")
+        return pool, []
+    if not given:
+        # In an included file, a section [pgbouncer] would reset the settings of the main file.
+        if not has_console:
+            database.refuse(
+                f"the option 'sslmode' needs {MODE} in pgbouncer's main file; set it there, then set the "
+                f"plugin's setting pgbouncer, so that the agent can verify it, or {_LEAVE_OUT}"
+            )
+        return pool, [_EXPECTS + wanted[MODE]]
+    if any(settings != wanted for _, settings in needs):
+        database.refuse(
+            f"the option 'sslmode' or its files differ from those of another database, but pgbouncer has one "
+            f"setting for all servers; set the key /pgbouncer/{MODE}, or {_LEAVE_OUT}"
+        )
+    added = {name: value for name, value in wanted.items() if name not in given}
+    return replace(pool, settings={**pool.settings, **added}), []
+
+
+def _needs(database: Database) -> Mapping[str, str]:
+    """pgbouncer's settings for a database that requires TLS; none for another."""
+    omitted = left_out(database)
+    options = {
+        name: value for name, value in with_implied_mode(database).options.items() if name not in omitted
+    }
+    if len(database.hosts) > 1 and options.get("target_session_attrs", "any") != "any":
+        database.refuse(
+            f"pgbouncer uses all hosts in turn, without the option 'target_session_attrs'; {_LEAVE_OUT}"
+        )
+    for name, value in options.items():
+        is_harmless = flag(value) is False or value in ("disable", "prefer") or name == "sslsni"
+        if is_about_security(name) and name not in _SETTINGS and not is_harmless:
+            database.refuse(f"for pgbouncer, the option {name!r} cannot be translated; {_LEAVE_OUT}")
+    if options.get("sslmode") == "no-verify":
+        options["sslmode"] = "require"
+    if options.get("sslmode") not in _REQUIRING:
+        return {}
+    # Without a file, pgbouncer uses the authorities of the system.
+    return {_SETTINGS[name]: options[name] for name in _SETTINGS if options.get(name, "system") != "system"}
+
+
+def expected_mode(text: str) -> str:
+    """The mode that an included file expects of the main file; "" for none."""
+    found = re.search(rf"^{_EXPECTS}(\S+)$", text, re.MULTILINE)
+    return found[1] if found else ""
+
+
+def suffices(mode: str, wanted: str) -> bool:
+    return mode in _REQUIRING and wanted in _REQUIRING[: _REQUIRING.index(mode) + 1]

@@ -1,0 +1,194 @@
+"""Each standard option reaches each format translated, or is refused by name.
+
+tests/integration/test_database_logins.py shows that the real drivers obey the translations.
+"""
+
+from __future__ import annotations
+
+import ast
+import json
+from typing import Any
+
+import pytest
+import yaml
+
+from etcd_agent import RenderError
+from tests.plugin_support import plugin_module, rendered, resource_of
+
+SHARED = ("django.py", "dotnet.json", "go.dsn", "jdbc.properties", "php", "rails.yml", "spring.yaml", "env")
+FORMS = {
+    "mysql": (*SHARED, "sqlalchemy.url", "my.cnf", "mysql.url"),
+    "mariadb": ("jdbc.properties", "spring.properties"),
+    "postgresql": (*SHARED, "sqlalchemy.url", "libpq.env", "libpq.uri"),
+}
+EACH_FORM = [(engine, form) for engine, forms in FORMS.items() for form in forms]
+VALUES = {
+    "ssl": "true", "ssl-mode": "REQUIRED", "ssl-verify-server-cert": "true", "sslmode": "require",
+    "compress": "true", "local-infile": "true", "connect-timeout": "7", "default-character-set": "latin1",
+}  # fmt: skip
+
+
+def text_of(form: str, engine: str, options: dict[str, Any], driver: str = "", **more: Any) -> str:
+    keys = {"/databases/app": json.dumps({"engine": engine, "user": "u", "options": options, **more})}
+    return rendered("database", resource_of("database", {"driver": driver}), keys, f"{form}.j2")
+
+
+def django_entry(engine: str, options: dict[str, Any], **more: Any) -> dict[str, Any]:
+    return ast.literal_eval(text_of("django.py", engine, options, **more).partition("=")[2].strip())["app"]
+
+
+@pytest.mark.parametrize(("engine", "form"), EACH_FORM)
+def test_a_standard_option_has_an_effect_or_is_refused_by_name(engine: str, form: str) -> None:
+    names = plugin_module("database.option_names")
+    without = text_of(form, engine, {})
+    for name in names.POSTGRESQL_OPTIONS if engine == "postgresql" else names.MYSQL_OPTIONS:
+        try:
+            text = text_of(form, engine, {name: VALUES.get(name, "x")})
+        except RenderError as error:
+            assert repr(name) in str(error) or (name.startswith("ssl") and "'ssl-" in str(error))
+        else:
+            assert text != without, name
+            # Only option files and URLs know names with hyphens.
+            assert "-" not in name or name not in text or form in ("my.cnf", "mysql.url", "env")
+
+
+@pytest.mark.parametrize(("engine", "form"), EACH_FORM)
+def test_a_mistyped_tls_mode_is_refused(engine: str, form: str) -> None:
+    with pytest.raises(RenderError, match=r"'ssl-?mode' must be one of"):
+        text_of(form, engine, {"sslmode": "requird"})
+
+
+@pytest.mark.parametrize("name", ["useSSL", "sslaccept", "requireSSL", "tls", "verifyServerCertificate"])
+@pytest.mark.parametrize("form", ["php", "rails.yml", "django.py", "sqlalchemy.url", "go.dsn"])
+@pytest.mark.parametrize("engine", ["mysql", "postgresql"])
+def test_the_tls_options_of_another_driver_are_refused(engine: str, form: str, name: str) -> None:
+    with pytest.raises(RenderError, match=f"the option '{name}' cannot be translated"):
+        text_of(form, engine, {name: "true"})
+
+
+def test_the_spellings_of_mysql_mean_the_same() -> None:
+    required = text_of("php", "mysql", {"ssl-mode": "REQUIRED"})
+    for options in ({"ssl_mode": "required"}, {"sslmode": "require"}, {"ssl": 1}, {"sslMode": "trust"}):
+        assert text_of("php", "mariadb", options) == required
+    assert text_of("php", "mysql", {}, php={"ssl-mode": "REQUIRED"}) == required
+    with pytest.raises(RenderError, match="both on and off"):
+        text_of("php", "mysql", {"ssl": False, "ssl-mode": "REQUIRED"})
+    with pytest.raises(RenderError, match="'ssl-ca' is there twice"):
+        text_of("php", "mysql", {"ssl-ca": "/a", "ssl_ca": "/b"})
+
+
+def test_the_options_of_a_driver_pass_through() -> None:
+    options = {"charset": "utf8mb4", "isolation_level": "read committed", "read_timeout": 3}
+    entry = django_entry("mysql", options, django={"CONN_MAX_AGE": 60, "ssl.ca": "1"})
+    assert (entry["OPTIONS"], entry["CONN_MAX_AGE"]) == ({**options, "ssl": {"ca": "1"}}, 60)
+    options = {"pool": True, "application_name": "7"}
+    assert django_entry("postgresql", options)["OPTIONS"] == options
+    own = {"ssl_ca": "/a", "ssl_verify_identity": "true"}
+    assert text_of("sqlalchemy.url", "mysql", own).endswith("/app?ssl_ca=%2Fa&ssl_verify_identity=true\n")
+    assert text_of("sqlalchemy.url", "postgres", {"ssl": "require"}, "postgresql+asyncpg").endswith(
+        "?ssl=require\n"
+    )
+    php = text_of("php", "mysql", {"charset": "utf8mb4"}, php={"ATTR_PERSISTENT": True})
+    assert ";charset=utf8mb4'" in php and "PDO::ATTR_PERSISTENT => true," in php
+    jdbc = {"ssl-ca": "", "trustCertificateKeyStoreUrl": "a"}
+    spring = yaml.safe_load(
+        text_of("spring.yaml", "mysql", {"ssl-mode": "VERIFY_CA", "ssl-ca": "/a"}, jdbc=jdbc)
+    )
+    assert spring["spring.datasource.url"].endswith("/app?sslMode=VERIFY_CA&trustCertificateKeyStoreUrl=a")
+
+
+def test_an_own_init_command_does_not_replace_the_check_for_tls() -> None:
+    check, required = plugin_module("database.options").TLS_CHECK, {"ssl-mode": "REQUIRED"}
+    for command, rest in (("SET a=1", ", a=1"), ("SET ROLE a", "; SET ROLE a")):
+        for entry in (
+            django_entry("mysql", {**required, "init_command": command}),
+            django_entry("mysql", required, django={"init_command": command}),
+        ):
+            assert entry["OPTIONS"]["init_command"] == check + rest
+    with pytest.raises(RenderError, match="needs the option 'init-command' to check"):
+        text_of("rails.yml", "mysql", required, rails={"init_command": "SET ROLE a"})
+    own = {"ssl-mode": "", "ssl_mode": "REQUIRED"}
+    assert django_entry("mysql", required, django=own)["OPTIONS"] == {"ssl_mode": "REQUIRED"}
+
+
+def test_jdbc_and_npgsql_verify_where_libpq_does() -> None:
+    def url(**options: str) -> str:
+        return yaml.safe_load(text_of("spring.yaml", "postgres", options))["spring.datasource.url"]
+
+    assert url(sslmode="require", sslrootcert="a").endswith("?sslmode=verify-ca&sslrootcert=a")
+    assert url(sslrootcert="system").endswith("DefaultJavaSSLFactory&sslmode=verify-full")
+    assert url(gssencmode="require", target_session_attrs="read-write").endswith(
+        "?gssEncMode=require&targetServerType=primary"
+    )
+    assert "SSL Mode=VerifyCa" in text_of(
+        "dotnet.json", "postgres", {"sslmode": "require", "sslrootcert": "a"}
+    )
+
+
+def test_the_single_variables_name_tls() -> None:
+    text = text_of("env", "mysql", {"ssl-ca": "/a"})
+    assert "DATABASE_SSL_MODE=VERIFY_CA\nDATABASE_SSL_CA=/a\n" in text
+
+
+def test_redis_and_mongodb_never_drop_tls() -> None:
+    assert text_of("redis.url", "redis", {"tls": True}).startswith("rediss://")
+    assert text_of("mongodb.url", "mongodb", {"tlsCAFile": "a"}).endswith("?tlsCAFile=a&tls=true\n")
+    for form, engine, options, more in (
+        ("redis.url", "redis", {"ssl": True}, {"host": "/run/redis"}),
+        ("redis.url", "redis", {"ssl_ca_certs": "/a"}, {}),
+        ("redis.url", "redis", {"sslmode": "require"}, {}),
+        ("spring.yaml", "redis", {"ssl_ca_certs": "/a", "ssl": True}, {}),
+        ("mongodb.url", "mongodb", {"sslmode": "require"}, {}),
+        ("spring.yaml", "mongodb", {"tlsCAFile": "/a"}, {}),
+        ("dotnet.json", "mongodb", {"tlsCAFile": "/a"}, {}),
+    ):
+        with pytest.raises(RenderError, match=f"option '{next(iter(options))}'"):
+            text_of(form, engine, options, **more)
+
+
+def test_spring_has_the_properties_of_each_engine_and_no_placeholder_of_a_password() -> None:
+    def read(engine: str, options: dict[str, Any]) -> dict[str, str]:
+        return yaml.safe_load(text_of("spring.yaml", engine, options, password="${a}"))
+
+    password = "$${etcd-py.nothing:}{a}"
+    assert read("mariadb", {}) == {
+        "spring.datasource.url": "jdbc:mariadb://localhost:3306/app",
+        "spring.datasource.username": "u",
+        "spring.datasource.password": password,
+    }
+    redis = {"host": "localhost", "port": "6379", "database": "0", "username": "u", "password": password}
+    assert read("redis", {"ssl": True}) == {
+        f"spring.data.redis.{name}": value for name, value in {**redis, "ssl.enabled": "true"}.items()
+    }
+    assert read("mongodb", {})["spring.data.mongodb.uri"] == "mongodb://u:%24%7Ba%7D@localhost:27017/app"
+    properties = text_of("spring.properties", "postgres", {}, password="${a}")
+    assert properties.endswith("spring.datasource.password=$${etcd-py.nothing\\:}{a}\n")
+
+
+def pool_of(keys: dict[str, Any], **settings: Any) -> str:
+    values = {key: value if isinstance(value, str) else json.dumps(value) for key, value in keys.items()}
+    return rendered("database", resource_of("database", settings), values, "pgbouncer.ini.j2")
+
+
+VERIFIED = {
+    "/databases/a": {"options": {"sslmode": "verify-full", "sslrootcert": "/ca", "connect_timeout": 3}}
+}
+MAIN = {"/pgbouncer/pool_mode": "session"}
+
+
+def test_pgbouncer_gets_the_tls_of_its_databases() -> None:
+    assert "server_tls_ca_file = /ca\nserver_tls_sslmode = verify-full\n" in pool_of(VERIFIED | MAIN)
+    mixed = {**VERIFIED, **MAIN, "/databases/b": {}}
+    assert "ca_file" not in pool_of({**mixed, "/pgbouncer/server_tls_sslmode": "verify-full"})
+    assert "ca_file" not in pool_of(mixed, extra={"/pgbouncer": "server_tls_sslmode = verify-full"})
+    left_out = {"options": {"sslmode": "require"}, "pgbouncer": {"sslmode": ""}}
+    assert "sslmode" not in pool_of({"/databases/a": left_out})
+    for keys, message in (
+        (mixed, "'sslmode' or its files differ"),
+        ({**VERIFIED, "/pgbouncer/server_tls_sslmode": "require"}, "'sslmode' needs a stricter"),
+        (VERIFIED, "'sslmode' needs server_tls_sslmode in pgbouncer's main file"),
+        ({"/databases/a": {"options": {"channel_binding": "require"}}}, "'channel_binding' cannot be"),
+        ({"/databases/a": {"host": "a,b", "options": {"target_session_attrs": "primary"}}}, "in turn"),
+    ):
+        with pytest.raises(RenderError, match=message):
+            pool_of(keys)

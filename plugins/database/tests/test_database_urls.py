@@ -1,0 +1,116 @@
+"""A database that is given as one URL."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from etcd_agent import RenderError
+from tests.plugin_support import plugin_module, resource_of, view_of
+
+FILLED = st.text(st.characters(exclude_categories=["Cc", "Cs"]) | st.sampled_from("@:/?#%&=+ ,"), min_size=1)
+WRITERS = {"postgresql": "libpq_uri", "mysql": "mysql_url", "mongodb": "mongodb_url"}
+
+
+def read(value: str | dict[str, Any], key: str = "/databases/app") -> Any:
+    text = value if isinstance(value, str) else json.dumps(value)
+    return plugin_module("database.model").databases(view_of(resource_of("database"), {key: text}))[0]
+
+
+@pytest.mark.parametrize(
+    ("url", "fields"),
+    [
+        (
+            "postgres://u:p%40+@a:1,[::1]/d?sslmode=require\n",
+            {"host": "a,::1", "port": "1,5432", "user": "u", "password": "p@+", "database": "d",
+             "options": {"sslmode": "require"}},
+        ),
+        ("postgresql+psycopg://u:p@ss@a", {"host": "a", "user": "u", "password": "p@ss", "database": "u"}),
+        ("postgresql:///d?host=/run/pg&user=u", {"host": "/run/pg", "user": "u", "database": "d"}),
+        ("postgresql://u@%2Frun%2Fpg/d", {"host": "/run/pg", "user": "u", "database": "d"}),
+        ("mysql2://u@a/d?socket=/s", {"engine": "mysql", "host": "/s", "user": "u", "database": "d"}),
+        ("mariadb://u:@a", {"engine": "mariadb", "host": "a", "user": "u", "password": ""}),
+        ("rediss://:p@a/2",
+         {"engine": "redis", "host": "a", "password": "p", "database": 2, "options": {"ssl": True}}),
+        (
+            "jdbc:postgresql://a/d?user=u&password=p&ssl=true&prepareThreshold=0",
+            {"host": "a", "user": "u", "password": "p", "database": "d",
+             "options": {"sslmode": "verify-full"}, "jdbc": {"prepareThreshold": 0}},
+        ),
+    ],
+)  # fmt: skip
+def test_a_url_means_the_same_as_its_fields(url: str, fields: dict[str, Any]) -> None:
+    assert read(url) == read({"url": url}) == read(url, "/databases/app/url") == read(fields)
+
+
+def test_fields_beside_the_url_replace_its_parts() -> None:
+    found = read({"url": "postgres://u:old@a/d?x=1&y=2", "password": "new", "options": {"y": 3}})
+    assert (found.password, found.options) == ("new", {"x": "1", "y": "3"})
+
+
+@settings(derandomize=True, max_examples=150, deadline=None)
+@given(st.sampled_from(list(WRITERS)), FILLED, FILLED, FILLED, FILLED)
+def test_a_written_url_is_read_back(engine: str, user: str, password: str, name: str, option: str) -> None:
+    fields = {"user": user, "password": password, "database": name, "options": {"a": option}}
+    database = read({"engine": engine, "host": "::1", **fields})
+    assert read(getattr(plugin_module("database.formats"), WRITERS[engine])(database)) == database
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "mongodb://u:p%40%2B@a:1,b:27017/d?authSource=admin&readPreferenceTags=dc:e,rack:1&readPreference=nearest",
+        "mongodb://u:p@a:1/?replicaSet=r",
+        "mongodb://%2Frun%2Fmongo.sock/d",
+    ],
+)
+def test_pymongo_reads_the_same_from_both_urls(url: str) -> None:
+    parse = pytest.importorskip("pymongo.uri_parser").parse_uri
+    assert parse(plugin_module("database.formats").mongodb_url(read(url))) == parse(url)
+
+
+def test_mongodb_with_dns_records() -> None:
+    url = "mongodb+srv://u:p@cluster.example/d?w=majority"
+    assert plugin_module("database.formats").mongodb_url(read(url)) == url
+    with pytest.raises(RenderError, match="one host name and no port"):
+        read("mongodb+srv://cluster.example:1/d")
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("postgres://u:12/hidden@a/d", "write / ? # %"),
+        ("postgres://u:hidden#1@a/d", "write / ? # %"),
+        ("postgres://u:hidden?a=1@a/d", "write / ? # %"),
+        ("postgres://u:12?hidden=1@a/d", "write / ? # %"),
+        ("postgres://u:hidden%zz@a/d", "two hexadecimal digits"),
+        ("postgres://u:hidden%ff@a/d", "expected UTF-8"),
+        ("postgres://u:hidden%0A@a/d", "without control characters"),
+        ("postgres://u:p@hidden a/d", "valid host names and ports"),
+        ("postgres://u:p@a:99999/d", "valid host names and ports"),
+        ("postgres://u:p@a/d?sslmode=require&sslmode=disable", "only once"),
+        ("hidden://u:p@a/d", "whose scheme is one of"),
+    ],
+)
+def test_a_wrong_url_is_refused_without_quoting_it(url: str, message: str) -> None:
+    with pytest.raises(RenderError) as refused:
+        read(url)
+    assert message in str(refused.value) and "hidden" not in str(refused.value)
+
+
+def test_any_text_is_read_or_refused() -> None:
+    draw = random.Random(1)
+    pieces = [*"@:/?#%&=+,[] a1", "%2F", "::1", "host=", "port=", "db=", "é", "\n"]
+    results = set()
+    for _ in range(2000):
+        rest = "".join(draw.choices(pieces, k=draw.randint(0, 8)))
+        try:
+            results.add(read(draw.choice(("postgres://", "redis://", "jdbc:mysql://u@")) + rest).engine)
+        except RenderError:
+            results.add("refused")
+    assert results == {"postgresql", "redis", "mysql", "refused"}

@@ -1,0 +1,108 @@
+"""Reads a database that is given as one URL into the fields of a database. Pure.
+
+No message quotes any part of the URL: after a character that should have been percent-encoded, any part may
+be a piece of the password.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from urllib.parse import unquote
+
+from .option_names import POSTGRESQL_OPTIONS, is_about_security, standard_name
+
+# The scheme of a URL, or the field "engine" -> the engine and its default port.
+ENGINES = {
+    "postgresql": ("postgresql", 5432), "mysql": ("mysql", 3306), "redis": ("redis", 6379),
+    "mongodb": ("mongodb", 27017), "postgres": ("postgresql", 5432), "mariadb": ("mysql", 3306),
+    "mongodb+srv": ("mongodb", 27017),
+}  # fmt: skip
+_SCHEMES = {"pgsql": "postgresql", "postgis": "postgresql", "mysql2": "mysql", "rediss": "redis"}
+_URL = re.compile(
+    r"(?P<jdbc>jdbc:)?(?P<scheme>[A-Za-z][A-Za-z0-9+_]*)://(?:(?P<login>[^/?#]*)@)?(?P<hosts>[^/?#@]*)"
+    r"(?:/(?P<path>[^/?#@]*))?(?:\?(?P<query>[^#]*))?"
+)
+_HOST = re.compile(r"(\[[^\]]+\]|[^:\[\]]*)(?::([0-9]{1,5}))?")
+_PARAMETER = re.compile(r"([A-Za-z][A-Za-z0-9_.-]{0,99})=(.*)")
+_FIELDS = {
+    "user": "user", "password": "password", "host": "host", "port": "port", "dbname": "database",
+    "db": "database", "socket": "host", "unix_socket": "host",
+}  # fmt: skip
+_ENCODE = "in user and password, write / ? # % as %2F %3F %23 %25"
+_FORM = f"expected a URL of the form ENGINE://USER:PASSWORD@HOST:PORT/DATABASE?OPTION=VALUE; {_ENCODE}"
+
+
+def fields_of(text: str) -> dict[str, Any]:
+    """The fields that the URL has; their values are not checked. Raises ValueError."""
+    url = _URL.fullmatch(text.strip())
+    # Without a path, an "@" in the options is the end of a password with a question mark.
+    if url is None or (url["path"] is None and "@" in (url["query"] or "")):
+        raise ValueError(_FORM)
+    scheme = url["scheme"].lower()
+    # SQLAlchemy writes its driver after a "+".
+    name = scheme if scheme in ENGINES else scheme.partition("+")[0]
+    name = _SCHEMES.get(name, name)
+    if name not in ENGINES:
+        raise ValueError(f"expected a URL whose scheme is one of {', '.join(ENGINES)}, rediss")
+    engine, default_port = ENGINES[name]
+    fields: dict[str, Any] = {"engine": name, **_servers(url["hosts"], default_port)}
+    user, colon, password = (url["login"] or "").partition(":")
+    if user:
+        fields["user"] = _decoded(user)
+    if colon:
+        fields["password"] = _decoded(password)
+    if url["path"]:
+        fields["database"] = _decoded(url["path"])
+    options = _parameters(url["query"] or "", is_plus_a_space=engine != "postgresql" or bool(url["jdbc"]))
+    fields |= {_FIELDS[each]: options.pop(each) for each in list(options) if each in _FIELDS}
+    if scheme == "rediss":
+        options["ssl"] = "true"
+    if url["jdbc"]:
+        fields["jdbc"] = _of_jdbc(engine, options)
+    return {**fields, "options": options}
+
+
+def _servers(text: str, default_port: int) -> dict[str, str]:
+    if not text:
+        return {}
+    hosts, ports = [], []
+    for server in text.split(","):
+        if not (found := _HOST.fullmatch(server)):
+            raise ValueError(_FORM)
+        hosts.append(_decoded(found[1]) or "localhost")
+        ports.append(found[2])
+    if not any(ports):
+        return {"host": ",".join(hosts)}
+    return {"host": ",".join(hosts), "port": ",".join(port or str(default_port) for port in ports)}
+
+
+def _parameters(query: str, *, is_plus_a_space: bool) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for pair in filter(None, query.split("&")):
+        if not (parameter := _PARAMETER.fullmatch(pair)):
+            raise ValueError(_FORM)
+        name, value = parameter.groups()
+        if name in found:
+            raise ValueError("expected each parameter of the URL only once")
+        found[name] = _decoded(value.replace("+", " ") if is_plus_a_space else value)
+    return found
+
+
+def _of_jdbc(engine: str, options: dict[str, str]) -> dict[str, str]:
+    """Take out the options that only JDBC knows. Those about TLS stay, so that no other format drops them."""
+    if engine == "postgresql" and options.get("ssl") == "true":
+        del options["ssl"]
+        options.setdefault("sslmode", "verify-full")  # as in the driver
+    shared = POSTGRESQL_OPTIONS if engine == "postgresql" else ()
+    names = [name for name in options if not is_about_security(name)]
+    return {name: options.pop(name) for name in names if standard_name(engine, name) not in shared}
+
+
+def _decoded(text: str) -> str:
+    if re.search(r"%(?![0-9A-Fa-f]{2})", text):
+        raise ValueError(f"expected two hexadecimal digits after each % of the URL; {_ENCODE}")
+    try:
+        return unquote(text, errors="strict")
+    except UnicodeDecodeError:
+        raise ValueError(f"expected UTF-8 in the percent-encoded parts of the URL; {_ENCODE}") from None
