@@ -51,7 +51,7 @@ class Settings:
     require_running: bool
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
-    env_reader: str = "any"
+    env_reader: str = envfile.UNSTATED
 
     @property
     def console(self) -> pool.Console:
@@ -76,7 +76,7 @@ def settings_of(resource: Resource) -> Settings | None:
         require_running=table.take("require_running", tables.boolean, False),
         extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
-        env_reader=table.take("env_reader", envfile.READER, "any"),
+        env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
     )
     table.finish()
     return settings
@@ -115,12 +115,11 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def single(form: Callable[[model.Database], str]) -> Callable[..., str]:
         return lambda view, name="": form(one(view, name))
 
-    for_dotenv = settings.env_reader == "any"
     return {
         "database": one_or_default(one),
         "libpq_uri": single(formats.libpq_uri),
         "libpq_dsn": single(formats.libpq_dsn),
-        "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), for_dotenv=for_dotenv),
+        "libpq_env": lambda view, name="": formats.libpq_env(one(view, name), reader=settings.env_reader),
         "pgpass": lambda view: formats.pgpass(model.databases(view)),
         "pgbouncer_ini": lambda view: pool.ini(
             model.databases(view), model.pool(view), has_console=bool(settings.pgbouncer)
@@ -144,7 +143,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "rails_yaml": lambda view, name="": drivers.rails_yaml(one(view, name), settings.environment),
         "php_array": single(formats.php_array),
         "database_env": lambda view, name="": formats.database_env(
-            one(view, name), settings.env_prefix, for_dotenv=for_dotenv
+            one(view, name), settings.env_prefix, reader=settings.env_reader
         ),
         "database_json": single(formats.as_json),
     }

@@ -307,7 +307,7 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
     return f"{'pgsql' if database.engine == POSTGRESQL else 'mysql'}:" + ";".join(parts)
 
 
-def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: bool = False) -> str:
+def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
     forms: Mapping[str, Callable[[Database], str]] = {
         POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url, MONGODB: mongodb_url,
@@ -325,10 +325,10 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, for_dotenv: b
         if name in _TLS_VARIABLES:  # for programs that read the single variables instead of the URL
             fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
-    return envfile.lines(variables, variables if for_dotenv else ())
+    return envfile.lines(variables, variables, reader)
 
 
-def libpq_env(database: Database, *, for_dotenv: bool = False) -> str:
+def libpq_env(database: Database, *, reader: str = "shell") -> str:
     """``PGHOST``, ``PGPASSWORD`` and the others that libpq itself reads."""
     database.need("libpq_env", POSTGRESQL)
     fields = {
@@ -340,7 +340,7 @@ def libpq_env(database: Database, *, for_dotenv: bool = False) -> str:
     if database.password is not None:
         fields["PGPASSWORD"] = database.password
     fields |= translated(database, postgresql_drivers.ENVIRONMENT)
-    return envfile.lines(fields, fields if for_dotenv else ())
+    return envfile.lines(fields, fields, reader)
 
 
 def mysql_url(database: Database) -> str:

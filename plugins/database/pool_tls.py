@@ -10,6 +10,8 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from etcd_agent import warn
+
 from . import differences
 from .model import Database, Pool
 from .option_names import is_about_security
@@ -39,7 +41,7 @@ def left_out(database: Database) -> set[str]:
 def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> tuple[Pool, list[str]]:
     """The pool with the settings that the databases need, and comments for ``expected_mode``.
 
-    Raises RenderError if a requirement can be neither written nor verified.
+    Raises RenderError if pgbouncer cannot meet a requirement, or the settings do not.
     """
     needs = [(each, _needs(each)) for each in databases]
     strict = [(each, settings) for each, settings in needs if settings]
@@ -55,9 +57,11 @@ def secured(databases: Sequence[Database], pool: Pool, *, has_console: bool) -> 
     if not given:
         # In an included file, a section [pgbouncer] would reset the settings of the main file.
         if not has_console:
-            database.refuse(
-                f"the option 'sslmode' needs {MODE} in pgbouncer's main file; set it there, then set the "
-                f"plugin's setting pgbouncer, so that the agent can verify it, or {_LEAVE_OUT}"
+            # No refusal: the main file may well have it.
+            warn(
+                f"/databases/{database.name}: the option 'sslmode' has no effect unless pgbouncer's main "
+                f"file sets {MODE}; set the plugin's setting pgbouncer, so that the agent can verify that, "
+                f"or {_LEAVE_OUT}"
             )
         return pool, [_EXPECTS + wanted[MODE]]
     if any(settings != wanted for _, settings in needs):

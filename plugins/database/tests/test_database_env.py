@@ -24,5 +24,6 @@ def test_a_password_is_read_unchanged_or_refused(function: str) -> None:
         assert read_by_dotenv(function, password) == [password]
     for password in ("a${b}c", "it's$5", "a\\`b"):
         with pytest.raises(RenderError, match=r"PASSWORD: dotenv .* env_reader"):
-            read_by_dotenv(function, password)
+            read_by_dotenv(function, password, env_reader="dotenv")
+        assert read_by_dotenv(function, password) == read_by_dotenv(function, password, env_reader="shell")
         assert read_by_dotenv(function, password, env_reader="shell") != [password]

@@ -186,9 +186,17 @@ def test_pgbouncer_gets_the_tls_of_its_databases() -> None:
     for keys, message in (
         (mixed, "'sslmode' or its files differ"),
         ({**VERIFIED, "/pgbouncer/server_tls_sslmode": "require"}, "'sslmode' needs a stricter"),
-        (VERIFIED, "'sslmode' needs server_tls_sslmode in pgbouncer's main file"),
         ({"/databases/a": {"options": {"channel_binding": "require"}}}, "'channel_binding' cannot be"),
         ({"/databases/a": {"host": "a,b", "options": {"target_session_attrs": "primary"}}}, "in turn"),
     ):
         with pytest.raises(RenderError, match=message):
             pool_of(keys)
+
+
+def test_an_included_file_warns_if_its_tls_cannot_be_verified(monkeypatch: pytest.MonkeyPatch) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr(plugin_module("database.pool_tls"), "warn", warnings.append)
+    assert "needs at least: server_tls_sslmode = verify-full" in pool_of(VERIFIED, pgbouncer="host=/run")
+    assert warnings == []
+    pool_of(VERIFIED)
+    assert len(warnings) == 1 and "'sslmode' has no effect unless" in warnings[0]
