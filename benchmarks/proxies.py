@@ -21,7 +21,7 @@ from pathlib import Path
 
 from benchmarks.servers import MIB, BenchError, Binary, Server, cpu_s, free_ports, memory, running, serves
 from etcd_client import Client
-from etcd_server.proxy.endpoints import allow_many_connections
+from etcd_server.runtime.descriptors import raise_descriptor_limit
 
 LIMIT_S = 120.0
 VALUE = "v" * 256
@@ -124,7 +124,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--proxies", type=int, default=3, metavar="N")
     parser.add_argument("--changes", type=int, default=50, metavar="N")
     options = parser.parse_args(arguments)
-    allow_many_connections()
+    raise_descriptor_limit()
     print(f"| {' | '.join(_COLUMNS)} |\n|{' --- |' * len(_COLUMNS)}")
     try:
         for name in ("", "gateway", "grpc-proxy"):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import resource
 import socket
 import ssl
 from collections.abc import Iterable, Sequence
@@ -138,12 +137,6 @@ def trusting(flag: str, ca_file: str) -> ssl.SSLContext:
     except OSError as error:
         raise ConfigError(f"--{flag}: cannot load {ca_file}: {error.strerror}") from None
     return context
-
-
-def allow_many_connections() -> None:
-    """Raise the limit of descriptors, which is usually 1,024, to the hard limit."""
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 def probe_when_idle(connection: socket.socket) -> None:

@@ -23,6 +23,7 @@ from etcd_server.config.settings import ConfigError
 from etcd_server.proxy import endpoints
 from etcd_server.proxy.endpoints import CONNECT_LIMIT_S, Endpoint
 from etcd_server.proxy.flags import Values
+from etcd_server.runtime.descriptors import raise_descriptor_limit
 from etcd_server.runtime.systemd import Systemd
 from etcd_server.transport.guard import SparingLog
 
@@ -51,7 +52,7 @@ def serve(addresses: Sequence[Endpoint], find: FindMembers, retry_delay_s: float
 
     `find` is called at the start, each `retry_delay_s`, and when no member is reachable.
     """
-    endpoints.allow_many_connections()
+    raise_descriptor_limit()
     asyncio.run(_Gateway(find, retry_delay_s).serve(addresses))
     return 0
 

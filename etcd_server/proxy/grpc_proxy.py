@@ -29,6 +29,7 @@ from etcd_server.proxy.endpoints import CONNECT_LIMIT_S, Endpoint
 from etcd_server.proxy.flags import Values
 from etcd_server.proxy.http_routes import Pages
 from etcd_server.proxy.pool import Pool
+from etcd_server.runtime.descriptors import raise_descriptor_limit
 from etcd_server.runtime.interpreter import tune_interpreter
 from etcd_server.runtime.reports import Failed
 from etcd_server.runtime.systemd import Systemd
@@ -55,7 +56,7 @@ HELPER_THREADS = 4
 
 def run(values: Values) -> int:
     """Run the command with the values of its flags; returns the exit status. Raises ConfigError."""
-    endpoints.allow_many_connections()
+    raise_descriptor_limit()
     with ExitStack() as stack:
         try:
             proxy = _Proxy(values, stack)

@@ -23,6 +23,7 @@ from etcd_server.config.settings import Config
 from etcd_server.machine.apply import Machine
 from etcd_server.raft.node import Node
 from etcd_server.raft.state import Config as RaftConfig
+from etcd_server.runtime.descriptors import connection_limits, raise_descriptor_limit
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
 from etcd_server.runtime.interpreter import allow_deep_messages, tune_interpreter
 from etcd_server.runtime.log_writer import LogWriter
@@ -73,7 +74,7 @@ from etcd_server.transport.metrics.measurements import Measurements
 from etcd_server.transport.peer.links import Handshake, Links
 from etcd_server.transport.peer.origins import Origins
 from etcd_server.transport.peer.snapshots import SnapshotFiles
-from etcd_server.transport.port import CLIENT, CLIENT_HTTP, PEER
+from etcd_server.transport.port import CLIENT, CLIENT_HTTP, METRICS, PEER
 from etcd_server.version import CLUSTER_VERSION, ETCD_VERSION, VERSION
 
 log = logging.getLogger("etcd_server")
@@ -330,12 +331,14 @@ def open_ports(
 
 def listen(transport: Transport, config: Config) -> list[tuple[str, str]]:
     """Open every listener: (name, address) of each. Raises WireError."""
+    limits = connection_limits(raise_descriptor_limit())
+    transport.limit_connections(clients=limits.clients, peers=limits.peers, metrics=limits.metrics)
     opened = []
     for name, tls, urls in (
         (CLIENT, CLIENT_TLS, config.listen_client_urls),
         (CLIENT_HTTP, CLIENT_TLS, config.listen_client_http_urls),
         (PEER, PEER_TLS, config.listen_peer_urls),
-        ("metrics", CLIENT_TLS, config.listen_metrics_urls),
+        (METRICS, CLIENT_TLS, config.listen_metrics_urls),
     ):
         opened += [(name, transport.listen(url, name, tls)) for url in urls]
     return opened
@@ -348,7 +351,7 @@ def tell_listeners(addresses: Iterable[tuple[str, str]], *, for_clients: bool) -
         address = {"address": url.partition("://")[2]}
         if name not in (CLIENT, CLIENT_HTTP):
             if not for_clients:
-                log.info("serving metrics" if name == "metrics" else "serving peer traffic", extra=address)
+                log.info("serving metrics" if name == METRICS else "serving peer traffic", extra=address)
         elif for_clients:
             traffic = {"traffic": "http" if name == CLIENT_HTTP else "grpc+http"}
             how = "securely" if is_tls(url) else "insecurely; this is strongly discouraged!"

@@ -199,6 +199,11 @@ class Wire:
         """Add or replace the TLS configuration of links and files to other members. Arguments and errors as
         in `configure_tls`; without `ca`, any certificate of the other member is accepted. server_name: what
         that certificate must be valid for, instead of the host of the URL."""
+    def limit_connections(self, listeners: list[str], most: int) -> None:
+        """Let the listeners with these names have `most` connections at a time, together. Further ones are
+        closed as soon as they are accepted. Call it before `listen`: earlier connections do not count."""
+    def connections_left(self, listener: str) -> int | None:
+        """How many more connections the listeners with this name would accept now; None: no limit."""
     def listen(self, url: str, name: str, tls: str | None = None) -> str:
         """Open a listener on "http://host:port" (port 0 chooses one) or "unix:///path" / "unix://path", label
         its connections `name`, begin accepting, and return the bound address in the same form as given.
@@ -238,8 +243,8 @@ class Wire:
         """Counters since the start: connections_total, connections_open, streams_open (unanswered calls and
         requests), bytes_received_total (HTTP/2 bodies), bytes_sent_total (gRPC messages),
         goaways_sent_total, requests_refused_total (answered with an error by the wire itself),
-        connections_shed_total (closed because of memory limits), handshakes_refused_total,
-        streams_reset_total, inbox_events."""
+        connections_shed_total (closed because of memory limits), connections_refused_total (beyond
+        `limit_connections`), handshakes_refused_total, streams_reset_total, inbox_events."""
     def stop_accepting(self) -> None:
         """Close the listeners and send GOAWAY on each HTTP/2 connection. Open calls, links and files
         continue; new links are refused with status 503."""

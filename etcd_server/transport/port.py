@@ -16,6 +16,8 @@ CLIENT_HTTP = "client-http"
 """Name of the listeners of --listen-client-http-urls: they serve clients, but not gRPC."""
 PEER = "peer"
 """Name of the listeners for other members."""
+METRICS = "metrics"
+"""Name of the listeners of --listen-metrics-urls."""
 
 MessageFunction = Callable[[bytes, Batch], None]
 
@@ -51,6 +53,16 @@ class Port:
     def configure_client_tls(self, **arguments: Any) -> None:
         """Add or replace the TLS configuration of links and files to other members."""
         self.wire.configure_client_tls(**arguments)
+
+    def limit_connections(self, *, clients: int, peers: int, metrics: int) -> None:
+        """Set how many connections the listeners of each kind may have; call it before `listen`."""
+        self.wire.limit_connections([CLIENT, CLIENT_HTTP], clients)
+        self.wire.limit_connections([PEER], peers)
+        self.wire.limit_connections([METRICS], metrics)
+
+    def client_connections_left(self) -> int:
+        """How many more clients can connect now, after `limit_connections`."""
+        return self.wire.connections_left(CLIENT) or 0
 
     def listen(self, url: str, name: str, tls: str | None = None) -> str:
         """Open a listener; returns its URL with the assigned port. tls: the name of a TLS configuration.

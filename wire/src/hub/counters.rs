@@ -13,6 +13,7 @@ pub struct Counters {
     pub requests_refused_total: AtomicU64,
     pub streams_reset_total: AtomicU64,
     pub goaways_sent_total: AtomicU64,
+    pub connections_refused_total: AtomicU64,
     pub connections_shed_total: AtomicU64,
     pub handshakes_refused_total: AtomicU64,
 }

@@ -11,6 +11,7 @@ use crate::hub::inbox::Inbox;
 use crate::hub::methods::Methods;
 use crate::hub::registry::Registry;
 use crate::hub::settings::Settings;
+use crate::net::quota::Quotas;
 use crate::peers::table::Peers;
 use crate::tls::config::Configs;
 use crate::tls::pending::Handshakes;
@@ -23,6 +24,7 @@ pub struct Shared {
     pub inbox: Inbox,
     pub registry: Registry,
     pub counters: Counters,
+    pub quotas: Quotas,
     pub peers: Peers,
     pub tls: Configs,
     pub handshakes: Handshakes,

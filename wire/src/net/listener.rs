@@ -23,6 +23,7 @@ use crate::hub::registry::Mailbox;
 use crate::hub::shared::SharedRef;
 use crate::net::address::{Address, Endpoint};
 use crate::net::pipe::Pipe;
+use crate::net::quota::Admission;
 use crate::net::secure;
 use crate::net::socket::Socket;
 use crate::peers::{handshake, incoming};
@@ -112,8 +113,14 @@ impl Listener {
         loop {
             match self.accept().await {
                 Ok((socket, peer)) => {
+                    // A surplus client is closed at once. In the backlog it would wait instead of trying
+                    // another member.
+                    let Some(admission) = shared.quotas.admit(&name) else {
+                        Counters::add(&shared.counters.connections_refused_total, 1);
+                        continue;
+                    };
                     let (name, schemes) = (Arc::clone(&name), Arc::clone(&schemes));
-                    tokio::spawn(serve(Arc::clone(&shared), socket, name, schemes, peer));
+                    tokio::spawn(serve(Arc::clone(&shared), socket, name, schemes, peer, admission));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
             }
@@ -161,6 +168,7 @@ async fn serve(
     listener: Arc<str>,
     schemes: Arc<Schemes>,
     peer: String,
+    _admission: Admission,
 ) {
     let counters = &shared.counters;
     Counters::add(&counters.connections_total, 1);

@@ -4,5 +4,6 @@ pub mod address;
 pub mod limits;
 pub mod listener;
 pub mod pipe;
+pub mod quota;
 pub mod secure;
 pub mod socket;

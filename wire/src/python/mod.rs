@@ -32,6 +32,7 @@ use crate::hub::settings::Settings;
 use crate::hub::shared::{Shared, SharedRef};
 use crate::net::address::{Address, Endpoint};
 use crate::net::listener::{Listener, Schemes};
+use crate::net::quota::Quotas;
 use crate::peers::outgoing::Config;
 use crate::peers::send::Transfer;
 use crate::peers::table::Peers;
@@ -141,6 +142,7 @@ impl Wire {
                 metadata_keys: read_keys(&metadata_keys)?,
                 registry: Registry::default(),
                 counters: Counters::default(),
+                quotas: Quotas::default(),
                 peers: Peers::default(),
                 tls: Configs::default(),
                 handshakes: Handshakes::default(),
@@ -200,6 +202,14 @@ impl Wire {
         let config = config::client(identity.as_ref(), trust, &protocols).map_err(WireError::new_err)?;
         self.shared.tls.set_client(config);
         Ok(())
+    }
+
+    fn limit_connections(&self, listeners: Vec<String>, most: usize) {
+        self.shared.quotas.set(listeners, most);
+    }
+
+    fn connections_left(&self, listener: &str) -> Option<usize> {
+        self.shared.quotas.left(listener)
     }
 
     #[pyo3(signature = (url, name, tls = None))]
@@ -341,6 +351,7 @@ impl Wire {
         dict.set_item("requests_refused_total", counters.requests_refused_total.load(Relaxed))?;
         dict.set_item("streams_reset_total", counters.streams_reset_total.load(Relaxed))?;
         dict.set_item("goaways_sent_total", counters.goaways_sent_total.load(Relaxed))?;
+        dict.set_item("connections_refused_total", counters.connections_refused_total.load(Relaxed))?;
         dict.set_item("connections_shed_total", counters.connections_shed_total.load(Relaxed))?;
         dict.set_item("handshakes_refused_total", counters.handshakes_refused_total.load(Relaxed))?;
         dict.set_item("inbox_events", self.shared.inbox.len())?;
