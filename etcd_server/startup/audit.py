@@ -12,6 +12,7 @@ from etcd_server.runtime.audit.trail import AuditTrail, Level, log_refusals
 from etcd_server.runtime.audit.writer import AuditWriter, open_output
 from etcd_server.runtime.reports import Post
 from etcd_server.services.member.engine import Engine
+from etcd_server.storage.directory.ownership import explained
 from etcd_server.transport.metrics.tables.storage import AuditMetrics
 
 log = logging.getLogger("etcd_server")
@@ -42,7 +43,9 @@ def open_audit(config: Config, engine: Engine, post: Post, stack: ExitStack) -> 
     try:
         output = open_output(config.audit_log)
     except OSError as error:
-        raise ConfigError(f"--audit-log: cannot open {config.audit_log}: {error.strerror}") from error
+        raise ConfigError(
+            f"--audit-log: cannot open {config.audit_log}: {explained(error, config.audit_log)}"
+        ) from error
 
     def failed(error: OSError) -> None:
         log.error("cannot write the audit log", exc_info=error)

@@ -20,6 +20,7 @@ from etcd_server.config.flag_values import is_tls
 from etcd_server.config.settings import Config, ConfigError
 from etcd_server.config.tls import LACKING_SUITES, TlsFiles, TlsProtocols
 from etcd_server.runtime.reports import Post, start_thread
+from etcd_server.storage.directory.ownership import explained
 from etcd_server.transport.grpc import Transport, WireError
 
 log = logging.getLogger("etcd_server")
@@ -64,7 +65,7 @@ class TlsUse:
             except TextError as error:
                 raise ConfigError(f"{path}: {error}") from None
             except OSError as error:
-                raise ConfigError(f"cannot read {path}: {error.strerror}") from None
+                raise ConfigError(f"cannot read {path}: {explained(error, path)}") from None
         try:
             self.configure(**contents)
         except WireError as error:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from etcd_server.config import flag_values
 from etcd_server.config.settings import Config, ConfigError
 from etcd_server.config.tls import TlsFiles
+from etcd_server.storage.directory.ownership import explained
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -71,7 +72,7 @@ def _is_pinned(files: TlsFiles) -> bool:
         )
         return parse(own[0]).subject in {each.subject for each in readable(trusted) if not each.is_authority}
     except OSError as error:
-        raise ConfigError(f"cannot read {error.filename}: {error.strerror}") from None
+        raise ConfigError(f"cannot read {error.filename}: {explained(error, error.filename)}") from None
     except ValueError as error:
         raise ConfigError(f"{files.trusted_ca_file}: {error}") from None
 

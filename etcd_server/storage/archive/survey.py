@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise
+from pathlib import Path
 from typing import NamedTuple
 
 from etcd_server.storage.archive import folder as archive
@@ -20,6 +21,7 @@ from etcd_server.storage.archive.files import FOREIGN, BaseFile, SegmentFile, sh
 from etcd_server.storage.archive.folder import Base
 from etcd_server.storage.archive.manifest import Manifest, Row
 from etcd_server.storage.archive.segments import MAGIC, TIME_ONLY, Label, Record, Run, read
+from etcd_server.storage.directory.ownership import require_access
 from etcd_server.storage.errors import DamagedFile, DiskFailed
 
 _OF_SQLITE = ("-wal", "-shm", "-journal")
@@ -53,6 +55,9 @@ class Survey:
         self.has_lost_manifest = False
         # In this order: the server lists a file before it creates it.
         names = set(archive.names(folder))
+        # A file that this user cannot read is not damaged, and must not be treated so.
+        own_names = sorted(name for name in names if name.startswith(("log-", "base-", manifest.NAME)))
+        require_access(Path(folder), own_names, writes=False)
         self.manifest = self._load()
         names = {name for name in names | self._rows.keys() if os.path.lexists(f"{folder}/{name}")}
         heads = {name: _head(f"{folder}/{name}") for name in sorted(names) if name.startswith("log-")}

@@ -41,6 +41,7 @@ from pathlib import Path
 from etcd_server.storage.directory import journal_link, rekey_plan
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, match_disk, sync_file
 from etcd_server.storage.directory.identity import IDENTITY_FILE
+from etcd_server.storage.directory.ownership import explained, require_access
 from etcd_server.storage.encryption import DataKey, check_key, use_key
 from etcd_server.storage.errors import (
     DirectoryInUse,
@@ -56,6 +57,7 @@ FORMAT_1 = "etcd-py data directory, format 1\n"
 _FORMAT_PREFIX = "etcd-py data directory, format "
 # Names that an otherwise empty directory may have: a file system, a package or the start created them.
 HARMLESS = frozenset({"lost+found", ".snapshot", ".keep", "lock", "format.new", "fixtures"})
+_READ = ("format", IDENTITY_FILE, "origin", "snapshot")
 
 
 class DataDirectory:
@@ -92,6 +94,8 @@ class DataDirectory:
         directory = Path(os.path.abspath(path))
         try:
             _create(directory)
+            require_access(directory, _READ, writes=False)
+            _require_databases(directory, writes=True)
             _refuse_foreign(directory)
             locks = [_locked(directory, os.O_RDWR | os.O_CREAT, fcntl.LOCK_EX)]
             try:
@@ -99,6 +103,7 @@ class DataDirectory:
                     _write_synced(directory / "format", FORMAT)
                 _make_private(directory)
                 if log_path and Path(os.path.abspath(log_path)) != directory:
+                    require_access(Path(os.path.abspath(log_path)), ["lock"], writes=True)
                     locks.append(_place_log(directory, Path(os.path.abspath(log_path))))
                 opened = cls(directory, *locks, key=key)
                 opened._make_durable()
@@ -122,6 +127,8 @@ class DataDirectory:
         """
         directory = Path(os.path.abspath(path))
         try:
+            require_access(directory, _READ, writes=False)
+            _require_databases(directory, writes=False)
             _refuse_foreign(directory)
             if not (directory / "format").exists():
                 raise UnknownFormat(f"{directory}: not a data directory of etcd-py")
@@ -288,6 +295,13 @@ def _create(directory: Path) -> None:
         _sync(path.parent)
 
 
+def _require_databases(directory: Path, *, writes: bool) -> None:
+    """Raises DiskFailed if a file of a database is another user's. SQLite's own error would not say so."""
+    log = Path(os.path.realpath(directory / "raft.db"))
+    for path in (directory / "state.db", log):
+        require_access(path.parent, [path.name + end for end in ("", "-wal", "-shm")], writes=writes)
+
+
 def _place_log(directory: Path, log_directory: Path) -> int:
     """Link raft.db to the file in another directory, which is created and locked; returns the lock.
 
@@ -376,4 +390,5 @@ def _sync(directory: Path) -> None:
 def _unusable(directory: Path, error: OSError) -> StorageError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return DiskFull(f"{directory}: no space left on the device")
-    return DiskFailed(f"{error.filename or directory}: {error.strerror or error}")
+    path = error.filename or directory
+    return DiskFailed(f"{path}: {explained(error, path, within=directory)}")

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
+from etcd_server.storage.directory.ownership import explained
 from etcd_server.storage.errors import DiskFailed, DiskFull, sync_failed
 
 _CHUNK_SIZE_BYTES = 1 << 20
@@ -127,4 +128,6 @@ def failures_of(path: str) -> Iterator[None]:
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise DiskFull(f"{path}: no space left on the device") from error
+        if error.errno == errno.EACCES:
+            raise DiskFailed(f"{path}: {explained(error, error.filename or path)}") from error
         raise DiskFailed(f"{path}: {error.strerror}; check the disk and its permissions") from error

@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 
+from etcd_server.storage.directory.ownership import explained
 from etcd_server.storage.errors import DiskFailed
 
 RESERVE_SIZE_BYTES = 16 << 20
@@ -106,4 +107,4 @@ class Reserve:
 
 
 def _failed(path: str, error: OSError) -> DiskFailed:
-    return DiskFailed(f"{path}: {error.strerror}")
+    return DiskFailed(f"{path}: {explained(error, path)}")
