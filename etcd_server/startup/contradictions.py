@@ -46,7 +46,7 @@ def check_flags(config: Config, own_id: int, members: Members, *, is_restored: b
                 "--initial-cluster"
             )
     found = {"--name": own.name} if own.name not in ("", config.name) else {}
-    if not _has_urls(config, own):
+    if not _has_urls(config, own) and not (config.force_new_cluster and moved_urls(config, own)):
         found["--initial-advertise-peer-urls"] = ",".join(own.peerURLs)
     if not config.force_new_cluster and _has_other_members(config, named, members, is_first_start):
         found["--initial-cluster"] = _listed(members.all())
@@ -75,6 +75,19 @@ def _refuse_another_member(config: Config, own: rpc_pb2.Member, members: Sequenc
                 f'and --initial-advertise-peer-urls are those of member "{other.name}": use the directory of '
                 "that member, or empty this one and restore or import it with these flags"
             )
+
+
+def moved_urls(config: Config, own: rpc_pb2.Member) -> tuple[str, ...]:
+    """For --force-new-cluster: the new peer URLs of this member; empty if it keeps those in its directory.
+
+    --initial-advertise-peer-urls is often stale after `member update`. It counts as stale if the member
+    listens at the stored URLs, or if it has the URLs of the first start and the member does not listen there.
+    """
+    urls, listens_at = config.initial_advertise_peer_urls, set(config.listen_peer_urls)
+    if urls == (FLAGS["initial-advertise-peer-urls"].default,) or set(urls) == set(own.peerURLs):
+        return ()
+    is_stale = listens_at >= set(own.peerURLs) or member_id(urls, config.initial_cluster_token) == own.ID
+    return () if is_stale and not listens_at >= set(urls) else tuple(sorted(urls))
 
 
 def _has_urls(config: Config, own: rpc_pb2.Member) -> bool:

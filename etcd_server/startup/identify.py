@@ -48,7 +48,7 @@ def identify(
         check_flags(config, identity.member_id, machine.members, is_restored=is_restored)
     remotes: tuple[rpc_pb2.Member, ...] = ()
     if config.force_new_cluster:
-        identity = recovery.go_on_alone(directory.path, identity, raft_log, machine)
+        identity = recovery.go_on_alone(config, identity, raft_log, machine)
     elif config.initial_cluster_state == "existing":
         if identity is None or not knows_itself(machine, identity.member_id):
             identity, remotes = joining.join(config, identity)

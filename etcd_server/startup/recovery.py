@@ -1,6 +1,7 @@
 """--force-new-cluster: makes this member the only one, with its data, after the quorum is permanently lost.
 
-Appends the entries that a leader would have written: this member becomes a voter, and all others are removed.
+Appends the entries that a leader would have written: this member becomes a voter, and all others are removed,
+and the member gets its new peer URLs if it has moved.
 These entries and all entries before them count as committed. So everything that this member has acknowledged
 to clients is kept, and entries with an unknown outcome are committed, too. Other members that return end,
 because they were removed.
@@ -12,14 +13,15 @@ server/etcdserver/bootstrap.go, drops entries that it does not know to be commit
 from __future__ import annotations
 
 import logging
-import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from etcd_server.api.proto import command_pb2, rpc_pb2
+from etcd_server.config.settings import Config
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.auth.store import ROOT
 from etcd_server.raft.messages import Entry, EntryKind, HardState
 from etcd_server.startup.bootstrap import BootstrapError
+from etcd_server.startup.contradictions import moved_urls
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.raftlog import RaftLog
 
@@ -30,26 +32,31 @@ ANY_AUTH_REVISION = (1 << 63) - 1
 """Later than any change of root's password, also one among the entries that are not applied yet."""
 
 
-def go_on_alone(
-    data_dir: str | os.PathLike[str], identity: Identity | None, raft_log: RaftLog, machine: Machine
-) -> Identity:
-    """Append the entries that make the member of this directory the only one, unless it is already.
+def go_on_alone(config: Config, identity: Identity | None, raft_log: RaftLog, machine: Machine) -> Identity:
+    """Append the entries that make the member of this directory the only one, at the peer URLs of the
+    flags, unless it is that already.
 
     Raises BootstrapError, StorageError.
     """
     if identity is None:
-        raise BootstrapError(f"--force-new-cluster: {data_dir} holds no member's data; is it the right one?")
+        raise BootstrapError(
+            f"--force-new-cluster: {config.data_dir} holds no member's data; is it the right one?"
+        )
     others, is_voter = _membership(identity.member_id, raft_log, machine)
-    if not others and is_voter:
+    stored_urls = _peer_urls(identity.member_id, raft_log, machine)
+    new_urls = moved_urls(config, rpc_pb2.Member(ID=identity.member_id, peerURLs=stored_urls))
+    if not others and is_voter and not new_urls:
         return identity
     kinds = command_pb2.ConfChange
-    changes = [] if is_voter else [(kinds.PROMOTE, identity.member_id)]
-    changes += [(kinds.REMOVE, number) for number in sorted(others)]
+    changes = [] if is_voter else [_change_by_root(kinds.PROMOTE, identity.member_id)]
+    changes += [_change_by_root(kinds.REMOVE, number) for number in sorted(others)]
+    if new_urls:  # Last, because a removed member may have had them.
+        changes.append(_change_by_root(kinds.UPDATE, identity.member_id, new_urls))
     hard_state, _, last_index = raft_log.initial()
     term = hard_state.term + 1
     entries = [
-        Entry(index, term, EntryKind.CONF_CHANGE, _change_by_root(kind, number))
-        for index, (kind, number) in enumerate(changes, start=last_index + 1)
+        Entry(index, term, EntryKind.CONF_CHANGE, change)
+        for index, change in enumerate(changes, start=last_index + 1)
     ]
     raft_log.append(HardState(term, identity.member_id, entries[-1].index), entries)
     log.warning(
@@ -57,14 +64,17 @@ def go_on_alone(
         extra={
             "local-member-id": f"{identity.member_id:x}",
             "removed": ",".join(f"{number:x}" for number in sorted(others)),
+            "peer-urls": ",".join(new_urls or stored_urls),
         },
     )
     return identity
 
 
-def _change_by_root(kind: command_pb2.ConfChange.Kind.ValueType, member_id: int) -> bytes:
+def _change_by_root(
+    kind: command_pb2.ConfChange.Kind.ValueType, member_id: int, peer_urls: Sequence[str] = ()
+) -> bytes:
     """While authentication is enabled, only root may change the membership, and this user then exists."""
-    member = rpc_pb2.Member(ID=member_id)
+    member = rpc_pb2.Member(ID=member_id, peerURLs=peer_urls)
     change = command_pb2.ConfChange(kind=kind, member=member, user=ROOT, auth_revision=ANY_AUTH_REVISION)
     return change.SerializeToString()
 
@@ -90,6 +100,16 @@ def _membership(own_id: int, raft_log: RaftLog, machine: Machine) -> tuple[set[i
             "recover another one"
         )
     return members - {own_id}, voting.get(own_id, False)
+
+
+def _peer_urls(own_id: int, raft_log: RaftLog, machine: Machine) -> Sequence[str]:
+    """The peer URLs of this member after the unapplied entries."""
+    own = machine.members.get(own_id)
+    urls: Sequence[str] = own.peerURLs if own is not None else ()
+    for change in _changes(raft_log, machine.applied_index):
+        if own_id == change.member.ID and change.member.peerURLs:
+            urls = change.member.peerURLs
+    return urls
 
 
 def _changes(raft_log: RaftLog, applied_index: int) -> Iterator[command_pb2.ConfChange]:

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from etcd_server.api.proto import command_pb2
+from etcd_server.api.proto import command_pb2, rpc_pb2
 from etcd_server.machine.members import Members, member_id
 from etcd_server.startup.bootstrap import BootstrapError, first_entries
-from etcd_server.startup.contradictions import check_flags
+from etcd_server.startup.contradictions import check_flags, moved_urls
 from tests.unit.machine.machines import Lab
 from tests.unit.server.test_restore import config_of
 
@@ -79,7 +79,7 @@ def test_the_directory_of_another_member(make: Make) -> None:
     directory = make(flags())
     with pytest.raises(BootstrapError, match=r'belongs to member "a" .* those of member "b"'):
         directory.warned(flags(name="b", url=B))
-    assert directory.warned(flags(name="b", url=B, force_new_cluster="true")) == [NAME, URLS]
+    assert directory.warned(flags(name="b", url=B, force_new_cluster="true")) == [NAME]
 
 
 @pytest.mark.parametrize(
@@ -117,3 +117,26 @@ def test_flags_that_have_become_stale(make: Make) -> None:
     assert directory.warned(flags()) == directory.warned(flags(url=moved)) == []
     directory.change(KIND.REMOVE, 4)
     assert directory.warned(flags(f"{THREE},d={D}")) == []
+
+
+ANY = "http://0.0.0.0:2380"
+
+
+@pytest.mark.parametrize(
+    ("stored", "advertised", "listens_at", "moved"),
+    [
+        (A, A, ANY, ()),
+        (A, B, ANY, (B,)),
+        (A, "http://a.example.com:2380", ANY, ("http://a.example.com:2380",)),
+        (B, A, ANY, ()),  # the flag of the first start, after `member update`
+        (B, A, A, (A,)),  # back at the first address
+        (B, C, B, ()),
+        (B, "http://localhost:2380", ANY, ()),  # the default
+    ],
+)
+def test_the_peer_urls_of_a_forced_cluster(
+    stored: str, advertised: str, listens_at: str, moved: tuple[str, ...]
+) -> None:
+    config = config_of(Path("/data"), **flags(ONE, url=advertised, listen_peer_urls=listens_at))
+    own = rpc_pb2.Member(ID=member_id([A], config.initial_cluster_token), peerURLs=[stored])
+    assert moved_urls(config, own) == moved
