@@ -29,12 +29,15 @@ def tick(raft: Raft) -> None:
         # No other member can lead, so campaign at once. A running campaign waits only for the disk.
         if raft.role is Role.FOLLOWER:
             campaign(raft)
-    elif raft.election_elapsed >= raft.election_timeout:
+    elif raft.election_elapsed >= raft.election_timeout and not raft.log.in_flight:
+        # A member whose disk has not finished its writes could not lead, and would only raise the term.
         # If it cannot campaign, election_elapsed keeps growing, so that it can vote for others.
         campaign(raft)
 
 
 def _tick_leader(raft: Raft) -> None:
+    for peer in raft.peers:
+        raft.progress[peer].silent_ticks += 1
     if raft.election_elapsed >= raft.config.election_ticks:
         raft.election_elapsed = 0
         raft.transfer_target = NO_MEMBER  # The target has not taken over within an election time-out.
@@ -62,6 +65,8 @@ def campaign(raft: Raft, *, transfer: bool = False) -> None:
     Not while committed entries are still to be applied, because one may be a change of the membership.
     """
     if raft.role is Role.LEADER or not raft.is_voter or raft.log.applied_index < raft.log.commit_index:
+        return
+    if raft.log.last_index < raft.required_index:
         return
     if raft.config.pre_vote and not transfer and not raft.sole_voter:
         raft.become_pre_candidate()
@@ -149,7 +154,8 @@ def on_vote_request(raft: Raft, message: VoteRequest) -> None:
     """Votes once in a term, and only for a log that is at least as up-to-date as its own."""
     unbound = raft.vote == NO_MEMBER and raft.leader_id == NO_MEMBER
     may_vote = raft.vote == message.sender or unbound or (message.pre_vote and message.term > raft.term)
-    granted = may_vote and raft.log.is_up_to_date(message.last_index, message.last_term)
+    is_complete = message.last_index >= raft.required_index
+    granted = may_vote and is_complete and raft.log.is_up_to_date(message.last_index, message.last_term)
     if not granted:
         (raft.send if message.pre_vote else raft.promise)(_refusal(raft, message))
     elif message.pre_vote:

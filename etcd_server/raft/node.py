@@ -15,7 +15,6 @@ from typing import Any
 
 from etcd_server.raft import election, replication, requests
 from etcd_server.raft.confchange import ConfChange, Configuration, changed
-from etcd_server.raft.errors import Implausible
 from etcd_server.raft.log import LogStorage, Write
 from etcd_server.raft.messages import (
     NO_MEMBER,
@@ -38,7 +37,8 @@ from etcd_server.raft.messages import (
     VoteResponse,
 )
 from etcd_server.raft.progress import ProgressState
-from etcd_server.raft.rules import TERMLESS, broken_rule
+from etcd_server.raft.quorum import majority
+from etcd_server.raft.rules import TERMLESS, broken_rule, refusal
 from etcd_server.raft.state import Config, FindFault, Raft, Random, Role
 
 Handlers = Mapping[type[Message], Callable[[Raft, Any], None]]
@@ -81,6 +81,7 @@ class PeerStatus:
     match_index: int
     next_index: int
     recently_active: bool
+    silent_ticks: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +132,7 @@ class Node:
         protocol."""
         raft = self._raft
         if broken := broken_rule(raft, message):
-            raise Implausible(broken)
+            raise refusal(raft, message, broken)
         kind = type(message)
         if kind in TERMLESS or election.admit(raft, message):
             handler = HANDLERS[raft.role].get(kind)
@@ -190,6 +191,11 @@ class Node:
     def transfer_leadership(self, target: int) -> None:
         """Requests that `target` becomes the leader. Raises ProposalDropped when there is no leader."""
         requests.transfer_leadership(self._raft, target)
+
+    def require_entries(self, index: int) -> None:
+        """This member has lost entries up to `index`, which are committed: it neither campaigns with a
+        shorter log, nor votes for one. 0 ends that."""
+        self._raft.required_index = index
 
     def report_unreachable(self, member_id: int) -> None:
         """Messages to a member were lost before they were sent."""
@@ -352,6 +358,22 @@ class Node:
         return False
 
     @property
+    def writes(self) -> tuple[int, int]:
+        """The numbers of two Readys: all up to the first are on disk, and all up to the second are to be."""
+        in_flight = self._raft.log.in_flight
+        return (in_flight[0].number - 1, in_flight[-1].number) if in_flight else (self._number, self._number)
+
+    def confirms_reads(self, within_ticks: int) -> bool:
+        """Whether this member leads, has committed in its term, and has heard a majority in these ticks."""
+        raft = self._raft
+        if raft.role is not Role.LEADER or raft.log.commit_index < raft.term_start_index:
+            return False
+        voters = raft.configuration.voters
+        return sum(raft.progress[voter].silent_ticks <= within_ticks for voter in voters) >= majority(
+            len(voters)
+        )
+
+    @property
     def term(self) -> int:
         return self._raft.term
 
@@ -366,7 +388,12 @@ class Node:
         raft, log = self._raft, self._raft.log
         peers = tuple(
             PeerStatus(
-                member, progress.state, progress.match_index, progress.next_index, progress.recently_active
+                member,
+                progress.state,
+                progress.match_index,
+                progress.next_index,
+                progress.recently_active,
+                progress.silent_ticks,
             )
             for member, progress in raft.progress.items()
             if member != raft.member_id

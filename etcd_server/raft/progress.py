@@ -31,7 +31,7 @@ class Progress:
     have been lost. `read_round` is the latest round of reads that the member has confirmed. `awaited_index`
     is an entry that a client of the member waits for, so its commitment is sent without delay.
     `recently_active` is reset by each check of the quorum. `is_spare`: the latest entry was committed without
-    this member.
+    this member. `silent_ticks`: since its last response.
     """
 
     __slots__ = (
@@ -47,6 +47,7 @@ class Progress:
         "recently_active",
         "recheck",
         "sent_commit",
+        "silent_ticks",
         "state",
     )
 
@@ -60,6 +61,7 @@ class Progress:
         self.probe_sent = False
         self.recheck = False
         self.recently_active = False
+        self.silent_ticks = 0
         self.read_round = 0
         self.sent_commit = 0
         self.awaited_index = 0

@@ -160,6 +160,7 @@ def on_append_response(raft: Raft, message: AppendResponse) -> None:
     if progress is None:
         return
     progress.recently_active = True
+    progress.silent_ticks = 0
     raft.append_due = True
     if message.rejected:
         # The hint is the follower's last entry that may match. This log may allow an earlier one only
@@ -187,6 +188,7 @@ def on_heartbeat_response(raft: Raft, message: HeartbeatResponse) -> None:
     if progress is None:
         return
     progress.recently_active = True
+    progress.silent_ticks = 0
     progress.probe_sent = False
     if progress.match_index < raft.log.last_index or progress.state is ProgressState.PROBE:
         progress.recheck = True

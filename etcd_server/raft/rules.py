@@ -13,6 +13,7 @@ because they are only answered with the new term. The rules cannot detect a fals
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 
+from etcd_server.raft.errors import Implausible, LeaderLacksCommitted, LogSetBack
 from etcd_server.raft.messages import (
     NO_MEMBER,
     AppendRequest,
@@ -79,6 +80,10 @@ def _committed_entries_stay(raft: Raft, message: AppendRequest) -> str | None:
         own = raft.log.term(known_index)
         if own is not None and (own > term or (own < term and index == known_index)):
             return f"entry {index} of term {term}, though entry {known_index} of term {own} is committed"
+        if index < raft.log.commit_index and message.entries:
+            entry = message.entries[: raft.log.commit_index - index][-1]
+            if (own := raft.log.term(entry.index)) not in (None, entry.term):
+                return f"entry {entry.index} of term {entry.term}, though that of term {own} is committed"
     return None
 
 
@@ -160,3 +165,12 @@ def broken_rule(raft: Raft, message: Message) -> str | None:
         if broken := rule(raft, message):
             return broken
     return None
+
+
+def refusal(raft: Raft, message: Message, broken: str) -> Implausible:
+    """The error for a message of which `broken_rule` has returned `broken`."""
+    if isinstance(message, Heartbeat) and broken == _commit_is_confirmed(raft, message):
+        return LogSetBack(broken)
+    if isinstance(message, AppendRequest) and broken == _committed_entries_stay(raft, message):
+        return LeaderLacksCommitted(broken)
+    return Implausible(broken)

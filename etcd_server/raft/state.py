@@ -119,6 +119,7 @@ class Raft:
     append_due: there may be something to send to followers.
     spares_due: entries were held back from spare followers.
     transfer_target: the member that will lead next.
+    required_index: known to be committed, though this log lacks it; no shorter log gets a vote.
     find_fault: the caller's check of the data of entries.
     election_elapsed: ticks since the last message of the leader (follower), the start of the campaign
     (candidate), or the last check of the quorum (leader).
@@ -145,6 +146,7 @@ class Raft:
         "read_states",
         "reads",
         "refused",
+        "required_index",
         "role",
         "snapshot",
         "sole_voter",
@@ -180,6 +182,7 @@ class Raft:
         self.progress: dict[int, Progress] = {}
         self.pending_change_index = 0
         self.term_start_index = 0
+        self.required_index = 0
         self.heartbeat_elapsed = 0
         self.set_configuration(Configuration(config.voters, config.learners))
         self._reset(self.term, NO_MEMBER, Role.FOLLOWER)

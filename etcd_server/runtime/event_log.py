@@ -64,10 +64,15 @@ class EventLog:
         self._elections = SparingLog()
         """Limits the messages about elections, as repeated elections could fill the log."""
         self._heartbeats = SparingLog()
+        self._disk_stalled = False
+        self._stalls = SparingLog()
+        self._handovers = 0
+        self._lost_entries = ""
 
     def look(self, now: float) -> None:
         """Log what has changed since the last call. now: seconds of a monotonic clock."""
         state = self._engine.state
+        self._log_sickness()
         if (state.leader_id, state.header.term) != (self._leader_id, self._term):
             self._log_leader(now)
         if not state.leader_id:
@@ -83,6 +88,26 @@ class EventLog:
         alarms = {(alarm.memberID, name_of(alarm.alarm)) for alarm in self._engine.machine.alarms.all()}
         if alarms != self._alarms:
             self._log_alarms(alarms)
+
+    def _log_sickness(self) -> None:
+        state, handover = self._engine.state, self._engine.handover
+        is_stalled = state.disk_stalled and not state.log_full
+        if is_stalled != self._disk_stalled:
+            self._disk_stalled = is_stalled
+            if is_stalled:
+                text = "the disk is stalled: a write to the raft log has not completed"
+                self._stalls.write(logging.WARNING, text, {})
+            else:
+                self._stalls.write(logging.INFO, "the disk is no longer stalled", {})
+        if handover.total != self._handovers:
+            self._handovers = handover.total
+            self._elections.write(logging.WARNING, "handing the leadership over", {"reason": handover.reason})
+        if state.lost_entries != self._lost_entries:
+            self._lost_entries = state.lost_entries
+            if state.lost_entries:
+                log.error("a disk has lost entries of the log", extra={"error": state.lost_entries})
+            else:
+                log.info("this member's log agrees with the leader's again")
 
     def _log_leader(self, now: float) -> None:
         state, known = self._engine.state, self._leader_id

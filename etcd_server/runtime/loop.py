@@ -33,6 +33,7 @@ from etcd_server.services.member.engine import Engine
 from etcd_server.services.turn.events import Batch, Effects
 from etcd_server.storage.database import StateDatabase
 from etcd_server.transport.grpc import Transport
+from etcd_server.transport.guard import SparingLog
 from etcd_server.transport.http.front import HttpFront
 from etcd_server.transport.peer.links import Links
 from etcd_server.transport.peer.snapshots import Copied, Inspected
@@ -107,6 +108,8 @@ class Loop:
         self._rest_is_short = False
         self._is_ready = False
         self._observed_s = 0.0
+        self._refused_total = 0
+        self._refusals = SparingLog()
         self._removed_s: float | None = None
         self._reported_removed_s: float | None = None
         self._tick_s = engine.settings.heartbeat_interval_s
@@ -194,8 +197,16 @@ class Loop:
         if now - self._observed_s >= OBSERVE_INTERVAL_S:
             self._observed_s = now
             self._links.observe()
+            self._log_refused_connections()
             if not self._transport.is_serving:
                 self._systemd.extend_timeout(START_LIMIT_S)
+
+    def _log_refused_connections(self) -> None:
+        total = self._transport.statistics()["connections_refused_total"]
+        if total > self._refused_total:
+            self._refused_total = total
+            text = "refused connections: too few file descriptors; raise LimitNOFILE= or ulimit -Hn"
+            self._refusals.write(logging.WARNING, text, {"refused-total": total})
 
     def _must_exit(self, now: float) -> bool:
         """Whether the member has been removed from the cluster, and another member has applied the removal.
@@ -310,6 +321,8 @@ class Loop:
         state, machine = self._engine.state, self._engine.machine
         if self._full:
             return f"disk full: writes are refused, reads are served (revision {machine.revision})"
+        if state.disk_stalled:
+            return f"disk stalled: a write to the raft log has not completed (revision {machine.revision})"
         if not state.leader_id:
             reached, size = self._links.reached + 1, self._links.size + 1
             return "waiting for a leader" if size == 1 else f"waiting for quorum {reached}/{size}"

@@ -563,3 +563,51 @@ class ProposalRefused(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProposalRefused: _TypeAlias = ProposalRefused  # noqa: Y015
+
+@_typing.final
+class ReachRequest(_message.Message):
+    """The call /etcdpy.Peer/Reach, with which a leader looks for a member that would lead better."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FROM_LEADER_FIELD_NUMBER: _builtins.int
+    from_leader: _builtins.bool
+    """The receiver asks the other voters in turn."""
+    def __init__(
+        self,
+        *,
+        from_leader: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_leader", b"from_leader"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReachRequest: _TypeAlias = ReachRequest  # noqa: Y015
+
+@_typing.final
+class ReachResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REACHED_FIELD_NUMBER: _builtins.int
+    CANNOT_WRITE_FIELD_NUMBER: _builtins.int
+    cannot_write: _builtins.bool
+    """This member's disk is stalled or full."""
+    @_builtins.property
+    def reached(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The voters that have recently answered this member's own call."""
+
+    def __init__(
+        self,
+        *,
+        reached: _abc.Iterable[_builtins.int] | None = ...,
+        cannot_write: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cannot_write", b"cannot_write", "reached", b"reached"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReachResponse: _TypeAlias = ReachResponse  # noqa: Y015

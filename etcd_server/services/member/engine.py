@@ -33,7 +33,7 @@ from typing import TypeVar
 from etcd_server.api import errors
 from etcd_server.machine.apply import Machine
 from etcd_server.machine.watch.hub import WatchHub
-from etcd_server.raft.errors import Implausible, ProposalDropped
+from etcd_server.raft.errors import EntriesLost, Implausible, ProposalDropped
 from etcd_server.raft.log import LogStorage
 from etcd_server.raft.messages import ForwardProposal, InstallSnapshot
 from etcd_server.raft.node import Node
@@ -44,7 +44,9 @@ from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.apply_delay import ApplyDelay
 from etcd_server.services.member.background import BackgroundWork
 from etcd_server.services.member.corruption import Corruption
+from etcd_server.services.member.handover import Handover
 from etcd_server.services.member.leader_duties import LeaderDuties
+from etcd_server.services.member.lost_entries import LostEntries
 from etcd_server.services.member.probes import Probes
 from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
@@ -87,6 +89,7 @@ SERVICES: tuple[type[Service], ...] = (
     Backups,
     Corruption,
     Probes,
+    Handover,
     Auth,
     Watch,
     Lock,
@@ -104,9 +107,11 @@ HANDLERS: Mapping[str, Handler] = {
 STREAM_HANDLERS: Mapping[str, StreamHandler] = {
     path: handler for service in SERVICES for path, handler in service.streams.items()
 }
-SERVED = frozenset({*HANDLERS, *STREAM_HANDLERS} - {*V2Keys.rpcs, *V2Keys.streams, *V2Auth.rpcs})
+SERVED = frozenset(
+    {*HANDLERS, *STREAM_HANDLERS} - {*V2Keys.rpcs, *V2Keys.streams, *V2Auth.rpcs, *Handover.rpcs}
+)
 """gRPC paths that a member serves; the transport answers any other RPC of etcd with UNIMPLEMENTED. Those of
-the v2 API are served over plain HTTP only."""
+the v2 API are served over plain HTTP only, that of `Handover` only to other members."""
 
 # The leader may delay a new commit index by this time for followers that do not wait for it. It is then
 # usually sent with the next entries, which saves a message to each follower and its answer.
@@ -191,6 +196,8 @@ class Engine:
         self._steps = overriding(self.services, "step")
         self.kv, self.lease, self.cluster = self._service(KV), self._service(Lease), self._service(Cluster)
         self.backups, self.v2_keys = self._service(Backups), self._service(V2Keys)
+        self.handover = self._service(Handover)
+        self._lost_entries = LostEntries(self.state, node)
         self._was_auth_enabled = machine.auth.enabled
         self.applier = Applier(self.state, node, log_storage, self.services)
         node.check_data_with(self.state.entries.find_fault)
@@ -368,15 +375,22 @@ class Engine:
                 self._shorten_first_election()
         for _ in range(batch.ticks):
             node.tick()
+        lost = self._lost_entries
         for message in batch.messages:
             if type(message) is ForwardProposal and self.forwarding.stops(message):
                 continue
             # An InstallSnapshot is valid only with the received file; see `snapshots.py`.
-            if type(message) is not InstallSnapshot:
-                try:
-                    node.step(message)
-                except Implausible as error:
-                    state.turn.effects.protocol_violations += ((message, str(error)),)
+            if type(message) is InstallSnapshot or (lost.claim is not None and not lost.admits(message)):
+                continue
+            try:
+                node.step(message)
+            except Implausible as error:
+                state.turn.effects.protocol_violations += ((message, str(error)),)
+                if isinstance(error, EntriesLost):
+                    lost.refused(message, error)
+            else:
+                if lost.claim is not None:
+                    lost.accepted(message)
         if batch.persisted:
             node.advance(batch.persisted)
         if batch.snapshots_received or self.snapshots.is_offering:

@@ -8,8 +8,9 @@ previous one has answered (etcd: server/lease/lessor.go Promote, issues 15247 an
 Other members forward requests that need the expiry times to the leader (`forwarding.py`). It answers them
 like linearizable reads: after raft has confirmed its leadership and what was committed before is applied.
 
-Invariants: a lease is not revoked while keepalives are answered within its TTL; a keepalive succeeds only if
-the machine has the lease (issue 20616); only the leader of the current term revokes expired leases.
+Invariants: a lease is not revoked while keepalives are answered within its TTL, nor while they cannot be
+answered (`LeaseClock`); a keepalive succeeds only if the machine has the lease (issue 20616); only the leader
+of the current term revokes expired leases.
 """
 
 from __future__ import annotations
@@ -40,12 +41,36 @@ MAX_TTL_S = 9_000_000_000
 REVOKES_PER_SECOND = 1000
 CHECK_INTERVAL_S = 0.5
 REVOKE_RETRY_S = 3.0
+HEARD_TICKS = 2
+"""A follower that answers each heartbeat has been heard within so many ticks."""
 LONGEST_TTL_POWER = 23
 """TTLs above 2**23 s are counted together, as in etcd_debugging_lease_ttl_total."""
 
 
+class LeaseClock:
+    """The time by which leases expire. It stops while the leader cannot answer keepalives: while its process
+    is paused, its disk is stalled, or it does not hear a majority.
+
+    Interruptions up to `grace_s` count as time, or leases would never expire on a slow disk. The clock never
+    runs faster than the monotonic one, so no lease expires before its TTL.
+    """
+
+    def __init__(self, grace_s: float) -> None:
+        self._grace_s = grace_s
+        self._served_s = 0.0
+        self._stopped_s = 0.0
+
+    def read(self, now: float) -> float:
+        return min(now, self._served_s + self._grace_s) - self._stopped_s
+
+    def serves(self, now: float) -> None:
+        """Keepalives can be answered now."""
+        self._stopped_s += max(0.0, now - self._served_s - self._grace_s)
+        self._served_s = now
+
+
 class Lessor:
-    """The expiry time of each lease, by the leader's clock. Empty while the member is not the leader."""
+    """The expiry time of each lease, by the `LeaseClock`. Empty while the member is not the leader."""
 
     def __init__(self) -> None:
         self._expiry_s: dict[int, float] = {}
@@ -130,6 +155,9 @@ class Lease(Service):
         self._access = parts.access
         self._streams: dict[int, KeepAliveStream] = {}
         self._lessor = Lessor()
+        settings = parts.state.settings
+        self._clock = LeaseClock(max(settings.election_timeout_s / 2, 2 * settings.heartbeat_interval_s))
+        self._ticked_index = 0
         self._checked_s = 0.0
         self.granted_total = 0
         self.renewed_total = 0
@@ -140,6 +168,10 @@ class Lease(Service):
         self.ttls = [0] * (LONGEST_TTL_POWER + 2)
         """How many leases were granted by TTL: item n counts those above 2**(n-1) s, up to 2**n s."""
         self.ttls_sum_s = 0
+
+    @property
+    def _now(self) -> float:
+        return self._clock.read(self._state.turn.now)
 
     # --- unary calls ------------------------------------------------------------------------------------
 
@@ -206,7 +238,7 @@ class Lease(Service):
             self._forward(TIME_TO_LIVE, call_id, request, caller)
             return
         granted_s = state.machine.leases.ttl(request.ID)
-        remaining_s = self._lessor.remaining_s(request.ID, self._state.turn.now)
+        remaining_s = self._lessor.remaining_s(request.ID, self._now)
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         if granted_s is not None and remaining_s is not None:
             # 0 for a lease that has expired but is not revoked yet; rounded down, as in etcd.
@@ -238,7 +270,7 @@ class Lease(Service):
         """Renew a lease, at the leader. Returns the response without its header: id and TTL. The TTL is 0,
         which means that the field is absent, if the lease does not exist."""
         state = self._state
-        now = state.turn.now
+        now = self._now
         remaining_s = self._lessor.remaining_s(lease_id, now)
         ttl_s = state.machine.leases.ttl(lease_id) if remaining_s is not None and remaining_s > 0 else None
         body = b"\x10" + varint(lease_id)
@@ -342,9 +374,8 @@ class Lease(Service):
     def leadership_changed(self) -> None:
         state = self._state
         if state.is_leader:
-            self._lessor.promote(
-                state.machine.leases.all(), state.turn.now, state.settings.election_timeout_s
-            )
+            self._clock.serves(state.turn.now)
+            self._lessor.promote(state.machine.leases.all(), self._now, state.settings.election_timeout_s)
         else:
             self._lessor.demote()
 
@@ -359,19 +390,30 @@ class Lease(Service):
             self.ttls[min((ttl_s - 1).bit_length(), LONGEST_TTL_POWER + 1)] += 1
             self.ttls_sum_s += ttl_s
             if self._state.is_leader:
-                self._lessor.renew(lease_id, ttl_s, self._state.turn.now)
+                self._lessor.renew(lease_id, ttl_s, self._now)
 
     def tick(self) -> None:
         """Propose the revocation of expired leases: at most REVOKES_PER_SECOND, all of one check in one
         entry."""
         now = self._state.turn.now
-        if not self._state.is_leader or now - self._checked_s < CHECK_INTERVAL_S:
+        if not self._answers_keepalives():
+            return
+        self._clock.serves(now)
+        if now - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = now
-        for lease_id in self._lessor.take_expired(now, int(REVOKES_PER_SECOND * CHECK_INTERVAL_S)):
+        for lease_id in self._lessor.take_expired(self._now, int(REVOKES_PER_SECOND * CHECK_INTERVAL_S)):
             self._state.propose_as_leader(
                 LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), self._expired
             )
+
+    def _answers_keepalives(self) -> bool:
+        """Whether this member leads, and could have answered the keepalives of all since the last tick."""
+        if self._state.has_successor or not self._node.confirms_reads(HEARD_TICKS):
+            return False
+        status = self._node.status
+        applied_before, self._ticked_index = self._ticked_index, status.applied_index
+        return status.stable_index >= status.commit_index or status.applied_index > applied_before
 
     def _expired(self, outcome: Outcome) -> None:
         if not isinstance(outcome, errors.EtcdError):

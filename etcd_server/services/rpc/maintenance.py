@@ -12,6 +12,7 @@ from etcd_server.services.service import Calls, Handler, Parts, Service, always
 from etcd_server.services.turn.proposals import ALARM
 
 NO_LEADER = "etcdserver: no leader"
+DISK_STALLED = "etcdserver: disk is stalled: a write to the raft log has not completed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,10 @@ class Maintenance(Service):
             response.errors.append(NO_LEADER)
         if state.is_device_full:
             response.errors.append(errors.DeviceFull.text)
+        if state.disk_stalled and not state.log_full:
+            response.errors.append(DISK_STALLED)
+        if state.lost_entries:
+            response.errors.append(state.lost_entries)
         # With a space at the end, as Go prints the message.
         response.errors.extend(
             f"memberID:{alarm.memberID} alarm:{name_of(alarm.alarm)} " for alarm in machine.alarms.all()

@@ -22,7 +22,8 @@ from google.protobuf.message import DecodeError, Message
 from etcd_server.api import errors
 from etcd_server.api.encoding import read_varint, split_header
 from etcd_server.api.errors import EtcdError
-from etcd_server.api.methods import METHODS
+from etcd_server.api.methods import METHODS, Kind, Rpc
+from etcd_server.api.proto.peer_pb2 import ReachRequest, ReachResponse
 from etcd_server.raft.messages import EntryKind, ForwardProposal
 from etcd_server.services.turn.caller import Call, Caller, CallerKind
 from etcd_server.services.turn.events import Forwarded, ForwardedAnswer, ForwardedCall, ProposalRefused, whole
@@ -31,6 +32,10 @@ from etcd_server.services.turn.state import MemberState
 RETRY_S = 0.5
 FIRST_SERVED_ID = -(1 << 62)
 """Ids of other members' calls count down from here, so that they differ from the transport's ids."""
+
+REACH = "/etcdpy.Peer/Reach"
+"""A call that only members make (`member/handover.py`)."""
+_RPCS = {**METHODS, REACH: Rpc(REACH, "etcdpy.Peer", "Reach", ReachRequest, ReachResponse, Kind.UNARY, ())}
 
 BY_ITSELF = Caller(CallerKind.MEMBER)
 """The caller of a call that a member makes itself."""
@@ -132,7 +137,7 @@ class Forwarding:
             question.respond(_ERRORS.get(answer.text, errors.Internal)())
             return
         try:
-            response = METHODS[question.path].response.FromString(answer.response)
+            response = _RPCS[question.path].response.FromString(answer.response)
         except DecodeError:
             self._state.turn.effects.protocol_violations += (
                 (answer, f"an invalid response to {question.path}"),
@@ -252,7 +257,7 @@ class Forwarding:
             self._answer(call, errors.Unimplemented(f"unknown method {call.path}"))
         else:
             try:
-                request = METHODS[call.path].request.FromString(call.request)
+                request = _RPCS[call.path].request.FromString(call.request)
             except DecodeError:
                 self._answer(call, errors.MalformedMessage())
                 return

@@ -161,6 +161,12 @@ class MemberState:
         """The device has no space for the log: nothing can be proposed."""
         self.state_full = False
         """The device has no space to commit the state: applied changes are in memory and in the log."""
+        self.disk_stalled = False
+        """A write to the log has not completed for a long time (`member/handover.py`)."""
+        self.has_successor = False
+        """This leader is about to hand over, because some members cannot be served (`member/handover.py`)."""
+        self.lost_entries = ""
+        """The error, while a disk is known to have lost entries (`member/lost_entries.py`)."""
         self.quota_exceeded = False
         """The size of state.db had reached the quota at the last tick."""
         self.wants_release = False

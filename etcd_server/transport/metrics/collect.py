@@ -52,6 +52,8 @@ class Port(Protocol):
 
     def statistics(self) -> dict[str, int]: ...
 
+    def client_connections_left(self) -> int: ...
+
 
 @dataclass(slots=True)
 class HealthCounts:
@@ -126,6 +128,8 @@ class Collector:
             cluster_version=".".join(machine.cluster_version.split(".")[:2]),
             member_id=own_id,
             runtime_version="python" + ".".join(map(str, sys.version_info[:3])),
+            unix_time_s=time.time(),
+            auto_compaction_retention=settings.auto_compaction_retention,
             features=self.features,
             known_members={(own_id, f"{member.ID:x}"): 1.0 for member in machine.members.all()},
             releases={self._release(member.ID, member.name): 1.0 for member in machine.members.all()},
@@ -144,6 +148,7 @@ class Collector:
             is_leader=state.is_leader,
             is_learner=state.is_learner,
             leader_changes=counters.leader_changes_total,
+            handovers=engine.handover.total,
             proposals_committed=engine.applier.applied_total,
             proposals_applied=engine.applier.applied_total,
             proposals_pending=len(state.proposals),
@@ -180,6 +185,7 @@ class Collector:
         checkpoint = measured.checkpoint.value()
         return DiskMetrics(
             quota=max(engine.settings.quota_bytes, 0),
+            is_stalled=engine.state.disk_stalled,
             log_sync=log_sync,
             log_write=log_sync,
             log_written=measured.log_written_bytes,
@@ -275,6 +281,8 @@ class Collector:
             rpc_durations=port.counts.handling() if self.is_extensive else {},
             stream_failures=port.counts.stream_failures(),
             client_requests=port.versions.totals(),
+            connections_refused=wire["connections_refused_total"],
+            client_connections_left=port.client_connections_left(),
             streams_reset=wire["streams_reset_total"],
             internal_errors={(what,): count for what, count in port.guard.caught_total.items()},
         )

@@ -30,6 +30,14 @@ class MemberMetrics:
     runtime_version: Annotated[
         str, Info("etcd_server_go_version", "server_go_version", "Version of Python, which runs the server.")
     ]
+    unix_time_s: Annotated[float, Gauge("etcdpy_time_seconds", "The member's wall clock, as Unix time.")]
+    auto_compaction_retention: Annotated[
+        float,
+        Gauge(
+            "etcdpy_auto_compaction_retention",
+            "The value of --auto-compaction-retention, in seconds or revisions; 0: off.",
+        ),
+    ]
     features: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
@@ -64,6 +72,13 @@ class RaftMetrics:
     leader_changes: Annotated[
         int,
         Counter("etcd_server_leader_changes_seen_total", "Changes of the leader that this member has seen."),
+    ]
+    handovers: Annotated[
+        int,
+        Counter(
+            "etcdpy_leader_handovers_total",
+            "Transfers of the leadership that this member has begun because of its disk or its links.",
+        ),
     ]
     proposals_committed: Annotated[
         int, Gauge("etcd_server_proposals_committed_total", "Log entries committed.")

@@ -75,6 +75,16 @@ class RpcMetrics:
             "gRPC calls by the version of the client library.",
         ),
     ]
+    connections_refused: Annotated[
+        int,
+        Counter(
+            "etcdpy_client_connections_refused_total",
+            "Connections closed at once, because their listener had reached its share of the descriptors.",
+        ),
+    ]
+    client_connections_left: Annotated[
+        int, Gauge("etcdpy_client_connections_left", "How many more clients can connect now.")
+    ]
     streams_reset: Annotated[
         int, Counter("etcdpy_streams_reset_total", "HTTP/2 streams reset with an error.")
     ]

@@ -16,6 +16,10 @@ class DiskMetrics:
     """The databases on disk."""
 
     quota: Annotated[int, Gauge("etcd_server_quota_backend_bytes", "Limit for the size of the data.")]
+    is_stalled: Annotated[
+        bool,
+        Gauge("etcdpy_disk_stalled", "1 while a write to the raft log has waited two election timeouts."),
+    ]
     log_sync: Annotated[
         HistogramValue,
         Distribution("etcd_disk_wal_fsync_duration_seconds", "Synced appends to the raft log."),

@@ -1,0 +1,140 @@
+"""Leases during interruptions, and members whose disks were set back. Sick leaders: `tests/sim`."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from etcd_server.api import errors
+from etcd_server.api.proto import rpc_pb2
+from etcd_server.raft.messages import Heartbeat
+from etcd_server.services.member.lost_entries import LEADER_LACKS_COMMITTED, SET_BACK
+from etcd_server.services.turn.events import Batch
+from tests.cluster import Cluster, ClusterMember
+from tests.live import GRANT, PUT, RANGE, STATUS
+from tests.member import Member
+
+KEY = rpc_pb2.RangeRequest(key=b"k")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path)
+    yield cluster
+    cluster.close()
+
+
+def status_errors(member: ClusterMember) -> list[str]:
+    return list(member.call(STATUS, rpc_pb2.StatusRequest()).errors)
+
+
+def put(member: ClusterMember, value: bytes) -> None:
+    member.call(PUT, rpc_pb2.PutRequest(key=b"k", value=value))
+    member.cluster.pass_time(0.3)
+
+
+def set_back(member: ClusterMember, copy: Path) -> None:
+    member.crash()
+    shutil.rmtree(member.folder)
+    copy.rename(member.folder)
+    member.start()
+
+
+def copy_of(member: ClusterMember) -> Path:
+    member.crash()
+    copy = Path(shutil.copytree(member.folder, member.cluster.folder / "copy"))
+    member.start()
+    return copy
+
+
+def test_the_ttl_does_not_run_while_the_process_is_paused(tmp_path: Path) -> None:
+    member = Member(tmp_path)
+    lease = member.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=3))
+    member.call(PUT, rpc_pb2.PutRequest(key=b"k", lease=lease.ID))
+    member.now += 60
+    member.turn(Batch(ticks=100))
+    member.pass_time(2)
+    assert member.call(RANGE, KEY).kvs
+    member.pass_time(1.5)
+    assert not member.call(RANGE, KEY).kvs
+    member.close()
+
+
+def test_a_lease_does_not_expire_while_its_leader_hears_nobody(cluster: Cluster) -> None:
+    """The leader keeps its office, and with it a revocation that it proposed meanwhile."""
+    leader = cluster.leader
+    lease = leader.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=2))
+    leader.call(PUT, rpc_pb2.PutRequest(key=b"k", lease=lease.ID))
+    cluster.pass_time(0.8)
+    cluster.cut(leader.number)
+    for _ in range(9):
+        cluster.now += 0.1  # Its ticks are late, too, so that no election begins.
+        cluster.tick()
+    cluster.cut()
+    assert leader.call(RANGE, KEY).kvs
+    assert cluster.leader is leader
+
+
+def test_a_member_that_was_set_back_says_so_and_catches_up(cluster: Cluster) -> None:
+    member = cluster.followers[0]
+    copy = copy_of(member)
+    put(cluster.leader, b"confirmed")
+    set_back(member, copy)
+    cluster.wait(lambda: SET_BACK in status_errors(member), "the error")
+    cluster.wait(lambda: not status_errors(member), "its end")
+    assert member.call(RANGE, KEY).kvs[0].value == b"confirmed"
+
+
+def test_a_member_that_was_set_back_does_not_elect_one_that_is_behind(cluster: Cluster) -> None:
+    leader, (member, behind) = cluster.leader, cluster.followers
+    copy = copy_of(member)
+    behind.crash()
+    put(leader, b"acknowledged")
+    set_back(member, copy)
+    cluster.wait(lambda: SET_BACK in status_errors(member), "the error")
+    leader.crash()
+    behind.start()
+    cluster.pass_time(10)
+    assert not member.is_leader
+    assert not behind.is_leader
+    leader.start()
+    assert behind.call(RANGE, KEY).kvs[0].value == b"acknowledged"
+    cluster.wait(lambda: not status_errors(member), "the end of the error")
+
+
+@pytest.mark.parametrize("later_writes", [0, 5])
+def test_the_member_with_the_only_copy_of_a_write_says_so_and_keeps_it(
+    cluster: Cluster, later_writes: int
+) -> None:
+    leader, (member, behind) = cluster.leader, cluster.followers
+    copy = copy_of(member)
+    behind.crash()
+    put(leader, b"first")
+    put(leader, b"acknowledged")
+    leader.crash()
+    set_back(member, copy)
+    behind.start()
+    cluster.wait_for_leader()
+    for _ in range(later_writes):
+        put(member, b"later")
+    leader.start()
+    cluster.wait(lambda: LEADER_LACKS_COMMITTED in status_errors(leader), "the error")
+    with pytest.raises(errors.TimedOut):
+        leader.call(RANGE, KEY)
+    assert (
+        leader.call(RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=True)).kvs[0].value == b"acknowledged"
+    )
+
+
+def test_false_heartbeats_between_true_ones_change_nothing(cluster: Cluster) -> None:
+    leader, member = cluster.leader, cluster.followers[0]
+    for _ in range(5):
+        member.inbox.append(Heartbeat(member.number, leader.number, leader.engine.node.term, 1000))
+        cluster.settle()
+        assert not status_errors(member)
+        cluster.tick()
+    assert len(member.protocol_violations) == 5
+    assert cluster.leader is leader
