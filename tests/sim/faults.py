@@ -140,6 +140,18 @@ def free_disk(host: Host) -> None:
     host.disk.capacity_bytes = None
 
 
+def heal(host: Host) -> None:
+    """End all faults of a host, and start its member."""
+    free_disk(host)
+    host.disk.sync_fails_at = None
+    host.slow_until_s = 0.0
+    host.disk._dies_at = None
+    host._get_power()
+    host.start()
+    if host.process is not None:
+        host.process.resume()
+
+
 def failed_sync(scene: Scene) -> bool:
     host = scene.some_host()
     if host is not None and host.disk.sync_fails_at is None:

@@ -60,6 +60,11 @@ class Network:
         self._cuts[number] = frozenset(paths)
         self._world.after(duration_s, self._mend, number)
 
+    def cut_for_good(self, paths: Iterable[Path]) -> None:
+        """Block all messages on these paths from now on, also after an earlier `heal`."""
+        self._cuts[self._next_cut] = frozenset(paths)
+        self._next_cut += 1
+
     def _mend(self, number: int) -> None:
         self._cuts.pop(number, None)
 

@@ -122,6 +122,11 @@ class Host:
         self.has_power = True
         self.is_retired = False
         self.slow_until_s = 0.0
+        self.write_delay_s: tuple[float, float] | None = None
+        """The shortest and the longest write of a disk that is sick for good."""
+        self.date_jump_s = 0
+        self.keeps_power = False
+        """Its power is no longer cut while it installs a snapshot."""
         self.lives = 0
 
     @property
@@ -135,12 +140,15 @@ class Host:
     def unix_time_s(self) -> float:
         """The date of this host, in seconds since 1970. Only the v2 API depends on its error and drift."""
         if self.world.plan.has_v2:
-            return EPOCH_S + self.date_error_s + self.world.now * self.rate
-        return EPOCH_S + int(self.world.now)
+            return EPOCH_S + self.date_jump_s + self.date_error_s + self.world.now * self.rate
+        return EPOCH_S + self.date_jump_s + int(self.world.now)
 
     def write_latency_s(self) -> float:
         """The duration of the next write to the log."""
         plan = self.world.plan
+        if self.write_delay_s is not None:
+            shortest_s, longest_s = self.write_delay_s
+            return self.draw.uniform(shortest_s, longest_s) if shortest_s < longest_s else longest_s
         if self.world.now < self.slow_until_s:
             self.world.counts["write slow"] += 1
             return self.draw.uniform(0, plan.longest_write_s)

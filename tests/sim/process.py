@@ -478,7 +478,7 @@ class Process:
         self.world.trace(host.name, f"installs a snapshot of entry {received.snapshot.index}")
         gathered, self._unwritten = [*self._unwritten, *readies], []
         host.installing = received.snapshot.index
-        if self.plan.power_cut_interval_s and host.draw.random() < 0.4:
+        if self.plan.power_cut_interval_s and not host.keeps_power and host.draw.random() < 0.4:
             disk.cut_power_within(40)
         for ready in gathered:
             if ready.snapshot is not None:
@@ -502,7 +502,8 @@ class Process:
         self._unwritten.extend(readies)
         if self._writing:
             return 0
-        if self.plan.inline_writes and self.host.draw.random() < 0.5 and not self._full:
+        is_quick = self.plan.inline_writes and self.host.write_delay_s is None
+        if is_quick and self.host.draw.random() < 0.5 and not self._full:
             return self._write_now()
         self._writing = True
         self.after(self.host.write_latency_s(), self._write)

@@ -6,6 +6,8 @@ timeouts, and within thirty seconds all requests are answered and the members ar
 the history is checked (`verdict.py`).
 
 A run in which the clients completed few calls proves nothing; it is counted as void (`tally.py`).
+
+With `--liveness` the seeds are those of `liveness.py`, in which a minority stays sick.
 """
 
 from __future__ import annotations
@@ -17,14 +19,16 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from math import inf
 from pathlib import Path
 
 from etcd_server.raft.quorum import majority
 from tests.sim.clients import Clients
-from tests.sim.faults import Faults, free_disk
+from tests.sim.faults import Faults, heal
 from tests.sim.invariants import Invariants, Record
 from tests.sim.leases import LeaseLedger
+from tests.sim.liveness import LivenessRun, draw_liveness_plan
 from tests.sim.network import Network
 from tests.sim.node import Cluster
 from tests.sim.plan import Plan, draw_plan
@@ -91,19 +95,12 @@ class Simulation:
             )
         self.network.heal()
         for host in list(self.hosts):
-            free_disk(host)
-            host.disk.sync_fails_at = None
-            host.slow_until_s = 0.0
-            if host not in state:
+            if host in state:
+                heal(host)
+            else:
                 host.kill(1e9)
                 host.has_power = False
                 self.hosts.remove(host)
-                continue
-            host.disk._dies_at = None
-            host._get_power()
-            host.start()
-            if host.process is not None:
-                host.process.resume()
         # The constant is for members that were paused for long: they first have to notice their
         # outdated state.
         self._wait("leader", 10 * 2 * plan.election_timeout_s + 5, lambda: self._have_leader())
@@ -186,15 +183,19 @@ class Simulation:
         return self.world.counts["operation succeeded"] < VOID_SHARE * expected
 
 
-def run_seed(seed: int) -> Report:
+def plan_of(seed: int, *, liveness: bool) -> Plan:
+    return draw_liveness_plan(seed) if liveness else draw_plan(seed)
+
+
+def run_seed(seed: int, *, liveness: bool = False) -> Report:
     """Run one seed and check it."""
-    plan = draw_plan(seed)
+    plan = plan_of(seed, liveness=liveness)
     report = Report(seed)
     with (
         tempfile.TemporaryDirectory(prefix="etcd-py-sim-", dir=_fast_directory()) as folder,
         ExitStack() as stack,
     ):
-        simulation = Simulation(plan, Path(folder), stack)
+        simulation = (LivenessRun if liveness else Simulation)(plan, Path(folder), stack)
         world = simulation.world
         try:
             simulation.run()
@@ -225,11 +226,11 @@ def _fast_directory() -> str | None:
     return "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 
-def run_checked(seed: int) -> Report:
+def run_checked(seed: int, *, liveness: bool = False) -> Report:
     """Run a seed; one in twenty runs a second time, to check that both runs are equal."""
-    report = run_seed(seed)
+    report = run_seed(seed, liveness=liveness)
     if seed % TWICE_SHARE == 0 and not report.failed:
-        again = run_seed(seed)
+        again = run_seed(seed, liveness=liveness)
         report.counts["run twice"] += 1
         if again.trace_hash != report.trace_hash:
             report.check = "determinism"
@@ -237,25 +238,26 @@ def run_checked(seed: int) -> Report:
     return report
 
 
-def run_many(seeds: Iterable[int], workers: int) -> Iterable[Report]:
+def run_many(seeds: Iterable[int], workers: int, *, liveness: bool = False) -> Iterable[Report]:
     """The reports of many seeds, in the order of the seeds."""
+    run = partial(run_checked, liveness=liveness)
     if workers <= 1:
-        yield from map(run_checked, seeds)
+        yield from map(run, seeds)
         return
     with ProcessPoolExecutor(workers) as pool:
         try:
-            yield from pool.map(run_checked, seeds)
+            yield from pool.map(run, seeds)
         finally:
             pool.shutdown(cancel_futures=True)
 
 
-def show_failure(report: Report) -> None:
+def show_failure(report: Report, *, liveness: bool = False) -> None:
     """Print the seed, the plan, the last events and the violated invariant."""
-    print(f"\n# seed {report.seed}\n# {draw_plan(report.seed).describe()}")
+    print(f"\n# seed {report.seed}\n# {plan_of(report.seed, liveness=liveness).describe()}")
     for line in report.script:
         print(line)
     print(f"# seed {report.seed} failed: {report.failure}")
-    print(f"# again: make sim SEED={report.seed}")
+    print(f"# again: make sim SEED={report.seed}{' ARGS=--liveness' if liveness else ''}", flush=True)
 
 
 def parse_seeds(text: str) -> range:
@@ -271,23 +273,27 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--counts", action="store_true", help="print how often everything happened")
     parser.add_argument("--minutes", type=float, default=inf, help="begin no seed after so long")
     parser.add_argument("--v2", action="store_true", help="only the seeds with clients of the v2 API")
+    parser.add_argument(
+        "--liveness", action="store_true", help="a minority stays sick; the others must serve"
+    )
     options = parser.parse_args(arguments)
     begun_s = time.monotonic()
     reports = []
     seeds = [seed for seed in options.seeds if not options.v2 or draw_plan(seed).has_v2]
-    for report in run_many(seeds, options.workers):
+    for report in run_many(seeds, options.workers, liveness=options.liveness):
         reports.append(report)
         if report.failed:
-            show_failure(report)
+            show_failure(report, liveness=options.liveness)
         if time.monotonic() - begun_s >= 60 * options.minutes:
             break
     if len(reports) == 1 and not reports[0].failed:
-        print(draw_plan(reports[0].seed).describe())
+        print(plan_of(reports[0].seed, liveness=options.liveness).describe())
         print(f"trace {reports[0].trace_hash:08x}, {reports[0].events} events")
     if options.counts or len(reports) == 1:
         for name, count in sorted(total(reports).items()):
             print(f"{count:9}  {name}")
-    lacking = [] if options.v2 else shortcomings(reports)  # No such seed has locks.
+    # Those selections have no locks.
+    lacking = [] if options.v2 or options.liveness else shortcomings(reports)
     for shortcoming in lacking:
         print(shortcoming)
     print(summary(reports, time.monotonic() - begun_s), flush=True)
