@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from etcd_client.internal_keys import AGENTS, LAST_GOOD
+
 Command = tuple[str, ...] | str
 
 
@@ -134,7 +136,8 @@ class Rollout:
     ``concurrent_percent`` replaces ``max_concurrent`` if it is set. ``bake_s`` is how long health must hold
     before the slot is released. After more than ``max_failures`` rollbacks the group is halted.
     ``lease_ttl_s`` frees the slot of a dead host. The hosts of one value of the label ``spread`` never all
-    change at once. ``urgent`` are patterns of keys, relative to the resource's prefix, that need no turn.
+    change at once. ``urgent`` are patterns of keys, relative to the resource's prefix, that need no stage.
+    ``pause_templates``: a pause also holds a rollout that changes no key.
     """
 
     group: str = ""
@@ -143,7 +146,7 @@ class Rollout:
     bake_s: float = 0.0
     max_failures: int = 1
     lease_ttl_s: float = 120.0
-    prefix: str = "/_agents/rollout"
+    prefix: str = f"{AGENTS}/rollout"
     concurrent_percent: int = 0
     canaries: int = 0
     waves: tuple[Wave, ...] = ()
@@ -151,7 +154,8 @@ class Rollout:
     deadline_s: float = 600.0
     on_failure: str = "halt"
     urgent: tuple[str, ...] = ()
-    last_good_prefix: str = "/_last_good"
+    last_good_prefix: str = LAST_GOOD
+    pause_templates: bool = False
 
     @property
     def longest_bake_s(self) -> float:
@@ -172,6 +176,8 @@ class Resource:
 
     ``layers``: absolute prefixes that ``keys`` are read below; a later one wins. ``prefix`` is then the
     first. ``layer_patterns`` are the same with their placeholders.
+
+    ``sources``: the names and texts of its template files, if they are not to be read from their folder.
     """
 
     name: str
@@ -194,6 +200,7 @@ class Resource:
     outside_keys: tuple[str, ...] = ()
     layers: tuple[str, ...] = ()
     layer_patterns: tuple[str, ...] = ()
+    sources: tuple[tuple[str, str], ...] = ()
 
     @property
     def prefixes(self) -> tuple[str, ...]:
@@ -291,7 +298,7 @@ class Report:
     """``[report]``: whether and where each host writes its status in the store, with a lease of ``ttl_s``."""
 
     enabled: bool = False
-    prefix: str = "/_agents/status"
+    prefix: str = f"{AGENTS}/status"
     ttl_s: float = 90.0
 
 
@@ -300,16 +307,21 @@ class Plans:
     """``[plan]``: whether and where the host answers what a proposed value would change."""
 
     enabled: bool = False
-    prefix: str = "/_agents/plan"
+    prefix: str = f"{AGENTS}/plan"
 
 
 @dataclass(frozen=True, slots=True)
 class PluginsConfig:
-    """The folder of plugins, and the names of disabled ones."""
+    """The folder of plugins, and the names of disabled ones.
+
+    ``tolerates_broken``: agent.toml says ``strict = false``, so a broken plugin stops only the resources that
+    attach it, even if it may have checks.
+    """
 
     dir: str
     disable: tuple[str, ...] = ()
     strict: bool = False
+    tolerates_broken: bool = False
 
 
 @dataclass(frozen=True, slots=True)
