@@ -19,7 +19,7 @@ import click
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
-from etcd_agent.cli.person import as_person, error_of
+from etcd_agent.cli.person import as_person, check_access, error_of
 from etcd_agent.cli.support import (
     CHANGES,
     LoadConfig,
@@ -346,6 +346,7 @@ def put(
         return
     names = {resource.name for key in change.keys for resource in readers(config, key)}
     concerned = [resource for resource in config.resources if resource.name in names]
+    check_access(config, (top for resource in concerned for top in resource.ranges), change.keys)
     with store_of(config) as store:
         changes = _key_changes(store, change, guarded=planned)
         found = previews(config, store, concerned, change, show_secrets=show_secrets)
