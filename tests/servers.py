@@ -225,6 +225,7 @@ class RealEtcd(Server):
         etcd = programs("etcd").get(version)
         if etcd is None:
             raise RuntimeError(f"etcd {version} is not installed here")
+        self.version = version
         super().__init__([etcd], folder, name=name, flags=flags)
 
 

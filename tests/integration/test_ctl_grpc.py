@@ -106,7 +106,7 @@ def test_a_range_in_parts(server: Server) -> None:
     assert ctl(server, "txn", stdin=f"\n{requests}\n\n".encode()).returncode == 0
     words = ("get", "--prefix", "/parts/", "--limit=99", "-w", "json")
     streamed = ctl(server, *words, "--stream")
-    if isinstance(server, RealEtcd):
+    if isinstance(server, RealEtcd) and server.version < "3.7":
         assert "no such call" in streamed.stderr
     else:
         assert streamed == ctl(server, *words)
