@@ -10,9 +10,10 @@ import secrets
 
 from etcd_client.client import Client
 from etcd_client.errors import from_status
+from etcd_client.internal_keys import DISCOVERY
 from etcd_client.v2.keys import target
 
-REGISTRY = "/_etcd/registry"
+REGISTRY = DISCOVERY
 TOKEN_TTL_S = 86_400
 _CODE_OF_STATUS = {400: 3, 401: 7, 403: 7, 429: 8}
 """gRPC's codes for the refusals of the page /new."""

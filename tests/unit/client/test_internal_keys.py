@@ -4,6 +4,7 @@ from itertools import product
 
 import pytest
 
+from etcd_agent.config.agent_file import load
 from etcd_client import internal_keys
 from etcd_client.admin.permissions import Span
 from etcd_client.internal_keys import PREFIXES, left_out, without
@@ -33,3 +34,15 @@ def test_exactly_the_internal_keys_are_cut_from_a_span() -> None:
 
 def test_the_server_means_the_same_secrets() -> None:
     assert f"{internal_keys.SECRETS}/".encode() == SECRETS
+
+
+def test_each_place_where_an_agent_writes_by_default_is_declared(tmp_path) -> None:
+    (path := tmp_path / "agent.toml").write_text("")
+    config = load(str(path))
+    for place in (
+        config.report.prefix,
+        config.plan.prefix,
+        config.rollout.prefix,
+        config.rollout.last_good_prefix,
+    ):
+        assert f"{place}/".encode().startswith(internal_keys.RECORDS)
