@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchains.sh
 # They need neither root nor a service but nginx. Each other test is in `rest`.
 quick='tests/unit tests/golden tests/properties tests/sim/test_sim.py tests/test_demo.py tests/test_docs.py tests/test_tidy.py'
-long='tests/sim/test_sim.py tests/properties/test_raft_cluster.py tests/properties/test_archive_damage.py
+long='tests/sim/test_sim.py tests/sim/test_liveness.py tests/properties/test_raft_cluster.py tests/properties/test_archive_damage.py
 tests/properties/test_agent_simulation.py tests/properties/test_fleet_simulation.py tests/integration/test_rollout_nginx.py
 tests/faults/test_kill.py tests/faults/test_archive_kill.py tests/faults/test_flips.py tests/integration/test_fleet_agents.py
 tests/integration/test_plugin_database.py tests/integration/test_plugin_haproxy.py tests/integration/test_plugin_nginx.py'

@@ -262,7 +262,11 @@ def old_leader_revokes() -> Iterator[None]:
             original(lease)
         state.is_leader = was
 
-    with patch.object(Lessor, "demote", lambda lessor: None), patch.object(Lease, "tick", tick):
+    with (
+        patch.object(Lessor, "demote", lambda lessor: None),
+        patch.object(Lease, "_answers_keepalives", lambda lease: True),
+        patch.object(Lease, "tick", tick),
+    ):
         yield
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 from math import inf
 
 from etcd_server.raft.errors import EntriesLost, LeaderLacksCommitted, LogSetBack
-from etcd_server.raft.messages import AppendRequest, ForwardReadResponse, ForwardTransfer, Heartbeat, Message
+from etcd_server.raft.messages import ForwardReadResponse, ForwardTransfer, Heartbeat, Message
 from etcd_server.raft.node import Node
 from etcd_server.services.turn.state import MemberState
 
@@ -48,6 +48,8 @@ class LostEntries:
 
     def refused(self, message: Message, error: EntriesLost) -> None:
         """Raft has refused a message that shows a loss."""
+        if self._state.is_leader:
+            return  # If there really is a later leader, this one loses its quorum and hears the claim again.
         is_repeated = type(message) is type(self.claim)
         self.claim, self._repetitions = message, self._repetitions + 1 if is_repeated else 1
         if self._repetitions < REPETITIONS:
@@ -65,16 +67,18 @@ class LostEntries:
 
     def accepted(self, message: Message) -> None:
         """Raft has handled a message; call it while there is a claim."""
-        claim = self.claim
-        if type(message) is not type(claim) or message.term != self._node.term:
-            return
-        # The heartbeats of a later leader are valid before this member has caught up.
-        if isinstance(claim, AppendRequest) or (
-            isinstance(claim, Heartbeat)
-            and (message.term <= claim.term or self._node.status.last_index >= claim.commit)
-        ):
+        if self._state.is_leader or self._ends_claim(message):
             self.claim, self._state.lost_entries = None, ""
             self._node.require_entries(0)
+
+    def _ends_claim(self, message: Message) -> bool:
+        claim = self.claim
+        if type(message) is not type(claim) or message.term != self._node.term:
+            return False
+        if isinstance(claim, Heartbeat) and message.term > claim.term:
+            # The heartbeats of a later leader are valid before this member has caught up.
+            return self._node.status.last_index >= claim.commit
+        return True
 
     def _ask_for_another_leader(self, heartbeat: Heartbeat) -> None:
         state, own_id = self._state, self._state.settings.member_id

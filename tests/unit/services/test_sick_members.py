@@ -11,8 +11,10 @@ import pytest
 from etcd_server.api import errors
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.raft.messages import Heartbeat
+from etcd_server.runtime.event_log import EventLog
 from etcd_server.services.member.lost_entries import LEADER_LACKS_COMMITTED, SET_BACK
-from etcd_server.services.turn.events import Batch
+from etcd_server.services.rpc.maintenance import DISK_STALLED
+from etcd_server.services.turn.events import Batch, Effects
 from tests.cluster import Cluster, ClusterMember
 from tests.live import GRANT, PUT, RANGE, STATUS
 from tests.member import Member
@@ -138,3 +140,40 @@ def test_false_heartbeats_between_true_ones_change_nothing(cluster: Cluster) -> 
         cluster.tick()
     assert len(member.protocol_violations) == 5
     assert cluster.leader is leader
+
+
+def test_a_leader_does_not_believe_that_it_was_set_back(cluster: Cluster) -> None:
+    leader, sender = cluster.leader, cluster.followers[0]
+    leader.inbox += [Heartbeat(leader.number, sender.number, leader.engine.node.term + 1, 1000)] * 5
+    cluster.settle()
+    assert len(leader.protocol_violations) == 5
+    assert not status_errors(leader)
+
+
+def test_a_stalled_disk_is_reported_until_its_write_completes(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    member = cluster.leader
+    event_log, perform, unwritten = EventLog(member.engine, lambda: 2), member._perform, []
+
+    def hold_writes(effects: Effects) -> int:
+        unwritten.extend(effects.persist)
+        effects.persist = []
+        return perform(effects)
+
+    monkeypatch.setattr(member, "_perform", hold_writes)
+    put(cluster.followers[0], b"v")
+    cluster.pass_time(1)
+    assert not status_errors(member)
+    assert member.is_leader
+    cluster.pass_time(1.5)
+    assert status_errors(member) == [DISK_STALLED]
+    assert cluster.leader is not member
+    event_log.look(cluster.now)
+    assert "the disk is stalled: a write to the raft log has not completed" in caplog.messages
+    assert "handing the leadership over" in caplog.messages
+    monkeypatch.undo()
+    member.turn(Batch(persisted=perform(Effects(persist=unwritten))))
+    cluster.pass_time(0.3)
+    assert not status_errors(member)
+    assert member.call(RANGE, KEY).kvs[0].value == b"v"
