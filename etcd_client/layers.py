@@ -122,15 +122,12 @@ class LayeredFollow:
     """
 
     def __init__(
-        self, client: BaseClient[Any], layers: Sequence[Sequence[str] | bytes], *, idle_timeout_s: float
+        self, client: BaseClient[Any], layers: Sequence[Sequence[str]], *, idle_timeout_s: float
     ) -> None:
-        """layers: the `spellings` of each, or its one prefix with the last slash."""
+        """layers: the `spellings` of each."""
         self.replacements = client.replacements
         self._client = client
-        self._layers = [
-            (each[:-1].decode("utf-8", "surrogateescape"),) if isinstance(each, bytes) else each
-            for each in layers
-        ]
+        self._layers = layers
         self._idle_timeout_s = idle_timeout_s
         self._prefixes: list[bytes] = []
         self._follows: list[BaseFollow] = []
