@@ -25,6 +25,7 @@ TITLES = ("TIME", "USER", "ADDRESS", "REQUEST", "SUBJECT", "REVISION", "ERROR")
 @click.option("--key", "prefix", metavar="PREFIX", help="Requests that concern keys with this prefix.")
 @click.option("--user", metavar="NAME", help="Requests of this user, or with this name in the certificate.")
 @click.option("--since", type=PastTime(), help='Only from "2026-12-22 10:00" on, or for "30m".')
+@click.option("--until", type=PastTime(), help="Only up to this time.")
 @click.option("--errors", is_flag=True, help="Only requests that were refused or failed.")
 @click.option(
     "-w", "--write-out", type=click.Choice(["table", "json"]), default="table", show_default=True,
@@ -37,6 +38,7 @@ def audit(
     since: datetime | None,
     errors: bool,
     write_out: str,
+    until: datetime | None = None,
 ) -> None:
     """Find requests in an audit log: who has changed what, and when.
 
@@ -52,6 +54,7 @@ def audit(
         for line, record in _records(file)
         if (user is None or user in (record.get("user"), record.get("certificate")))
         and (since is None or _time(record) >= since)
+        and (until is None or _time(record).replace(microsecond=0) <= until)
         and (prefix is None or any(concerns(one, prefix) for one in record.get("keys", ())))
         and (not errors or "error" in record)
     ]
