@@ -1,25 +1,34 @@
-"""Keys and JSON fields that tools mask. It keeps them off screens; permissions keep them from users.
+"""Keys and fields that tools mask. It keeps them off screens; permissions keep them from users.
 
 Each declaration is a key `/_secrets/PATTERN`. The pattern names keys and all keys below them; `*` stands for
-any text without a slash. The value is a JSON list of the names of fields; any other masks the whole value.
+any text without a slash, and `**` between slashes for any number of folders. The value is a JSON list of the
+names of fields; any other masks the whole value.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from base64 import b64decode
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
+from etcd_client import capabilities
+from etcd_client.capabilities import Capability
 from etcd_client.client import Client
 from etcd_client.errors import Unsupported
+from etcd_client.internal_keys import LAST_GOOD, SECRETS
+from etcd_client.secret_places import MASK, Fields, Place, places, whole
 from etcd_client.types import RangeResult
 
-PREFIX = "/_secrets/"
-MASK = b"***"
-_STRING = re.compile(r'("(?:[^"\\]|\\.)*+")(\s*:\s*)?')
-_DECODER = json.JSONDecoder()
+__all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
+
+PREFIX = f"{SECRETS}/"
+_COPIES = f"{LAST_GOOD}/".encode()
+"""Compressed copies of any keys, in which short values can still be read."""
+_PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
+"""Below the agents' prefix. Its value has a key and the value that is proposed for it, both in base64."""
 
 
 class Secrets:
@@ -50,36 +59,44 @@ class Secrets:
         return bool(self._declarations(key))
 
     def _declarations(self, key: bytes) -> list[Sequence[str]]:
+        """The fields of each declaration that applies; none if the key itself is named like a field."""
         names = key.decode("utf-8", "surrogateescape").removeprefix("/").split("/")
-        return [
-            fields
-            for parts, fields in self._patterns
-            if len(parts) <= len(names) and all(map(fnmatchcase, names, parts))
-        ]
+        found = []
+        for parts, fields in self._patterns:
+            if (depth := _matched_depth(parts, names)) is not None:
+                is_field = Fields(fields).are_in("/".join(names[depth:] or names[-1:]))
+                found.append(() if is_field else fields)
+        return found
 
-    def _places(self, key: bytes, value: bytes) -> list[tuple[int, int, bytes]]:
-        found = self._declarations(key)
-        if not (found and value):
+    def _places(self, key: bytes, value: bytes) -> list[Place]:
+        if not (self._patterns and value):
             return []
-        if all(found):
-            wanted = {name for fields in found for name in fields}
-            with suppress(ValueError, RecursionError):
-                json.loads(value.decode())
-                return [(start, end, b'"%s"' % MASK) for start, end in _fields(value, wanted)]
-            # A document with a slip still has its secret.
-            if not any(name.encode("utf-8", "replace") in value for name in wanted):
-                return []
-        return [(0, len(value), MASK)]
+        if key.startswith(_COPIES) or (_PLAN_REQUEST.search(key) and self._proposes_secret(value)):
+            return whole(value)
+        found = self._declarations(key)
+        if not found:
+            return []
+        if not all(found):
+            return whole(value)
+        return places(value, Fields([name for fields in found for name in fields]))
+
+    def _proposes_secret(self, request: bytes) -> bool:
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            return self.covers(b64decode(json.loads(request)["key"]))
+        return False
 
 
-def _fields(document: bytes, names: set[str]) -> Iterator[tuple[int, int]]:
-    """Where the values of these fields are in valid JSON, at any depth."""
-    text, at = document.decode("latin-1"), 0  # one character for each byte
-    while found := _STRING.search(text, at):
-        at = found.end()
-        if found[2] and json.loads(found[1].encode("latin-1")) in names:
-            at = _DECODER.raw_decode(text, at)[1]
-            yield found.end(), at
+def _matched_depth(parts: Sequence[str], names: Sequence[str]) -> int | None:
+    """The fewest first names of a key that the parts of a pattern match; None if it is not below it."""
+    depths = [0]
+    for part in parts:
+        if part == "**":
+            depths = list(range(depths[0], len(names) + 1))
+        else:
+            depths = [at + 1 for at in depths if at < len(names) and fnmatchcase(names[at], part)]
+        if not depths:
+            return None
+    return depths[0]
 
 
 def key_of(pattern: str) -> str:
@@ -90,7 +107,7 @@ def key_of(pattern: str) -> str:
 def read_secrets(client: Client) -> Secrets:
     """The store's declarations. etcd raises PermissionDenied for a user who may not read PREFIX."""
     try:
-        found = client._call("/v3/history/secrets", {}, RangeResult.from_json, repeatable=True)
+        found = capabilities.call(client, Capability.SECRETS, {}, RangeResult.from_json)
     except Unsupported:
         found = client.get_prefix(PREFIX)
     patterns = (kv.key.decode("utf-8", "surrogateescape")[len(PREFIX) - 1 :] for kv in found.kvs)

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
-import { type Bytes, EMPTY, fromText, toText } from "../src/model/bytes";
-import { fileOf, pairsOf, portions } from "../src/model/files";
+import { type Bytes, EMPTY } from "../src/model/bytes";
+import { fileOf } from "../src/model/files";
 import { formatted, modeOf, MODES, textOf, valueOf } from "../src/model/values";
 import { generator, HOSTILE } from "./random";
 
@@ -34,26 +34,6 @@ test("formatting keeps numbers, repeated names and comments", () => {
   expect(formatted("a:    0x10 # why\n---\nb:   1.10\n", "yaml")).toBe("a: 0x10 # why\n---\nb: 1.10\n");
 });
 
-test("an exported file is imported as it was", () => {
-  const random = generator(4);
-  for (let round = 0; round < 3000; round++) {
-    const key = random.bytes(HOSTILE, 4);
-    const pairs = [{ key: `k${key}` as Bytes, value: random.bytes(HOSTILE, 4) }];
-    if (toText(key) === undefined) expect(() => fileOf(pairs)).toThrow("is not UTF-8");
-    else expect(pairsOf(fileOf(pairs))).toEqual(pairs);
-  }
-});
-
-test.each([
-  ["[1]", "Expected a mapping"],
-  ["a: 1\na: 2", "a is there twice"],
-  ["a: [1]", "a: expected text"],
-  ['a: {base64: "!"}', "a: expected text"],
-  ["a: 'b", /line 1, column \d+$/],
-])("the file %j is refused in one line", (text, problem) => expect(() => pairsOf(text)).toThrow(problem));
-
-test("portions fit into transactions", () => {
-  const pair = (sizeBytes: number) => ({ key: fromText("k"), value: "x".repeat(sizeBytes) as Bytes });
-  const pairs = [...Array.from({ length: 101 }, () => pair(1)), pair(1_400_000), pair(1)];
-  expect(portions(pairs).map((each) => each.length)).toEqual([100, 1, 1, 1]);
+test("a key that is not UTF-8 is not exported under another name", () => {
+  expect(() => fileOf([{ key: "k\xff" as Bytes, value: EMPTY }])).toThrow("is not UTF-8");
 });

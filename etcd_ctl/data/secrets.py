@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import suppress
 
 import click
 
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
 from etcd_client.secrets import PREFIX, Secrets, key_of, read_secrets
+from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.data.selection import Selection
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
 
+_PAGE_KEYS = 200
 SHOW_SECRETS = click.option(
     "--show-secrets", is_flag=True, help="Do not mask what `secret add` has declared."
 )
@@ -30,7 +35,7 @@ def secrets_of(client: Client, show_secrets: bool) -> Secrets:
 
 @click.group()
 def secret() -> None:
-    """Keys and JSON fields that are masked on screens: add, list, remove.
+    """Keys and fields that are masked on screens: add, list, remove.
 
     The console, log, history, diff, grep and plans mask them until asked. `get`, `export` and the API do not:
     only permissions keep a value from a user.
@@ -44,10 +49,17 @@ def secret() -> None:
 
 @secret.command()
 @click.argument("pattern")
-@click.option("--field", "fields", multiple=True, help="Only this field of JSON values, at any depth.")
+@click.option(
+    "--field",
+    "fields",
+    multiple=True,
+    help="Only fields and keys with this in their names, and the passwords of URLs.",
+)
 @with_settings
 def add(settings: Settings, *, pattern: str, fields: tuple[str, ...]) -> None:
-    """Declare the keys of PATTERN, and those below them, secret. * is any text without a slash.
+    """Declare the keys of PATTERN, and those below them, secret.
+
+    * is any text without a slash, and /**/ any number of folders. It warns if nothing is masked by that.
 
     \b
     Example:
@@ -60,7 +72,40 @@ def add(settings: Settings, *, pattern: str, fields: tuple[str, ...]) -> None:
         # It never unmasks: a whole value stays so, and earlier fields stay.
         names = sorted({*fields, *(known or ())}) if fields and known != [] else []
         client.put(key_of(pattern), json.dumps(names))
-    echo(_line(pattern, names))
+        echo(_line(pattern, names))
+        if doubt := _doubt(settings, client, pattern, names):
+            echo(f"Warning: {doubt}", err=True)
+
+
+def _doubt(settings: Settings, client: Client, pattern: str, fields: list[str]) -> str | None:
+    """Why the declaration masks nothing now. That is no error: the keys may be put later."""
+    declared, is_matched = Secrets({pattern: fields}), False
+    start = pattern.strip("/").partition("*")[0].rstrip("/")
+    # A pattern also matches keys that do not begin with a slash.
+    for prefix in (f"/{start}", start) if start else ("",):
+        for kv in _pages(settings, client, prefix):
+            if declared.parts(kv.key, kv.value):
+                return None
+            is_matched = is_matched or declared.covers(kv.key)
+    if is_matched:
+        lack = f"has the field {' or '.join(fields)}" if fields else "has a value"
+        return f"no key of {pattern} {lack}, so nothing is masked yet"
+    return (
+        f"{pattern} matches no key that you may read, so nothing is masked yet; a pattern matches whole "
+        "names, in their letter case: * is any text without a slash, and /**/ any number of folders"
+    )
+
+
+def _pages(settings: Settings, client: Client, prefix: str) -> Iterator[KeyValue]:
+    """The keys with a prefix that the user may read; none if there is no permission for any."""
+    with suppress(PermissionDenied):
+        for span in Selection(to_bytes(prefix)).readable_spans(settings, client):
+            start, has_more = span.key, True
+            while has_more:
+                page = client.range(start, span.range_end, limit=_PAGE_KEYS)
+                yield from page.kvs
+                if has_more := page.more:
+                    start = page.kvs[-1].key + b"\0"
 
 
 @secret.command("list")

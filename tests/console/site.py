@@ -184,10 +184,16 @@ def type_value(page: Page, text: str) -> None:
     expect(editor(page, "New value")).to_contain_text(text.partition("\n")[0])
 
 
+def try_to_save(page: Page) -> None:
+    button(page, "Save").click()
+    button(page.get_by_role("dialog"), "Save").click()
+
+
 def save(page: Page) -> None:
     """Save the draft, and wait until the page shows the key at its new revision."""
+    button(page, "Save").click()
     with page.expect_response(lambda response: response.url.endswith("/kv/txn") and response.ok) as answered:
-        button(page, "Save").click()
+        button(page.get_by_role("dialog"), "Save").click()
     revision = answered.value.json()["header"]["revision"]
     expect(page.get_by_role("definition").nth(3)).to_have_text(revision)
 

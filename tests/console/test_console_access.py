@@ -146,7 +146,11 @@ def test_a_draft_outlives_a_changed_password(site: Site) -> None:
     type_value(page, "typed")
     site.ctl("user", "passwd", "root", "--interactive=false", given=b"new\n")
     button(page, "Save").click()
-    confirm(page, "Sign in", {"Password": "new"})
+    signing_in = page.get_by_role("dialog", name="Sign in")
+    signing_in.get_by_label("Password").fill("new")
+    button(signing_in, "Sign in").click()
+    expect(editor(page, "Afterwards")).to_have_text("typed")
+    button(page, "Cancel").click()
     save(page)
     site.ctl_flags = ("--user", "root:new")
     assert site.values("/key") == {b"/key": b"typed"}

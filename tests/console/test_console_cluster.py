@@ -22,6 +22,7 @@ from tests.console.site import (
     editor,
     row,
     save,
+    try_to_save,
     type_value,
 )
 from tests.live import LiveServer, wait_until
@@ -131,8 +132,9 @@ def test_a_lost_server_is_reported_and_nothing_typed_is_lost(browser: Browser, t
             type_value(page, "typed")
             server.kill()
             expect(page.get_by_text("The connection is lost.")).to_be_visible()
-            button(page, "Save").click()
+            try_to_save(page)
             expect(page.get_by_text("does not answer. It is unknown whether")).to_be_visible()
+            button(page, "Cancel").click()
             for view in ("Leases", "Keys"):
                 page.get_by_role("link", name=view).click()
             page.get_by_role("link", name="/key").click()

@@ -21,6 +21,7 @@ from tests.console.site import (
     item,
     row,
     save,
+    try_to_save,
     type_value,
 )
 from tests.live import wait_until
@@ -52,6 +53,10 @@ def test_a_key_is_created_edited_and_deleted(site: Site) -> None:
     type_value(page, '{"id":1}')
     button(page, "Format").click()
     editor(page, "New value").press("Control+Enter")
+    expect(editor(page, "Now")).to_contain_text("12345678901234567890")
+    expect(editor(page, "Afterwards")).to_contain_text('"id": 1')
+    assert_accessible(page)
+    page.keyboard.press("Enter")
     expect(page.get_by_role("status")).to_contain_text("Saved at revision")
     expect(editor(page)).to_contain_text('"id": 1')
     assert site.values("/one/") == {b"/one/db": b'{\n  "id": 1\n}'}
@@ -73,7 +78,7 @@ def test_two_browsers_edit_one_key(site: Site) -> None:
         type_value(page, text)
     save(alice)
     expect(bob.get_by_text("This key has changed in the store.")).to_be_visible()
-    button(bob, "Save").click()
+    try_to_save(bob)
     expect(bob.get_by_role("textbox", name="In the store")).to_have_text("from alice")
     expect(editor(bob, "Your value")).to_have_text("from bob")
     assert site.values("/two/") == {b"/two/key": b"from alice"}
@@ -102,6 +107,8 @@ def test_the_history_spans_a_deletion_and_ends_at_a_compaction(site: Site) -> No
     page.get_by_label(f"To {second}", exact=True).check()
     expect(page.get_by_role("textbox", name="Revision")).to_have_text(["one", "two"])
     button(page, "Restore this one").last.click()
+    expect(editor(page, "Now")).to_have_text("three")
+    expect(editor(page, "Afterwards")).to_have_text("one")
     confirm(page, "Restore")
     assert site.values("/past/") == {b"/past/key": b"one"}
 
@@ -117,7 +124,7 @@ def test_the_history_spans_a_deletion_and_ends_at_a_compaction(site: Site) -> No
 
     site.ctl("compact", str(last))
     button(page, "History").click()
-    expect(page.get_by_text("have been compacted")).to_be_visible()
+    expect(page.get_by_text(f"The history reaches back to revision {last}")).to_be_visible()
     expect(page.get_by_role("textbox", name="Revision")).to_have_text(["three", "one"])
 
 
@@ -149,10 +156,10 @@ def test_import_export_and_deleting_several_keys_by_keyboard(site: Site) -> None
     page.keyboard.type("/bulk/\n")
     button(page, "Import").click()
     upload(page, b"a/x: 1.10\na/y: !!binary /wA=\nb: 'yes'\nc: ''\n")
-    expect(page.get_by_label("as one mapping")).to_have_value(re.compile("binary"))
+    expect(button(page, "Remove")).to_be_visible()
     page.get_by_label("Put before each key").fill("/bulk/")
     button(page, "Compare").click()
-    expect(row(page, "/bulk/a/x")).to_contain_text("replaced")
+    expect(page.locator(".change").filter(has_text="/bulk/a/x")).to_contain_text("replaced")
     assert site.values("/bulk/") == {b"/bulk/a/x": b"old"}
     confirm(page, "Write")
     wanted = {b"/bulk/a/x": b"1.10", b"/bulk/a/y": b"\xff\0", b"/bulk/b": b"yes", b"/bulk/c": b""}
@@ -209,8 +216,9 @@ def test_no_byte_of_a_value_changes(site: Site) -> None:
     button(page, "Edit").click()
     upload(page, b"long line " * 200_000)
     expect(editor(page, "New value")).to_contain_text("long line")
-    button(page, "Save").click()
+    try_to_save(page)
     expect(page.get_by_role("alert")).to_contain_text("too large")
+    button(page, "Cancel").click()
     expect(editor(page, "New value")).to_contain_text("long line")
 
 

@@ -37,11 +37,11 @@ def test_a_change_is_undone_and_so_is_that(site: Site, client: Client) -> None:
     revision = client.txn(success=change, note="<b>三个键</b>").revision
     after = site.values("/u/")
     page = ask_to_undo(site, "<b>三个键</b>")
-    expect(page.get_by_role("dialog").get_by_role("row")).to_have_count(4)
+    expect(page.locator(".change")).to_have_count(3)
     confirm(page, "Undo")
     assert site.values("/u/") == before
     button(row(page, f"revert of revision {revision}"), "Undo").click()
-    expect(page.get_by_role("dialog").get_by_role("row")).to_have_count(4)
+    expect(page.locator(".change")).to_have_count(3)
     confirm(page, "Undo", {"Note": "it was right"})
     assert site.values("/u/") == after and next(log(client, "/u/")).note == "it was right"
 
@@ -56,13 +56,35 @@ def test_undo_leaves_leased_keys_and_those_changed_since(site: Site, client: Cli
     assert site.values("/c/") == {b"/c/b": b"2", b"/c/leased": b"1"}
 
 
-def test_a_large_change_names_the_command(site: Site, client: Client) -> None:
+def test_a_large_change_is_undone_at_once(site: Site, client: Client) -> None:
     client.put("/l/small", "1", note="before the large one")
-    revision = client.txn(success=[ops.put(f"/l/{n}", "1") for n in range(300)], note="many keys").revision
+    client.txn(success=[ops.put(f"/l/{n}", "1") for n in range(300)], note="many keys")
     page = ask_to_undo(site, "many keys")
-    expect(page.get_by_role("alert")).to_contain_text(f"etcd-pyctl revert --change {revision}")
-    button(page, "Close").click()
+    confirm(page, "Undo")
+    assert site.values("/l/") == {b"/l/small": b"1"} and len(next(log(client, "/l/")).events) == 300
     expect(row(page, "before the large one")).to_be_visible()
+
+
+def test_undo_shows_the_line_that_changes(site: Site, client: Client) -> None:
+    lines = [f"setting_{number}: the same as before" for number in range(400)]
+    for host in ("db1", "db2"):
+        client.put("/d/app.yaml", "\n".join([*lines, f"db: {host}.example.com"]), note=f"to {host}")
+    page = ask_to_undo(site, "to db2")
+    expect(editor(page, "Afterwards").get_by_text("db1.example.com")).to_be_in_viewport()
+    expect(editor(page, "Now").get_by_text("db2.example.com")).to_be_in_viewport()
+
+
+def test_the_search_ignores_letter_case_and_highlights(site: Site, client: Client) -> None:
+    client.txn(success=[ops.put("/q/Needle", "x"), ops.put("/q/a", "hay " * 100 + "NEEDLE, needle")])
+    page = site.open("search", text="needle")
+    expect(page.get_by_role("mark")).to_have_text(["Needle", "NEEDLE", "needle"])
+    page.get_by_label("Match case").check()
+    expect(page.get_by_role("mark")).to_have_text(["needle"])
+
+
+def test_the_latest_changes_say_how_far_back_they_reach(site: Site, client: Client) -> None:
+    client.compact(revision := client.put("/r/key", "1").revision)
+    expect(site.open("overview").get_by_text(f"reaches back to revision {revision}")).to_be_visible()
 
 
 def test_secrets_are_masked_until_asked(site: Site, client: Client) -> None:
@@ -122,3 +144,21 @@ def test_the_findings_are_those_of_doctor(browser: Browser, tmp_path: Path) -> N
                 "(all) => all.map((each) => each.dataset.check)"
             )
             assert sorted(shown) == checks
+            for each in found:
+                expect(page.get_by_text(each["fix"], exact=True).first).to_be_visible()
+
+
+def test_a_halt_is_a_finding_and_its_error_stands_once(site: Site, client: Client) -> None:
+    error, top = "health check failed: 502 from the upstream", "/_agents/rollout/web"
+    incident = json.dumps({"host": "web1", "resource": "app", "revision": 3, "error": error, "at": 1})
+    state = json.dumps({"number": 1, "state": "halted", "reason": f"web1 has rolled back: {error}"})
+    records = {"halt": incident, "failed/web1/app": incident, "state/app": state}
+    client.txn(success=[ops.put(f"{top}/{key}", value) for key, value in records.items()])
+    page = site.open("overview")
+    expect(page.locator("[data-check=rollout]")).to_contain_text(f"the group web is halted: {error}")
+    expect(page.get_by_text("No findings")).to_have_count(0)
+    for view in ("overview", "fleet"):
+        site.open(view, page=page)
+        expect(page.get_by_text("web1 rolled back revision 3")).to_be_visible()
+        expect(page.get_by_text(error)).to_have_count(1)
+    client.delete_prefix(top)

@@ -1,10 +1,12 @@
 """The paths below /console of a real member, without a browser."""
 
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
 import requests
 
+from tests.integration.secure_support import protect
 from tests.live import LiveServer
 
 
@@ -19,6 +21,25 @@ def test_it_is_served_to_clients_only(tmp_path: Path) -> None:
         assert session == {"certificate": False, "user": "", "origins": [server.url]}
         audit = requests.post(f"{server.url}/console/audit", timeout=60)
         assert (audit.status_code, audit.text) == (404, "this member has no --audit-log\n")
+
+
+def test_a_file_is_read_only_for_a_user_and_within_limits(tmp_path: Path) -> None:
+    def read(content: bytes, token: str = "") -> requests.Response:
+        body = {"name": "a.yaml", "content": b64encode(content).decode()}
+        return requests.post(url, json=body, headers={"Authorization": token} if token else {}, timeout=120)
+
+    with LiveServer(tmp_path, flags=("--bcrypt-cost", "4")) as server:
+        url = f"{server.url}/console/import"
+        assert read(b"a: b").json() == {"keys": [["YQ==", "Yg=="]], "warnings": []}
+        repeated = b"a: &a " + b"x" * 100_000 + b"".join(b"\n%d: *a" % each for each in range(700))
+        assert "over 64 MiB" in read(repeated).json()["message"]
+        for wrong in (b"", b"[]", b'{"name": "a.yaml", "content": 1}', b'{"name": "a.yaml", "keys": []}'):
+            assert requests.post(url, data=wrong, timeout=120).status_code == 400
+        protect(server)
+        assert "user name is empty" in read(b"a: b").text
+        login = {"name": "app", "password": "app's password"}
+        token = requests.post(f"{server.url}/v3/auth/authenticate", json=login, timeout=60).json()["token"]
+        assert read(b"a: b", token).ok
 
 
 @pytest.mark.parametrize("flag", ["--enable-console=false", "--enable-grpc-gateway=false"])

@@ -7,7 +7,13 @@ import { RPCS, type Rpcs } from "./generated";
 import { checkLink, endpoint, send, untilLeft } from "./link";
 
 /** Codes of gRPC. */
-export const Code = { NOT_FOUND: 5, OUT_OF_RANGE: 11, UNAVAILABLE: 14, UNAUTHENTICATED: 16 };
+export const Code = {
+  INVALID_ARGUMENT: 3,
+  NOT_FOUND: 5,
+  OUT_OF_RANGE: 11,
+  UNAVAILABLE: 14,
+  UNAUTHENTICATED: 16,
+};
 
 export class ApiError extends Error {
   constructor(

@@ -1,20 +1,23 @@
-/** The log of changes, and undoing one of them. */
+/** The log of changes, and the plan to undo one of them. */
 
 import type { Bytes } from "../model/bytes";
+import { changeOf, type KeyChange } from "../model/changeSet";
 import { rangeOf, single, type Span } from "../model/spans";
 import { t } from "../strings";
+import { stored } from "./changeSet";
 import { call } from "./gateway";
-import type { Change, Event, KeyValue } from "./generated";
+import type { Change, Event } from "./generated";
+import { timesOf } from "./keys";
 
-/** What one transaction can compare and write. */
-export const MOST_UNDONE = 128;
+/** The list of changes tells of no more keys. */
+export const MOST_LISTED = 128;
 
-/** The latest `most` changes, newest first. Of each, at most MOST_UNDONE + 1 events are read. */
+/** The latest `most` changes, newest first. Of each, at most MOST_LISTED + 1 events are read. */
 export async function latestChanges(spans: Span[], most: number): Promise<Change[]> {
   const found: Change[] = [];
   let max_revision = 0n;
   while (spans.length && found.length < most) {
-    const limit = BigInt(MOST_UNDONE + 1);
+    const limit = BigInt(MOST_LISTED + 1);
     const page = await call("Changes", { ranges: spans.map(rangeOf), max_revision, limit, keys_only: true });
     // The last change of a page may be incomplete; the next page begins with it.
     found.push(...(page.next && page.changes.length > 1 ? page.changes.slice(0, -1) : page.changes));
@@ -31,11 +34,15 @@ export async function authorsOf(key: Bytes, min_revision: bigint, max_revision: 
   return new Map(changes.map((change) => [change.revision, change]));
 }
 
-/** A key of a change: `before` it, and `now`. `obstacle`: why it is not put back. */
-export interface Undoing {
-  key: Bytes;
-  before?: KeyValue;
-  now?: KeyValue;
+/** The oldest revision that can be read, and its time if that is known; 0 if nothing has been compacted. */
+export async function reachOf(span: Span): Promise<{ revision: bigint; timeMs?: number | null }> {
+  const request = { ranges: [rangeOf(single(span.key))], max_revision: 1n, keys_only: true };
+  const revision = (await call("Changes", request)).compact_revision;
+  return revision > 1n ? { revision, timeMs: (await timesOf([revision]))[0] } : { revision: 0n };
+}
+
+/** `obstacle`: why the key is not put back. */
+export interface Undoing extends KeyChange {
   obstacle?: "lease" | "changed";
 }
 
@@ -50,28 +57,12 @@ export async function planUndo(spans: Span[], revision: bigint): Promise<Undoing
     events.unshift(...page.changes.flatMap((change) => change.events).reverse());
     position = page.next;
   } while (position);
-  const reads = events.map(({ kv }) => ({ request_range: { key: kv.key } }));
-  const { responses } = await call("Txn", { success: reads });
-  return events.flatMap(({ type, kv, prev_kv }, at): Undoing[] => {
-    const [before, now] = [prev_kv.key ? prev_kv : undefined, responses[at]?.response_range?.kvs[0]];
+  const present = await stored(events.map(({ kv }) => kv.key));
+  return events.flatMap(({ type, kv, prev_kv }): Undoing[] => {
+    const [before, now] = [prev_kv.key ? prev_kv : undefined, present.get(kv.key)];
     if (now?.value === before?.value) return [];
     const isChanged = now?.value !== (type === "PUT" ? kv.value : undefined);
     const obstacle = before?.lease || now?.lease ? "lease" : isChanged ? "changed" : undefined;
-    return [{ key: kv.key, before, now, obstacle }];
+    return [{ ...changeOf(kv.key, before?.value, now), obstacle }];
   });
-}
-
-/** One transaction. Returns its revision. */
-export async function undo(keys: Undoing[], note: string): Promise<bigint> {
-  const compare = keys.map(({ key, now }) => ({
-    key,
-    target: "MOD" as const,
-    mod_revision: now?.mod_revision ?? 0n,
-  }));
-  const success = keys.map(({ key, before }) =>
-    before ? { request_put: { key, value: before.value } } : { request_delete_range: { key } },
-  );
-  const { succeeded, header } = await call("Txn", { compare, success }, { note });
-  if (!succeeded) throw new Error(t("A key has changed since the comparison."));
-  return header.revision;
 }

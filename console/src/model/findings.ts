@@ -1,11 +1,18 @@
-/** What is wrong with a cluster: the rules of `etcd-pyctl doctor` (etcd_ctl/cluster/findings.py). */
+/** What is wrong with a cluster: the rules of etcd_ctl/cluster/findings.py. Both run tests/data/findings.json. */
 
-import type { AlarmMember, StatusResponse } from "../api/generated";
 import { t } from "../strings";
-import type { Sample } from "./metrics";
-import { tolerance, votersOf } from "./quorum";
-import { count, duration, size } from "./units";
+import { nameOf, textOf } from "./fleet";
+import {
+  type Cluster,
+  errorsOf,
+  isDiskFull,
+  RETENTIONS_H,
+  type Seen,
+  standingOf,
+  votersAmong,
+} from "./observed";
 
+/** `fix`: a command line; its comment says where to run it, and the risk. */
 export interface Finding {
   level: "warning" | "critical";
   check: string;
@@ -13,195 +20,392 @@ export interface Finding {
   fix: string;
 }
 
-/** Without `status`, it does not answer. `hash`: the compacted revision, and the hash of the keys. */
-export interface Seen {
-  name: string;
-  isLearner: boolean;
-  status?: StatusResponse;
-  sample?: Sample;
-  release?: string;
-  hash?: [bigint, number];
-}
-
-export interface Examined {
-  members: Seen[];
-  alarms: AlarmMember[];
-  isOpen: boolean;
-  nowS: number;
-}
-
-const LAG_ENTRIES = 5000n;
+export const SYNCS = "etcd_disk_wal_fsync_duration_seconds";
+const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
+const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
+const RETENTION = "etcdpy_auto_compaction_retention";
+const COMPACTED = "etcd_debugging_mvcc_compact_revision";
+const LAG_ENTRIES = 5000;
 const QUOTA_SHARE = 0.8;
 const UNCOMPACTED_REVISIONS = 100_000;
 const [SLOW_SYNC_S, SLOW_SHARE, LEAST_SYNCS] = [0.256, 0.01, 3];
+const DESCRIPTOR_SHARE = 0.9;
+const CLOCK_S = 10;
 const [CERTIFICATE_DAYS, LAST_DAYS] = [30, 7];
 const ARCHIVE_S = 600;
 const DAY_S = 86_400;
+const MOST_NAMES = 5;
 
-export const METRICS = {
-  syncs: "etcd_disk_wal_fsync_duration_seconds",
-  compacted: "etcd_debugging_mvcc_compact_revision",
-  compactedAt: "etcd_debugging_mvcc_db_compaction_last",
-  startedAt: "process_start_time_seconds",
-  archivedAt: "etcdpy_archive_complete_until_seconds",
-  savedAt: "etcdpy_snapshot_saved_timestamp_seconds",
-};
-
+type Facts = Cluster & ReturnType<typeof standingOf>;
 type Findings = Generator<Finding>;
-const finding = (level: Finding["level"], check: string, text: string, fix: string) => ({
+
+const at = (level: Finding["level"]) => (check: string, text: string, fix: string) => ({
   level,
   check,
   text,
   fix,
 });
-const metric = ({ sample }: Seen, name: keyof typeof METRICS) => sample?.sums.get(METRICS[name]);
-const quoted = (word: string) => (/^[\w.-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
-const highest = (numbers: bigint[]) => numbers.reduce((one, other) => (one > other ? one : other), 0n);
-const statusesOf = (members: Seen[]) => members.flatMap(({ status }) => status ?? []);
-const revisionOf = (members: Seen[]) => highest(statusesOf(members).map(({ header }) => header.revision));
+const [warning, critical] = [at("warning"), at("critical")];
+const metric = ({ metrics }: Seen, name: string) => metrics[name] ?? 0;
+const quoted = (word: string) =>
+  /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
+/** As Python rounds: a half to the even number. */
+const rounded = (number: number) => (Math.abs(number % 2) === 0.5 ? Math.trunc(number) : Math.round(number));
+const ageS = ({ nowS }: Facts, { clockOffsetS = 0 }: Seen, timeS: number) => nowS + clockOffsetS - timeS;
+const namesOf = (members: Seen[]) => members.map(({ name }) => name);
 
-export const votersIn = (members: Seen[]) =>
-  votersOf(members.map(({ isLearner, status }) => ({ isLearner, isRunning: !!status })));
+function listed(names: string[]): string {
+  const more =
+    names.length > MOST_NAMES ? ` ${t("and {count} more", { count: names.length - MOST_NAMES })}` : "";
+  return names.slice(0, MOST_NAMES).join(", ") + more;
+}
 
-function* quorum({ members }: Examined): Findings {
-  const survives = tolerance(votersIn(members));
-  const hasLeader = statusesOf(members).some(({ leader }) => leader);
-  if (survives < 0 || !hasLeader)
-    yield finding("critical", "quorum", t("The cluster has no quorum."), "systemctl start etcd-py");
-  const newest = highest(statusesOf(members).map(({ raftIndex }) => raftIndex));
-  for (const { name, isLearner, status } of members) {
-    const behind = newest - (status?.raftAppliedIndex ?? 0n);
+/** In the decimal units of the command line. */
+function size(sizeBytes: number): string {
+  const power = Math.floor((String(sizeBytes).length - 1) / 3);
+  const number = Math.round((sizeBytes * 10) / 1000 ** power) / 10;
+  return `${power && number < 10 ? number.toFixed(1) : rounded(number)} ${["", "k", "M", "G", "T", "P", "E"][power]}B`;
+}
+
+function* quorum({ hasLostQuorum, members }: Facts): Findings {
+  if (!hasLostQuorum) return;
+  const fix = members.every(({ isVoter, status, isStuck }) => !isVoter || status || isStuck)
+    ? "journalctl -u etcd-py  # on each member; all run, so check disks and network"
+    : "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md";
+  yield critical("quorum", t("the cluster has no quorum: it refuses reads and writes"), fix);
+}
+
+/** At most one finding for each member: the cause, not its consequences. */
+function* eachMember({ members, running, unasked, survives, quorum, hasLostQuorum }: Facts): Findings {
+  const newest = Math.max(0, ...running.map(({ status }) => status.raftIndex));
+  for (const member of members) {
+    const { name, status, isVoter, readError } = member;
+    const found = isVoter && survives + votersAmong(unasked) <= 0 ? critical : warning;
+    let start = `systemctl start etcd-py  # on ${name}`;
+    let inspect = `journalctl -u etcd-py  # on ${name}; repair its disk or network`;
+    if (!hasLostQuorum) {
+      start += `; if its host or its data are lost: etcd-pyctl member replace ${quoted(name)}`;
+      inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
+    }
     if (!status) {
-      const level = !isLearner && survives <= 0 ? "critical" : "warning";
-      yield finding(
-        level,
+      const text = t("{name} does not answer ({error})", { name, error: member.error });
+      if (!unasked.includes(member)) yield found("member", text, member.isStuck ? inspect : start);
+    } else if (isDiskFull(status)) {
+      const fix = `df -h /var/lib/etcd-py  # on ${name}; free some space, and it accepts writes again`;
+      yield critical("space", t("the disk of {name} is full: it refuses writes", { name }), fix);
+    } else if (errorsOf(status).length) {
+      yield found(
         "member",
-        t("{member} does not answer.", { member: name }),
-        `etcd-pyctl member replace ${quoted(name)}`,
+        t("{name} reports: {error}", { name, error: errorsOf(status).join("; ") }),
+        inspect,
       );
-    } else if (hasLeader && !status.leader)
-      yield finding(
-        "critical",
-        "member",
-        t("{name} is cut off from the leader.", { name }),
-        "journalctl -u etcd-py",
-      );
-    else if (behind > LAG_ENTRIES)
-      yield finding(
-        "warning",
-        "lag",
-        t("{name} is {count} entries behind.", { name, count: count(behind) }),
-        "journalctl -u etcd-py",
-      );
-    else if (isLearner)
-      yield finding(
-        "warning",
+    } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {
+      continue;
+    } else if (!status.leader) {
+      yield found("member", t("{name} is cut off from the leader", { name }), inspect);
+    } else if ((readError || !isVoter) && newest - status.raftAppliedIndex > LAG_ENTRIES) {
+      const text = t("{name} is {count} entries behind", { name, count: newest - status.raftAppliedIndex });
+      yield found("lag", text, `journalctl -u etcd-py  # on ${name}; wait if it catches up`);
+    } else if (!isVoter) {
+      yield warning(
         "learner",
-        t("{name} is a learner, and has no vote.", { name }),
+        t("{name} is a learner, and has no vote", { name }),
         `etcd-pyctl member promote ${quoted(name)}`,
       );
-  }
-}
-
-function* agreement({ members, alarms }: Examined): Findings {
-  const versions = [...new Set(members.flatMap(({ release }) => release ?? []))];
-  if (versions.length > 1)
-    yield finding(
-      "warning",
-      "versions",
-      t("The versions differ: {versions}.", { versions: versions.join(", ") }),
-      "yum upgrade etcd-py && systemctl restart etcd-py",
-    );
-  for (const { name, hash } of members) {
-    const comparable = members.flatMap((other) => (hash && other.hash?.[0] === hash[0] ? other.hash[1] : []));
-    const equal = comparable.filter((other) => other === hash?.[1]).length;
-    if (equal < comparable.length && 2 * equal <= comparable.length)
-      yield finding(
-        "critical",
-        "hashes",
-        t("The keys of {name} differ from those of other members.", { name }),
-        `etcd-pyctl member replace ${quoted(name)}`,
-      );
-  }
-  for (const name of new Set(alarms.map(({ alarm }) => alarm))) {
-    const first =
-      name === "NOSPACE"
-        ? `etcd-pyctl compaction ${revisionOf(members)} && etcd-pyctl defrag --cluster && `
-        : "";
-    yield finding(
-      "critical",
-      "alarm",
-      t("The alarm {name} refuses writes.", { name }),
-      `${first}etcd-pyctl alarm disarm`,
-    );
-  }
-}
-
-function* storage({ members, nowS }: Examined): Findings {
-  const compaction = `etcd-pyctl compaction ${revisionOf(members)}`;
-  for (const { name, status, sample } of members) {
-    if (status?.dbSizeQuota && Number(status.dbSize) >= Number(status.dbSizeQuota) * QUOTA_SHARE) {
-      const sizes = { name, used: size(status.dbSize), quota: size(status.dbSizeQuota) };
-      yield finding(
-        "warning",
-        "quota",
-        t("{name} uses {used} of its quota of {quota}.", sizes),
-        `${compaction} && etcd-pyctl defrag --cluster`,
+    } else if (readError) {
+      yield found(
+        "member",
+        t("{name} runs, but does not serve ({error})", { name, error: readError }),
+        inspect,
       );
     }
-    const buckets = sample?.buckets.get(METRICS.syncs);
-    const syncs = buckets?.get(Infinity) ?? 0;
-    if (syncs - (buckets?.get(SLOW_SYNC_S) ?? syncs) >= Math.max(LEAST_SYNCS, syncs * SLOW_SHARE))
-      yield finding("warning", "disk", t("The disk of {name} is slow.", { name }), "iostat -x 5");
   }
-  const isUncompacted = (member: Seen) => {
-    const compacted = metric(member, "compacted") ?? 0;
-    const isRecent =
-      compacted > 0 && nowS - (metric(member, "compactedAt") || metric(member, "startedAt") || 0) < DAY_S;
-    return Number(revisionOf(members)) - compacted > UNCOMPACTED_REVISIONS && !isRecent;
+}
+
+function* versions({ running }: Facts): Findings {
+  const hasReleases = running.every(({ release }) => release);
+  const found = running.map(({ release, status }) => (hasReleases ? release : status.version));
+  if (new Set(found).size < 2) return;
+  const versions = running.map(({ name }, index) => `${name} ${found[index]}`).join(", ");
+  const fix = "systemctl restart etcd-py  # on each older member in turn, after upgrading its package";
+  yield warning("versions", t("the versions differ: {versions}", { versions }), fix);
+}
+
+/** Only hashes since the same compaction can be compared. */
+function* hashes({ members }: Facts): Findings {
+  const compactions = [...new Set(members.flatMap(({ hash }) => hash?.[0] ?? []))];
+  for (const compacted of compactions.sort((one, other) => one - other)) {
+    const comparable = members.filter(({ hash }) => hash?.[0] === compacted);
+    const groups = comparable.map((own) => comparable.filter(({ hash }) => hash?.[1] === own.hash?.[1]));
+    const majority = groups.find((same) => 2 * same.length > comparable.length);
+    if (!majority) {
+      const text = t("the keys of {names} differ, and no majority agrees", {
+        names: listed(namesOf(comparable)),
+      });
+      yield critical(
+        "hashes",
+        text,
+        "etcd-pyctl endpoint hashkv --cluster  # when all members run; replace none until then",
+      );
+      continue;
+    }
+    for (const name of namesOf(comparable.filter((each) => !majority.includes(each)))) {
+      const fix = `etcd-pyctl member replace ${quoted(name)}  # stop it first, and keep its data`;
+      yield critical("hashes", t("the keys of {name} differ from those of other members", { name }), fix);
+    }
+  }
+}
+
+function* alarms(facts: Facts): Findings {
+  const has = (name: string) => facts.alarms.some(({ alarm }) => alarm === name);
+  const refusal = (name: string, fix: string) =>
+    critical("alarm", t("the alarm {name} refuses writes", { name }), fix);
+  if (has("CORRUPT"))
+    yield refusal(
+      "CORRUPT",
+      "etcd-pyctl alarm disarm  # after you have replaced each member whose keys differ",
+    );
+  // `alarm disarm` ends all alarms, also the one that must wait for its own repair.
+  if (has("NOSPACE"))
+    yield refusal("NOSPACE", makeRoom(facts, has("CORRUPT") ? "" : " && etcd-pyctl alarm disarm"));
+}
+
+const quotaOf = (member: Seen) =>
+  member.status?.dbSizeQuota || Math.max(metric(member, "etcd_server_quota_backend_bytes"), 0);
+const isNearQuota = (member: Seen, field: "dbSize" | "dbSizeInUse") =>
+  quotaOf(member) > 0 && quotaOf(member) * QUOTA_SHARE <= (member.status?.[field] ?? 0);
+
+function* quota(facts: Facts): Findings {
+  for (const member of facts.running.filter((each) => isNearQuota(each, "dbSize"))) {
+    const sizes = { name: member.name, used: size(member.status.dbSize), quota: size(quotaOf(member)) };
+    yield warning("quota", t("{name} uses {used} of its quota of {quota}", sizes), makeRoom(facts));
+  }
+}
+
+/** The command that frees space with the least loss of history, and what is lost. */
+function makeRoom({ members, revision, past }: Facts, then = ""): string {
+  const defrag = `etcd-pyctl defrag --cluster${then}`;
+  if (!members.some((each) => isNearQuota(each, "dbSizeInUse"))) return defrag;
+  const compacted = Math.max(1, ...members.map((each) => metric(each, COMPACTED)));
+  if (compacted >= revision)
+    return `${defrag}  # after deleting keys and compacting, or after raising --quota-backend-bytes`;
+  const kept = RETENTIONS_H.map((hours) => `${hours}h`).find(
+    (each) => 2 * (past[each] ?? 0) >= compacted + revision,
+  );
+  const lost = kept ? `the history older than ${kept}` : "the whole history";
+  return (
+    `etcd-pyctl compaction --physical ${kept ? past[kept] : revision} && ${defrag}  # deletes ${lost}, which log and revert ` +
+    "need; to keep it, raise --quota-backend-bytes instead; " +
+    `then set --auto-compaction-retention to ${kept ?? `${RETENTIONS_H[0]}h or less`}`
+  );
+}
+
+function* compaction(facts: Facts): Findings {
+  const isGrowing = (member: Seen) => {
+    const lastS =
+      metric(member, "etcd_debugging_mvcc_db_compaction_last") ||
+      metric(member, "process_start_time_seconds");
+    const isRecent = metric(member, COMPACTED) > 0 && ageS(facts, member, lastS) < DAY_S;
+    return facts.revision - metric(member, COMPACTED) > UNCOMPACTED_REVISIONS && !isRecent;
   };
-  const measured = members.filter(({ sample }) => sample);
-  if (measured.length && measured.every(isUncompacted))
-    yield finding("warning", "compaction", t("The history is long, and is not compacted."), compaction);
+  const measured = facts.members.filter(({ metrics }) => COMPACTED in metrics);
+  const without = namesOf(measured.filter((each) => !metric(each, RETENTION)));
+  if (!without.length || !measured.every(isGrowing)) return;
+  const fix =
+    `echo ETCD_AUTO_COMPACTION_RETENTION=${RETENTIONS_H[0]}h >>/etc/etcd-py/etcd-py.conf && ` +
+    `systemctl restart etcd-py  # on ${listed(without)} in turn; deletes the history older than ` +
+    `${RETENTIONS_H[0] / 24} days, which log and revert need`;
+  yield warning(
+    "compaction",
+    t("the history has over {count} revisions, and is not compacted", { count: UNCOMPACTED_REVISIONS }),
+    fix,
+  );
 }
 
-function* backups({ members, nowS }: Examined): Findings {
-  if (members.every((member) => metric(member, "savedAt") === undefined)) return;
-  const newest = (name: "archivedAt" | "savedAt") =>
-    Math.max(...members.map((each) => metric(each, name) ?? 0));
-  const [archiveS, snapshotS] = [newest("archivedAt"), newest("savedAt")];
-  const old = t("The last backup is {time} old.", { time: duration(nowS - (archiveS || snapshotS)) });
-  if (archiveS && nowS - archiveS > ARCHIVE_S)
-    yield finding("warning", "backup", old, "journalctl -u etcd-py --grep archive");
-  else if (!archiveS && nowS - snapshotS > DAY_S + 3600) {
-    const text = snapshotS ? old : t("There is no archive, and no snapshot since the members' start.");
-    yield finding("warning", "backup", text, "etcd-pyctl snapshot save backup.db");
-  }
-}
-
-function* security({ members, isOpen }: Examined): Findings {
-  for (const { name, sample } of members) {
-    const days = sample?.certificateDays ?? Infinity;
-    if (days >= CERTIFICATE_DAYS) continue;
-    const text = t("A certificate of {name} has {time} left.", { name, time: duration(days * DAY_S) });
-    yield finding(
-      days < LAST_DAYS ? "critical" : "warning",
-      "certificate",
+function* disks({ members }: Facts): Findings {
+  for (const { name, metrics } of members) {
+    const syncs = metrics[`${SYNCS}_count`] ?? 0;
+    const slow = syncs - (metrics[`${SYNCS}_bucket{le="${SLOW_SYNC_S}"}`] ?? syncs);
+    if (slow < Math.max(LEAST_SYNCS, syncs * SLOW_SHARE)) continue;
+    const text = t("{name}: {slow} of {syncs} syncs of the log took over {limit} s", {
+      name,
+      slow,
+      syncs,
+      limit: SLOW_SYNC_S,
+    });
+    yield warning(
+      "disk",
       text,
-      `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt`,
+      `iostat -x 5  # on ${name}; give it a disk of its own; a restart resets the count`,
     );
   }
-  if (isOpen)
-    yield finding(
-      "warning",
-      "access",
-      t("Authentication is off: anyone may read and change everything."),
-      "etcd-pyctl user add root && etcd-pyctl auth enable",
-    );
 }
+
+function* descriptors({ members }: Facts): Findings {
+  for (const { name, metrics } of members) {
+    const { process_open_fds: used = 0, process_max_fds: limit = 0 } = metrics;
+    if (limit <= 0 || used < limit * DESCRIPTOR_SHARE) continue;
+    const text = t("{name} uses {used} of its {limit} file descriptors", { name, used, limit });
+    yield warning(
+      "descriptors",
+      text,
+      `systemctl edit etcd-py  # on ${name}; raise LimitNOFILE and restart it`,
+    );
+  }
+}
+
+/** The browser's clock has one vote, like each member's. */
+function* clocks({ members }: Facts): Findings {
+  const all = [0, ...members.flatMap(({ clockOffsetS }) => clockOffsetS ?? [])].sort(
+    (one, other) => one - other,
+  );
+  for (const { name, clockOffsetS } of members) {
+    if (clockOffsetS === undefined) continue;
+    const others = all.filter((each) => Math.abs(each - clockOffsetS) > CLOCK_S);
+    if (2 * others.length <= all.length) continue;
+    const differenceS = clockOffsetS - (others[others.length >> 1] ?? 0);
+    const text =
+      differenceS > 0
+        ? "the clock of {name} is {n} s ahead of the others"
+        : "the clock of {name} is {n} s behind the others";
+    yield warning(
+      "clock",
+      t(text, { name, n: rounded(Math.abs(differenceS)) }),
+      `timedatectl set-ntp true  # on ${name}`,
+    );
+  }
+}
+
+function* certificates({ members }: Facts): Findings {
+  for (const { name, metrics } of members) {
+    for (const [series, days] of Object.entries(metrics)) {
+      const file = /^etcdpy_tls_certificate_days_left\{file="(.*)"\}$/s.exec(series)?.[1];
+      if (file === undefined || days >= CERTIFICATE_DAYS) continue;
+      const text = days > 0 ? "{name}: {file} expires in {n} days" : "{name}: {file} has expired";
+      const fix =
+        `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
+        `  # in the folder of the CA; then copy the changed files to ${name}`;
+      yield (days < LAST_DAYS ? critical : warning)(
+        "certificate",
+        t(text, { name, file, n: rounded(days) }),
+        fix,
+      );
+    }
+  }
+}
+
+const isArchiveFailing = ({ metrics }: Seen) =>
+  metrics.etcdpy_archive_failing ?? (metrics.etcdpy_archive_failures_total && !metrics[ARCHIVE_TIME]);
+
+function* archives(facts: Facts): Findings {
+  for (const member of facts.members) {
+    const { name } = member;
+    const fix = `journalctl -u etcd-py --grep archive  # on ${name}; make its --archive-dir writable`;
+    const completeS = metric(member, ARCHIVE_TIME);
+    const behindS = completeS && ageS(facts, member, completeS);
+    if (isArchiveFailing(member))
+      yield warning("backup", t("{name} cannot write its archive", { name }), fix);
+    else if (behindS > ARCHIVE_S)
+      yield warning(
+        "backup",
+        t("the archive of {name} is {n} minutes behind", { name, n: rounded(behindS / 60) }),
+        fix,
+      );
+  }
+}
+
+/** Any member may have the backup, so all that run must have told. */
+function* snapshots(facts: Facts): Findings {
+  const { running, serving, unasked } = facts;
+  if (!running[0] || unasked.length || running.some(({ metrics }) => !(SNAPSHOT_TIME in metrics))) return;
+  if (running.some((each) => metric(each, ARCHIVE_TIME) || isArchiveFailing(each))) return;
+  const { url } = serving[0] ?? running[0];
+  const save = `etcd-pyctl snapshot save backup.db --endpoints ${quoted(url)}  # or set --archive-dir`;
+  const saved = running.filter((each) => metric(each, SNAPSHOT_TIME));
+  const newestS = Math.min(...saved.map((each) => ageS(facts, each, metric(each, SNAPSHOT_TIME))));
+  if (!saved.length)
+    yield warning("backup", t("there is no archive, and no snapshot since the members' start"), save);
+  else if (newestS > DAY_S + 3600)
+    yield warning("backup", t("the last snapshot is {n} hours old", { n: rounded(newestS / 3600) }), save);
+}
+
+function* access({ isOpen, agents }: Facts): Findings {
+  if (!isOpen) return;
+  const [hosts, enable] = [Object.keys(agents).sort(), "etcd-pyctl user add root && etcd-pyctl auth enable"];
+  const fix = hosts.length
+    ? `etcd-py-agent roles  # on ${listed(hosts)}; run the commands that it prints, ` +
+      `and set the user in agent.toml, or the agents are locked out; only then: ${enable}`
+    : `${enable}  # first give each program and agent a user, or they are locked out`;
+  yield warning(
+    "access",
+    t("authentication is off: whoever reaches a member may read and change everything"),
+    fix,
+  );
+}
+
+function* hosts({ agents }: Facts): Findings {
+  const all = Object.keys(agents).sort();
+  const absent = all.filter((host) => !agents[host]?.running);
+  if (absent[0] !== undefined) {
+    const numbers = { count: absent.length, total: all.length, names: listed(absent) };
+    const fix =
+      `systemctl restart etcd-py-agent  # on ${absent[0]}; if it runs, its log has the cause; ` +
+      `if the host is gone: etcd-py-agent fleet --forget ${quoted(absent[0])}`;
+    yield warning(
+      "agents",
+      t("{count} of {total} agents are stopped, cut off or locked out: {names}", numbers),
+      fix,
+    );
+  }
+  const failed = all
+    .filter((host) => agents[host]?.running)
+    .flatMap((host) => (agents[host]?.failed ?? []).map((name) => t("{name} on {host}", { name, host })));
+  const fix = "etcd-py-agent fleet  # shows the errors; correct or revert the keys";
+  if (failed.length)
+    yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
+}
+
+function* groups({ rollouts }: Facts): Findings {
+  for (const [key, record] of Object.entries(rollouts)) {
+    const [part = "", kind, resource = ""] = key.split("/");
+    const group = nameOf(part);
+    const show = `etcd-py-agent rollout status ${quoted(group)}`;
+    const isAbandoned = record.state === "in progress" && !(`${part}/coordinator` in rollouts);
+    const { state, reason } = isAbandoned
+      ? { state: "blocked", reason: "no agent coordinates the group" }
+      : record;
+    if (kind === "halt") {
+      const text = t("the group {group} is halted: {error}", {
+        group,
+        error: textOf(record.error) || t("by an operator"),
+      });
+      yield warning(
+        "rollout",
+        text,
+        `etcd-py-agent rollout resume ${quoted(group)}  # after removing the cause; see: ${show}`,
+      );
+    } else if (
+      kind === "state" &&
+      (state === "blocked" || state === "halted") &&
+      !(`${part}/halt` in rollouts)
+    ) {
+      const words = { name: nameOf(resource), group, state: t(state), reason: textOf(reason) };
+      yield warning("rollout", t("the rollout of {name} in {group} is {state}: {reason}", words), show);
+    }
+  }
+}
+
+// prettier-ignore
+const CHECKS = [
+  quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
+  archives, snapshots, access, hosts, groups,
+];
 
 /** The critical ones first. */
-export const findingsOf = (cluster: Examined): Finding[] =>
-  [quorum, agreement, storage, backups, security]
-    .flatMap((check) => [...check(cluster)])
+export function findingsOf(cluster: Cluster): Finding[] {
+  const facts = { ...cluster, ...standingOf(cluster.members) };
+  // Names come from members and agents. A line break in one would end the comment of a command.
+  return CHECKS.flatMap((check) => [...check(facts)])
+    .map((each) => ({ ...each, fix: each.fix.replace(/[\0-\x1f\x7f]/g, "?") }))
     .sort((one, other) => one.level.localeCompare(other.level));
+}

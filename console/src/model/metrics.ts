@@ -30,6 +30,16 @@ export function parseSample(page: string, wanted: string[], timeS: number): Samp
   return sample;
 }
 
+/** Each value by its name with labels, which are sorted and not escaped: name{a="1",b="2"}. */
+export function seriesOf(page: string): Record<string, number> {
+  const plain = (label: string) => label.replace(/\\(.)/g, (_, sign) => (sign === "n" ? "\n" : sign));
+  const found = [...page.matchAll(LINE)].map(([, name, labels = "", value]) => {
+    const each = (labels.match(/\w+="(?:[^"\\]|\\.)*"/g) ?? []).map(plain).sort();
+    return [each.length ? `${name}{${each.join(",")}}` : name, Number(value)];
+  });
+  return Object.fromEntries(found);
+}
+
 /** Per second. Null if the counter has fallen, because the member was restarted. */
 export function rate(before: Sample, now: Sample, name: string): number | null {
   const increase = (now.sums.get(name) ?? 0) - (before.sums.get(name) ?? 0);

@@ -116,3 +116,13 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
 /** It does not go on without a person. */
 export const needsAttention = ({ halt, rollouts }: Group) =>
   !!halt || rollouts.some(({ state }) => state !== "done" && state !== "in progress");
+
+/** An error may have been cut short where it is quoted, so its beginning tells it. */
+const ERROR_START = 200;
+
+/** The text up to the first of these errors that it quotes. */
+export function withoutErrors(text: string, errors: string[]): string {
+  const starts = errors.filter(Boolean).map((error) => text.indexOf(error.slice(0, ERROR_START)));
+  const start = Math.min(...starts.filter((at) => at >= 0));
+  return start < Infinity ? text.slice(0, start).replace(/[:;] ?$/, "") : text;
+}

@@ -1,22 +1,17 @@
-/** Keys and JSON fields that are masked, as in etcd_client/secrets.py. */
+/** Keys and fields that are masked, as in etcd_client/secrets.py. Both run tests/data/secrets.json. */
 
-import { type Bytes, fromText, toText } from "./bytes";
+import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
+import { LAST_GOOD, SECRETS } from "./internalKeys";
+import { fieldsOf, parsed, type Place, placesIn, whole } from "./secretPlaces";
 
-export const MASK = "***" as Bytes;
-const PREFIX = "/_secrets/";
-const TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:\s*)?|[{}[\]]|[^\s{}[\],"]+/gs;
-
-/** The value as it may be shown. */
-export type Mask = (key: Bytes, value: Bytes) => Bytes;
-
-function parsed(value: Bytes): unknown {
-  try {
-    return JSON.parse(toText(value) ?? "");
-  } catch {
-    return undefined;
-  }
+/** The value as it may be shown. `parts`: what that hides. */
+export interface Mask {
+  (key: Bytes, value: Bytes): Bytes;
+  parts(key: Bytes, value: Bytes): string[];
 }
+
+const PLAN_REQUEST = /\/plan\/request\/[^/]*$/;
 
 /** `*` is any text. A regular expression could take very long for a pattern with many of them. */
 function matches(pattern: string, name: string): boolean {
@@ -28,18 +23,26 @@ function matches(pattern: string, name: string): boolean {
   return at + last.length <= name.length && name.endsWith(last);
 }
 
-/** In valid JSON, the values of these fields at any depth. */
-function withoutFields(document: Bytes, names: string[]): Bytes {
-  let [shown, at, depth, isInside] = ["", 0, 0, false];
-  for (const { 0: token, 1: name, 2: colon, index } of document.matchAll(TOKEN)) {
-    if (isInside) {
-      depth += Number(token === "{" || token === "[") - Number(token === "}" || token === "]");
-      [at, isInside] = [index + token.length, depth > 0];
-    } else if (colon && names.includes(parsed(name as Bytes) as string)) {
-      [shown, isInside] = [`${shown}${document.slice(at, index + token.length)}"${MASK}"`, true];
-    }
+/** The fewest first names of a key that the parts of a pattern match; undefined if it is not below it. */
+function matchedDepth(parts: string[], names: string[]): number | undefined {
+  let depths = [0];
+  for (const part of parts) {
+    const least = depths[0] ?? Infinity;
+    depths =
+      part === "**"
+        ? [...names.keys(), names.length].filter((at) => at >= least)
+        : depths.filter((at) => at < names.length && matches(part, names[at] ?? "")).map((at) => at + 1);
   }
-  return (shown + document.slice(at)) as Bytes;
+  return depths[0];
+}
+
+/** The key for which a plan is requested. */
+function plannedKey(request: Bytes): Bytes | undefined {
+  try {
+    return atob((parsed(request) as { key: string }).key) as Bytes;
+  } catch {
+    return undefined;
+  }
 }
 
 /** `declarations`: the keys below /_secrets/. */
@@ -48,22 +51,40 @@ export function maskOf(declarations: Pair[]): Mask {
     const names = parsed(value);
     const isList = Array.isArray(names) && names.every((name) => typeof name === "string");
     const parts = key
-      .slice(PREFIX.length)
+      .slice(SECRETS.length)
       .replace(/^\/+|\/+$/g, "")
       .split("/");
     return { parts, fields: isList ? (names as string[]) : [] };
   });
-  return (key, value) => {
+
+  /** The fields of each declaration that applies; none if the key itself is named like a field. */
+  function declared(key: Bytes): string[][] {
     const names = key.replace(/^\//, "").split("/");
-    const found = patterns.filter(
-      ({ parts }) =>
-        parts.length <= names.length && parts.every((part, at) => matches(part, names[at] ?? "")),
-    );
-    if (!found.length || !value) return value;
-    if (found.some(({ fields }) => !fields.length)) return MASK;
-    const wanted = found.flatMap(({ fields }) => fields);
-    if (parsed(value) !== undefined) return withoutFields(value, wanted);
-    // A document with a slip still has its secret.
-    return wanted.some((name) => value.includes(fromText(name))) ? MASK : value;
-  };
+    return patterns.flatMap(({ parts, fields }) => {
+      const depth = matchedDepth(parts, names);
+      if (depth === undefined) return [];
+      const own = names.slice(Math.min(depth, names.length - 1)).join("/") as Bytes;
+      return [fieldsOf(fields)(own) ? [] : fields];
+    });
+  }
+
+  function places(key: Bytes, value: Bytes): Place[] {
+    if (!patterns.length || !value) return [];
+    const planned = PLAN_REQUEST.test(key) ? plannedKey(value) : undefined;
+    if (key.startsWith(LAST_GOOD) || (planned && declared(planned).length)) return whole(value);
+    const found = declared(key);
+    if (!found.length) return [];
+    return found.every((fields) => fields.length) ? placesIn(value, fieldsOf(found.flat())) : whole(value);
+  }
+
+  function mask(key: Bytes, value: Bytes): Bytes {
+    let [shown, at] = ["", 0];
+    for (const { start, end, mask } of places(key, value))
+      [shown, at] = [shown + value.slice(at, start) + mask, end];
+    return (shown + value.slice(at)) as Bytes;
+  }
+
+  const parts = (key: Bytes, value: Bytes) =>
+    places(key, value).map(({ start, end }) => value.slice(start, end));
+  return Object.assign(mask, { parts });
 }

@@ -71,6 +71,17 @@ export function formatted(text: string, mode: Mode): string {
   }
 }
 
+/** Values as the texts of a diff. JSON on one line is indented, because a diff compares lines. */
+export function comparable(key: Bytes, values: Bytes[]): { mode: Mode; texts: string[] } {
+  const modes = values.filter(Boolean).map((value) => modeOf(key, value));
+  const mode = modes.includes("hex") ? "hex" : (modes.at(-1) ?? "text");
+  const texts = values.map((value) => textOf(value, mode) ?? "");
+  if (mode !== "json" || texts.some((text) => text.trim().includes("\n"))) return { mode, texts };
+  const indented = texts.map((text) => formatted(text, mode));
+  // Values that differ only in their layout must not look equal.
+  return { mode, texts: indented[0] === indented[1] ? texts : indented };
+}
+
 const documentsOf = (text: string) => parseAllDocuments(text, { schema: "failsafe", uniqueKeys: false });
 
 /** JSON.stringify would round large numbers and drop repeated names. */

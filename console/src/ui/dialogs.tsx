@@ -14,6 +14,8 @@ export interface DialogProps {
   action?: string;
   isDangerous?: boolean;
   isWide?: boolean;
+  /** Enter confirms at once. */
+  isActionFocused?: boolean;
   /** The action is a step before the last one. */
   staysOpen?: boolean;
   /** `field` returns the value of an input by its name. */
@@ -28,6 +30,7 @@ export function Dialog({
   action,
   isDangerous,
   isWide,
+  isActionFocused,
   staysOpen,
   run,
   onClose,
@@ -66,7 +69,11 @@ export function Dialog({
               {action ? t("Cancel") : t("Close")}
             </button>
           )}
-          {action && <button class={isDangerous ? "danger" : "primary"}>{action}</button>}
+          {action && (
+            <button class={isDangerous ? "danger" : "primary"} autofocus={isActionFocused}>
+              {action}
+            </button>
+          )}
         </div>
       </form>
     </dialog>

@@ -13,6 +13,7 @@ import { EditorView, highlightSpecialChars, keymap, lineNumbers } from "@codemir
 import { tags } from "@lezer/highlight";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Mode } from "../model/values";
+import { t } from "../strings";
 
 const COLOURS = HighlightStyle.define([
   { tag: tags.propertyName, color: "var(--accent)" },
@@ -102,19 +103,31 @@ export interface Side {
   text: string;
 }
 
+const COMPACT = EditorView.theme({
+  "& .cm-scroller .cm-content": { minHeight: "0" },
+  // Many fonts lack the signs that stand there.
+  "& .cm-content .cm-collapsedLines::before, & .cm-content .cm-collapsedLines::after": { content: "none" },
+});
 const LONGEST_DIFF_MS = 500;
 
 export function Diff({ left, right, mode }: { left: Side; right: Side; mode: Mode }) {
   const host = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => {
     const root = rootOf(host.current as HTMLElement);
-    const side = ({ text, label }: Side) => ({ doc: text, extensions: extensions(mode, label, true) });
+    const side = ({ text, label }: Side) => ({
+      doc: text,
+      extensions: [
+        COMPACT,
+        EditorState.phrases.of({ "$ unchanged lines": t("$ unchanged lines") }),
+        extensions(mode, label, true),
+      ],
+    });
     const view = new MergeView({
       a: side(left),
       b: side(right),
       parent: root,
       root,
-      collapseUnchanged: { margin: 3, minSize: 12 },
+      collapseUnchanged: { margin: 3, minSize: 4 },
       diffConfig: { scanLimit: 2000, timeout: LONGEST_DIFF_MS },
     });
     view.dom.style.maxHeight = "var(--code-height)";

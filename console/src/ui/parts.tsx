@@ -141,10 +141,10 @@ export function Setting(props: {
   );
 }
 
-export function Upload({ label, onFile }: { label: string; onFile(content: Bytes): void }) {
+export function Upload({ label, onFile }: { label: string; onFile(content: Bytes, name: string): void }) {
   async function chosen(input: HTMLInputElement) {
     const file = input.files?.[0];
-    if (file) onFile(fromArray(new Uint8Array(await file.arrayBuffer())));
+    if (file) onFile(fromArray(new Uint8Array(await file.arrayBuffer())), file.name);
     input.value = "";
   }
   return (

@@ -39,6 +39,7 @@ function rowsOf(text: string, member: string): Row[] {
 function cellsOf(record: Document, member: string): string[] {
   const keys = listOf(record.keys).map((key) => (Array.isArray(key) ? `[${key.join(", ")})` : textOf(key)));
   const subject = [record.name, record.role, record.id, record.urls, ...keys].filter(Boolean).map(textOf);
+  if (record.succeeded === false) subject.push(t("a comparison did not hold"));
   const cells = [record.time, member, record.user || record.certificate, record.address, record.rpc];
   return [...cells, subject.join(", "), record.error ?? record.revision].map((cell) =>
     escaped(fromText(textOf(cell).slice(0, 500))),

@@ -1,37 +1,54 @@
 /** Finds a text in the names and values of the keys that the user may read. It keeps only what it finds. */
 
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useMemo, useState } from "preact/hooks";
 import { pagesOf, readable } from "../api/keys";
-import { type Bytes, slice, unescaped } from "../model/bytes";
+import { type Bytes, escaped, unescaped } from "../model/bytes";
 import type { Pair } from "../model/files";
+import { withoutInternal } from "../model/internalKeys";
+import { excerpt, patternOf } from "../model/search";
 import { below } from "../model/spans";
 import { count } from "../model/units";
 import { t } from "../strings";
 import { useCell } from "../ui/hooks";
-import { Literal, Problem, Setting, Table, Wait } from "../ui/parts";
+import { Problem, Setting, Table, Wait } from "../ui/parts";
 import { go, keyLink, place } from "../ui/place";
 import { Reveal, useMasking } from "../ui/secrets";
 
 const MOST_FOUND = 200;
 const CONTEXT_BYTES = 60;
+const KEY_CONTEXT_BYTES = 250;
 
 export function Search() {
   const { query } = useCell(place);
   const [text, prefix] = [query.get("text") ?? "", query.get("prefix") ?? ""];
+  const matchesCase = query.has("case");
+  const pattern = useMemo(() => patternOf(unescaped(text), matchesCase), [text, matchesCase]);
   return (
     <section class="card" aria-label={t("Search")}>
       <div class="bar">
         <Setting isSearch label={t("Text")} hint="10.0.0.12" value={text} onSet={(text) => go({ text })} />
         <Setting label={t("Prefix")} hint="/app/" value={prefix} onSet={(prefix) => go({ prefix })} />
+        <label class="bar">
+          <input
+            type="checkbox"
+            checked={matchesCase}
+            onChange={() => go({ case: matchesCase ? "" : "1" })}
+          />
+          {t("Match case")}
+        </label>
       </div>
       {text && (
-        <Results key={JSON.stringify([text, prefix])} text={unescaped(text)} prefix={unescaped(prefix)} />
+        <Results
+          key={JSON.stringify([text, prefix, matchesCase])}
+          pattern={pattern}
+          prefix={unescaped(prefix)}
+        />
       )}
     </section>
   );
 }
 
-function useSearch(text: Bytes, prefix: Bytes) {
+function useSearch(pattern: RegExp, prefix: Bytes) {
   const [state, setState] = useState({
     found: [] as Pair[],
     read: 0,
@@ -42,8 +59,9 @@ function useSearch(text: Bytes, prefix: Bytes) {
     let isWanted = true;
     async function run() {
       let { found, read } = state;
-      for await (const { kvs } of pagesOf(readable(below(prefix)))) {
-        found = [...found, ...kvs.filter(({ key, value }) => key.includes(text) || value.includes(text))];
+      const spans = withoutInternal(below(prefix)).flatMap(readable);
+      for await (const { kvs } of pagesOf(spans)) {
+        found = [...found, ...kvs.filter(({ key, value }) => pattern.test(key) || pattern.test(value))];
         setState({ ...state, found: found.slice(0, MOST_FOUND), read: (read += kvs.length) });
         if (!isWanted || found.length >= MOST_FOUND) break;
       }
@@ -55,9 +73,20 @@ function useSearch(text: Bytes, prefix: Bytes) {
   return state;
 }
 
-function Results({ text, prefix }: { text: Bytes; prefix: Bytes }) {
-  const { found, read, isOver, error } = useSearch(text, prefix);
-  const excerpt = (value: Bytes) => slice(value, Math.max(0, value.indexOf(text) - CONTEXT_BYTES));
+function Highlighted({ of, pattern, context }: { of: Bytes; pattern: RegExp; context: number }) {
+  const { text, isCutBefore, isCutAfter } = excerpt(of, pattern, context);
+  const parts = text.split(pattern).map((part) => escaped(part as Bytes));
+  return (
+    <bdi class="literal" dir="ltr">
+      {isCutBefore && "…"}
+      {parts.map((part, at) => (at % 2 ? <mark>{part}</mark> : part))}
+      {isCutAfter && "…"}
+    </bdi>
+  );
+}
+
+function Results({ pattern, prefix }: { pattern: RegExp; prefix: Bytes }) {
+  const { found, read, isOver, error } = useSearch(pattern, prefix);
   return (
     <Wait of={useMasking()}>
       {({ mask, isHiding }) => (
@@ -74,9 +103,9 @@ function Results({ text, prefix }: { text: Bytes; prefix: Bytes }) {
           <Table label={t("Keys")} heads={[t("Key"), t("Value")]} items={found} keyOf={({ key }) => key}>
             {({ key, value }) => [
               <a href={keyLink(key)}>
-                <Literal of={key} />
+                <Highlighted of={key} pattern={pattern} context={KEY_CONTEXT_BYTES} />
               </a>,
-              <Literal of={excerpt(mask(key, value))} most={2 * CONTEXT_BYTES + text.length} />,
+              <Highlighted of={mask(key, value)} pattern={pattern} context={CONTEXT_BYTES} />,
             ]}
           </Table>
         </>

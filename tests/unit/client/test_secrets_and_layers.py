@@ -12,7 +12,7 @@ from etcd_client.secrets import Secrets
 
 # The console's tests read them too.
 CASES = json.loads((Path(__file__).parents[2] / "data/secrets.json").read_text())
-WORDS = ("password", "a", 'pass"word', '"password": 1', "é\\", "}", "")
+WORDS = ("password", "a", 'pass"word', '"word": 1', "é\\", "}", "")
 
 
 @pytest.mark.parametrize(("key", "value", "shown"), CASES["values"])
@@ -39,11 +39,22 @@ def test_exactly_the_fields_of_any_document_are_masked() -> None:
     draw, secrets = random.Random(1), Secrets({"/k": ["password"]})
     for _ in range(2000):
         value, form = (
-            document(draw, 4),
+            [document(draw, 4)],
             {"indent": draw.choice((None, 1)), "ensure_ascii": draw.random() < 0.5},
         )
         masked = secrets.masked(b"/k", json.dumps(value, **form).encode())
         assert masked.decode() == json.dumps(without_passwords(value), **form)
+
+
+def test_a_secret_setting_is_masked_among_any_lines() -> None:
+    draw, secrets = random.Random(1), Secrets({"/k": ["password"]})
+    signs = (*"\"'\\|&*#@:/={}[], \t", "a", "é", "password")
+    for _ in range(5000):
+        noise = ["".join(draw.choices(signs, k=draw.randrange(4))) for _ in range(4)]
+        name = draw.choice(("PASSWORD=", "  db.password: ", "export DB_PASSWORD=", "Password = "))
+        lines = [f"a={noise[0]}", f"{name}{noise[1]}hunter{noise[2]}", f"b: {noise[3]}"]
+        draw.shuffle(lines)
+        assert b"hunter" not in secrets.masked(b"/k", draw.choice(("\n", "\r\n")).join(lines).encode())
 
 
 def test_placeholders() -> None:

@@ -4,7 +4,14 @@ import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
 import { type Bytes, fromText } from "../../model/bytes";
 import { isWell } from "../../model/fleet";
-import { type Group, type Incident, type Progress, STATES, type State } from "../../model/rollouts";
+import {
+  type Group,
+  type Incident,
+  type Progress,
+  STATES,
+  type State,
+  withoutErrors,
+} from "../../model/rollouts";
 import { below, rangeOf } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
@@ -33,8 +40,8 @@ function StateBadge({ state }: { state: State }) {
   return <Badge tone={TONES[state]}>{names[state]}</Badge>;
 }
 
-function Course({ group, rollout }: { group: Group; rollout: Progress }) {
-  const { resource, number, state, reason, next, isUndone } = rollout;
+function Course({ group, rollout, reason }: { group: Group; rollout: Progress; reason: string }) {
+  const { resource, number, state, next, isUndone } = rollout;
   const lists = [
     [t("Keys"), rollout.keys],
     [t("Waits for"), rollout.waiting],
@@ -68,7 +75,8 @@ function Course({ group, rollout }: { group: Group; rollout: Progress }) {
   );
 }
 
-export function Rollout({ group }: { group: Group }) {
+/** `isBesideFindings`: those tell why it has stopped. */
+export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFindings?: boolean }) {
   const { hosts, slots, failures, halt, rollouts } = group;
   const nowS = useNowS();
   const done = hosts.filter(isWell).length;
@@ -83,6 +91,19 @@ export function Rollout({ group }: { group: Group }) {
   const worst = halt ? "halted" : STATES.find((state) => rollouts.some((each) => each.state === state));
   const state = worst && worst !== "done" ? worst : isRunning ? "in progress" : undefined;
   const isStopped = state === "halted";
+  // One error stands in the halt, in the rollout's reason and in the host's rollback. It is shown once.
+  const errors = [halt, ...failures.slice(0, SHOWN_INCIDENTS)].map((each) => each?.error ?? "");
+  const reasonOf = ({ state, reason }: Progress) =>
+    isBesideFindings && !halt && (state === "blocked" || state === "halted")
+      ? ""
+      : withoutErrors(reason, errors);
+  const stated = isBesideFindings && !halt ? rollouts.map(({ reason }) => reason) : [];
+  const errorAt = (at: number) => {
+    const error = errors[at] ?? "";
+    return [...stated, ...errors.slice(0, at)].some((text) => withoutErrors(text, [error]) !== text)
+      ? ""
+      : error;
+  };
   const actions = (
     <>
       {state ? <StateBadge state={state} /> : <Badge tone="good">{t("up to date")}</Badge>}
@@ -103,7 +124,7 @@ export function Rollout({ group }: { group: Group }) {
         {t("{done} of {total} hosts", { done: count(done), total: count(hosts.length) })}
       </div>
       {rollouts.map((rollout) => (
-        <Course key={rollout.part} group={group} rollout={rollout} />
+        <Course key={rollout.part} group={group} rollout={rollout} reason={reasonOf(rollout)} />
       ))}
       {canaries.length > 0 && (
         <div class="bar">
@@ -118,16 +139,16 @@ export function Rollout({ group }: { group: Group }) {
       )}
       {halt && (
         <p class="note bad">
-          {t("Halted by {host} {time} ago.", told(halt))} {halt.error}
+          {t("Halted by {host} {time} ago.", told(halt))} {!isBesideFindings && halt.error}
         </p>
       )}
       {slots.slice(0, SHOWN_INCIDENTS).map((slot) => (
         <p>{t("{host} has been applying revision {revision} of {resource} for {time}.", told(slot))}</p>
       ))}
-      {failures.slice(0, SHOWN_INCIDENTS).map((failure) => (
+      {failures.slice(0, SHOWN_INCIDENTS).map((failure, at) => (
         <p>
           {t("{host} rolled back revision {revision} of {resource} {time} ago.", told(failure))}{" "}
-          {failure.error}
+          {errorAt(at + 1)}
         </p>
       ))}
     </Section>

@@ -9,6 +9,7 @@ const TONES = new Map<Text, Tone>([
   ["WAITING_SLOT", "warn"],
   ["APPLYING", "plain"],
   ["APPLIED", "good"],
+  ["NOT_RUNNING", "warn"],
   ["FAILED", "bad"],
   ["ROLLED_BACK", "bad"],
   ["DRIFTED", "warn"],

@@ -3,6 +3,7 @@
 import { useMemo } from "preact/hooks";
 import { type Bytes, unescaped } from "../../model/bytes";
 import { type Host, hostsOf } from "../../model/fleet";
+import { LAST_GOOD } from "../../model/internalKeys";
 import { below } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
@@ -14,8 +15,10 @@ export const prefixOf = (kind: string): Bytes =>
   unescaped(`${agentsPrefix.value.replace(/\/$/, "")}/${kind}/`);
 
 /** Of all keys that agents write for themselves. */
-export const agentsPrefixes = (): Bytes[] =>
-  [`${agentsPrefix.value.replace(/\/$/, "")}/`, "/_last_good/"].map(unescaped);
+export const agentsPrefixes = (): Bytes[] => [
+  unescaped(`${agentsPrefix.value.replace(/\/$/, "")}/`),
+  LAST_GOOD,
+];
 
 const SHOWN_HOSTS = 20;
 

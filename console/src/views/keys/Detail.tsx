@@ -7,6 +7,7 @@ import type { KeyValue } from "../../api/generated";
 import { user } from "../../api/identity";
 import { readable, readKey } from "../../api/keys";
 import { type Bytes, escaped, toArray } from "../../model/bytes";
+import { changeOf } from "../../model/changeSet";
 import type { Host } from "../../model/fleet";
 import { contains, single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
@@ -17,6 +18,7 @@ import { ask, notify } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
 import { download, Literal, NoteField, Problem, Wait } from "../../ui/parts";
 import { Reveal, useMasking } from "../../ui/secrets";
+import { Changes } from "../../ui/ValueDiff";
 import { LastChange, Readers } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
 import { Editor, ModeChoice } from "./Editor";
@@ -130,14 +132,16 @@ function LeaseFact({ id }: { id: bigint }) {
   return <>{endS ? t("{id}, ends in {time}", { id: hexId(id), time: duration(endS - nowS) }) : hexId(id)}</>;
 }
 
-function askToDelete({ key, mod_revision }: KeyValue) {
+function askToDelete(stored: KeyValue) {
+  const { key, mod_revision } = stored;
   ask({
     title: t("Delete this key?"),
     action: t("Delete"),
     isDangerous: true,
+    isWide: true,
     children: (
       <>
-        <Literal of={key} />
+        <Changes changes={[changeOf(key, undefined, stored)]} />
         <NoteField />
       </>
     ),

@@ -1,15 +1,18 @@
-/** Editing a value. Saving is a compare-and-swap; a concurrent change is shown beside the draft. */
+/** Editing a value. Saving shows the diff, and is a compare-and-swap; a concurrent change is shown beside the draft. */
 
 import { useMemo, useRef, useState } from "preact/hooks";
-import { putUnchanged } from "../../api/changes";
+import { KeysChanged, write } from "../../api/changeSet";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
-import { type Bytes, EMPTY } from "../../model/bytes";
-import { formatted, type Mode, modeOf, MODES, problemOf, textOf, valueOf } from "../../model/values";
+import { readKey } from "../../api/keys";
+import type { Bytes } from "../../model/bytes";
+import type { KeyChange } from "../../model/changeSet";
+import { formatted, type Mode, modeOf, MODES, problemOf, valueOf } from "../../model/values";
 import { t } from "../../strings";
-import { Code, Diff } from "../../ui/Code";
+import { Code } from "../../ui/Code";
 import { act, ask, notify, show } from "../../ui/dialogs";
 import { Field, Problem, Upload } from "../../ui/parts";
+import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { PlanDialog } from "../fleet/Plan";
 import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
@@ -43,7 +46,6 @@ async function leaseOf({ lease, leaseText }: Draft): Promise<bigint | undefined>
 export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; latest?: KeyValue[] }) {
   const [conflict, setConflict] = useState<{ theirs?: KeyValue }>();
   const [error, setError] = useState<Error>();
-  const [isSaving, setSaving] = useState(false);
   const refused = useRef<{ value: Bytes; hosts: string[] }>(undefined);
   const problem = useMemo(
     () => (draft.text ? problemOf(draft.text, draft.mode) : ""),
@@ -53,71 +55,60 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   const change = (changes: Partial<Draft>) => setDraft(name, { ...typed(), ...changes });
   const value = () => valueOf(typed().text, typed().mode);
 
-  async function save() {
-    const [saved, bytes] = [typed(), value()];
+  async function save(saved: Draft, change: KeyChange) {
     const lease = await leaseOf(saved);
-    const { succeeded, present, revision } = await putUnchanged(
-      {
-        key: name,
-        value: bytes,
-        seen: saved.seen,
-        lease,
-      },
-      saved.note,
-    );
-    if (!succeeded) {
-      setConflict({ theirs: present });
+    try {
+      const revision = await write([{ ...change, lease }], saved.note);
+      setDraft(name, undefined);
+      if (!saved.seen) keysChanged.value++;
+      notify(t("Saved at revision {revision}.", { revision }));
+    } catch (error) {
+      if (!(error instanceof KeysChanged)) throw error;
+      setConflict({ theirs: await readKey(name) });
       if (saved.lease === "new") await call("LeaseRevoke", { ID: lease });
-      return;
     }
-    // What was typed during the request is a new draft.
-    if (typed().text === saved.text) setDraft(name, undefined);
-    else change({ seen: revision, lease: "keep" });
-    if (!saved.seen) keysChanged.value++;
-    notify(t("Saved at revision {revision}.", { revision }));
   }
 
-  function submit() {
-    const { text, mode } = typed();
-    const hosts = refused.current?.hosts ?? [];
-    if (!hosts.length || (mode === "hex" && problemOf(text, mode)) || refused.current?.value !== value())
-      return write();
+  async function askToSave() {
+    const saved = typed();
+    const change = { key: name, value: value(), seen: saved.seen, old: saved.old };
+    const hosts = refused.current?.value === change.value ? refused.current.hosts : [];
     ask({
-      title: t("Save a value that hosts refuse?"),
-      action: t("Save anyway"),
-      isDangerous: true,
-      children: <p>{t("The plan has shown that these hosts refuse it: {hosts}", { hosts: named(hosts) })}</p>,
-      run: async () => write(),
+      title: hosts.length ? t("Save a value that hosts refuse?") : t("Save this value?"),
+      action: hosts.length ? t("Save anyway") : t("Save"),
+      isDangerous: hosts.length > 0,
+      isWide: true,
+      isActionFocused: !hosts.length,
+      children: (
+        <>
+          {hosts.length > 0 && (
+            <p class="note bad">
+              {t("The plan has shown that these hosts refuse it: {hosts}", { hosts: named(hosts) })}
+            </p>
+          )}
+          <Changes changes={[change]} />
+        </>
+      ),
+      run: () => save(saved, change),
     });
   }
 
-  function write() {
-    if (isSaving) return;
-    setSaving(true);
-    setError(undefined);
-    save()
-      .catch(setError)
-      .finally(() => setSaving(false));
-  }
+  const submit = () => (setError(undefined), void askToSave().catch(setError));
 
   if (conflict) {
     const { theirs } = conflict;
-    const mode = textOf(theirs?.value ?? EMPTY, draft.mode) === undefined ? "hex" : draft.mode;
     const revision = theirs?.mod_revision ?? 0n;
-    const left = {
-      label: theirs ? t("In the store, revision {revision}", { revision }) : t("Deleted"),
-      text: editable(theirs?.value ?? EMPTY, mode).text,
-    };
+    const label = theirs ? t("In the store, revision {revision}", { revision }) : t("Deleted");
     return (
       <>
         <Problem error={t("This key was changed while you edited it. Your value was not saved.")} />
-        <Diff
-          mode={mode}
-          left={left}
-          right={{ label: t("Your value"), text: editable(value(), mode).text }}
+        <ValueDiff
+          name={name}
+          left={{ label, value: theirs?.value }}
+          right={{ label: t("Your value"), value: value() }}
         />
         <div class="bar">
-          <button onClick={() => (change({ seen: revision }), setConflict(undefined))}>
+          <button onClick={() => (change({ seen: revision, old: theirs?.value }), setConflict(undefined))}>
             {t("Edit my value to replace it")}
           </button>
           <button onClick={() => setDraft(name, undefined)}>{t("Discard my value")}</button>
@@ -142,7 +133,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         event.key === "Enter" && (event.ctrlKey || event.metaKey) && (event.preventDefault(), submit())
       }
     >
-      {latest && !isSaving && (latest[0]?.mod_revision ?? 0n) !== draft.seen && (
+      {latest && (latest[0]?.mod_revision ?? 0n) !== draft.seen && (
         <p class="note warn">{t("This key has changed in the store. Saving shows both values.")}</p>
       )}
       <Code
@@ -190,7 +181,6 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
         )}
         <Upload label={t("Upload")} onFile={(content) => change(editable(content, modeOf(name, content)))} />
         <button onClick={() => setDraft(name, undefined)}>{t("Discard")}</button>
-        {isSaving && <progress aria-label={t("Working…")} />}
       </div>
     </div>
   );

@@ -1,20 +1,21 @@
 /** The revisions of a key, a diff between any two, and restoring one. */
 
-import { useMemo, useState } from "preact/hooks";
-import { putUnchanged } from "../../api/changes";
+import { useState } from "preact/hooks";
+import { write } from "../../api/changeSet";
 import type { KeyValue } from "../../api/generated";
 import { readKey, timesOf, type Version, versionsOf } from "../../api/keys";
 import { authorsOf } from "../../api/log";
-import { type Bytes, EMPTY } from "../../model/bytes";
+import type { Bytes } from "../../model/bytes";
+import { changeOf } from "../../model/changeSet";
+import { single } from "../../model/spans";
 import { moment } from "../../model/units";
-import { formatted, modeOf, textOf } from "../../model/values";
 import { t } from "../../strings";
-import { Diff } from "../../ui/Code";
-import { ask, notify } from "../../ui/dialogs";
+import { act, ask, notify } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
-import { Badge, Table, Wait } from "../../ui/parts";
-import { Reveal, useMasking } from "../../ui/secrets";
-import { editable, keysChanged } from "./drafts";
+import { Badge, NoteField, Table, Wait } from "../../ui/parts";
+import { Reach } from "../../ui/Reach";
+import { Changes, ValueDiff } from "../../ui/ValueDiff";
+import { keysChanged } from "./drafts";
 
 const PAGE_VERSIONS = 20;
 
@@ -29,11 +30,11 @@ async function latestVersions(name: Bytes, most: number) {
     const { time, user, note } = authors.get(version.revision) ?? {};
     return { ...version, timeMs: time ? Number(time) * 1000 : times[index], user, note };
   });
-  return { rows, hasMore: !step.done, isCompacted: step.value === true };
+  return { rows, hasMore: !step.done };
 }
 
 const valueAt = async (name: Bytes, { readableAt }: Version) =>
-  (readableAt && (await readKey(name, readableAt))?.value) || EMPTY;
+  readableAt ? (await readKey(name, readableAt))?.value : undefined;
 
 export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; mayWrite: boolean }) {
   const [most, setMost] = useState(PAGE_VERSIONS);
@@ -44,7 +45,7 @@ export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyV
 
   return (
     <Wait of={history}>
-      {({ rows, hasMore, isCompacted }) => {
+      {({ rows, hasMore }) => {
         const { left = rows[1] ?? rows[0], right = rows[0] } = sides;
         const seen = rows[0]?.readableAt ? rows[0].revision : 0n;
         const radio = (side: "left" | "right", row: Version, label: string) => (
@@ -57,7 +58,7 @@ export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyV
           />
         );
         const restore = (row: Version) =>
-          askToRestore(name, row, seen, () => (setSides({}), setRestored(restored + 1)));
+          act(() => askToRestore(name, row, () => (setSides({}), setRestored(restored + 1))));
         return (
           <>
             {(stored?.mod_revision ?? 0n) !== seen && (
@@ -90,9 +91,7 @@ export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyV
               ]}
             </Table>
             {hasMore && <button onClick={() => setMost(2 * most)}>{t("Read older revisions")}</button>}
-            {isCompacted && (
-              <p class="quiet">{t("Older revisions, if there were any, have been compacted.")}</p>
-            )}
+            {!hasMore && <Reach span={single(name)} after={rows} />}
           </>
         );
       }}
@@ -105,55 +104,30 @@ function Comparison({ name, left, right }: { name: Bytes; left: Version; right: 
     () => Promise.all([valueAt(name, left), valueAt(name, right)]),
     [left.revision, right.revision],
   );
-  const masking = useMasking();
-  const shown = useMemo(() => {
-    const both = (values.value ?? [EMPTY, EMPTY]).map((value) => masking.value?.mask(name, value) ?? EMPTY);
-    const isMasked = both.some((value, at) => value !== values.value?.[at]);
-    const mode = both.some((value) => textOf(value, "text") === undefined)
-      ? "hex"
-      : modeOf(name, both[1] || both[0] || EMPTY);
-    const texts = both.map((value) => editable(value, mode).text);
-    const indented = texts.map((text) => formatted(text, mode));
-    // Values that differ only in their layout must not look equal.
-    return { mode, isMasked, texts: indented[0] === indented[1] ? texts : indented };
-  }, [values.value, masking.value]);
-  const side = ({ revision }: Version, text = "") => ({ label: `${t("Revision")} ${revision}`, text });
+  const side = ({ revision }: Version, value?: Bytes) => ({ label: `${t("Revision")} ${revision}`, value });
   return (
     <Wait of={values}>
-      {() => (
-        <Wait of={masking}>
-          {() => (
-            <>
-              <Diff mode={shown.mode} left={side(left, shown.texts[0])} right={side(right, shown.texts[1])} />
-              {shown.isMasked && (
-                <div>
-                  <Reveal />
-                </div>
-              )}
-            </>
-          )}
-        </Wait>
-      )}
+      {([before, after]) => <ValueDiff name={name} left={side(left, before)} right={side(right, after)} />}
     </Wait>
   );
 }
 
-function askToRestore(name: Bytes, version: Version, seen: bigint, onDone: () => void) {
+async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
+  const [value, now] = await Promise.all([valueAt(name, version), readKey(name)]);
+  const changes = [changeOf(name, value, now)];
   ask({
     title: t("Restore revision {revision}?", { revision: version.revision }),
     action: t("Restore"),
-    children: <p>{t("Its value is put as a new revision. The key keeps the lease that it has now.")}</p>,
-    async run() {
-      const { succeeded, revision } = await putUnchanged(
-        {
-          key: name,
-          value: await valueAt(name, version),
-          seen,
-        },
-        `restore of revision ${version.revision}`,
-      );
-      onDone();
-      if (!succeeded) throw new Error(t("A key has changed since the comparison."));
+    isWide: true,
+    children: (
+      <>
+        <p>{t("Its value is put as a new revision. The key keeps the lease that it has now.")}</p>
+        <Changes changes={changes} />
+        <NoteField suggestion={`restore of revision ${version.revision}`} />
+      </>
+    ),
+    async run(field) {
+      const revision = await write(changes, field("note")).finally(onDone);
       keysChanged.value++;
       notify(t("Saved at revision {revision}.", { revision }));
     },

@@ -14,7 +14,9 @@ import { useCell } from "../../ui/hooks";
 import { Field, Literal, Setting } from "../../ui/parts";
 import { go, keyLink, place, separator } from "../../ui/place";
 import { useHosts } from "../fleet/hosts";
-import { DeleteDialog, ExportDialog, ImportDialog } from "./bulk";
+import { Reach } from "../../ui/Reach";
+import { DeleteDialog, ExportDialog } from "./bulk";
+import { ImportDialog } from "./Import";
 import { Detail } from "./Detail";
 import { beginDraft, drafts, keysChanged } from "./drafts";
 import { Tree } from "./Tree";
@@ -158,6 +160,11 @@ function askForPast() {
         <Field label={t("or time")}>
           <input name="time" type="datetime-local" step={1} />
         </Field>
+        {user()
+          .readable.slice(0, 1)
+          .map((span) => (
+            <Reach span={span} />
+          ))}
       </>
     ),
     async run(field) {

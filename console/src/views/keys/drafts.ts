@@ -10,6 +10,8 @@ export interface Draft {
   mode: Mode;
   /** The mod_revision from which it was made; 0 for a new key. */
   seen: bigint;
+  /** The value of that revision. */
+  old?: Bytes;
   lease: "keep" | "none" | "new" | "existing";
   /** Seconds for a new lease, the ID of an existing one. */
   leaseText: string;
@@ -41,7 +43,13 @@ export function beginDraft(
   value = stored?.value ?? EMPTY,
 ) {
   const lease = stored?.lease ? "keep" : "none";
-  setDraft(key, { ...editable(value, mode), seen: stored?.mod_revision ?? 0n, lease, leaseText: "" });
+  setDraft(key, {
+    ...editable(value, mode),
+    seen: stored?.mod_revision ?? 0n,
+    old: stored?.value,
+    lease,
+    leaseText: "",
+  });
 }
 
 addEventListener("beforeunload", (event) => drafts.value.size && event.preventDefault());

@@ -1,40 +1,81 @@
 /** The findings of `etcd-pyctl doctor`, as this page can see them. */
 
 import { useState } from "preact/hooks";
-import { call } from "../../api/gateway";
+import { examine, hashesOf } from "../../api/examination";
+import type { KeyValue } from "../../api/generated";
 import { user } from "../../api/identity";
-import { session } from "../../api/link";
-import { readMembers } from "../../api/members";
-import { findingsOf, METRICS, type Seen, votersIn } from "../../model/findings";
-import { tolerance } from "../../model/quorum";
+import { readable } from "../../api/keys";
+import { findingsOf } from "../../model/findings";
+import { documentOf, type Host } from "../../model/fleet";
+import { type Cluster, standingOf, votersAmong } from "../../model/observed";
+import { below } from "../../model/spans";
 import { t } from "../../strings";
 import { useLoad } from "../../ui/hooks";
 import { Badge, Section, Wait } from "../../ui/parts";
-import { type Observed, observe } from "../cluster/samples";
+import { prefixOf } from "../fleet/hosts";
 
 const INTERVAL_S = 5;
 
-/** Each member reads all its keys for this, so it is done only on request. */
-async function hashesOf(members: Observed[]): Promise<Map<string, Seen["hash"]>> {
-  const voters = members.filter(({ status, isLearner }) => status && !isLearner);
-  const revision = BigInt(Math.min(...voters.map(({ status }) => Number(status?.header.revision))));
-  const read = async ({ name, origin }: Observed) => {
-    const { compact_revision, hash } = await call("HashKV", { revision }, { member: origin });
-    return [name, [compact_revision, hash]] as [string, Seen["hash"]];
+/** Undefined while they have not been read. `rollouts`: the keys of the groups. */
+interface Props {
+  hosts?: Host[];
+  rollouts?: KeyValue[];
+}
+
+function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" | "rollouts"> {
+  const agentOf = ({ isAlive, resources }: Host) => ({
+    running: isAlive,
+    failed: resources
+      .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
+      .map(({ name }) => name),
+  });
+  const records = rollouts
+    .map(({ key, value }) => [key.slice(prefixOf("rollout").length), value] as const)
+    .filter(([key]) => /^[^/]*\/(state|halt|coordinator)(\/|$)/.test(key));
+  return {
+    agents: Object.fromEntries(hosts.map((host) => [host.name, agentOf(host)])),
+    rollouts: Object.fromEntries(records.map(([key, value]) => [key, documentOf(value)])),
   };
-  return new Map(await Promise.all(voters.map(read)));
 }
 
-async function examine() {
-  const members = await Promise.all(
-    (await readMembers()).map((each) => observe(each, Object.values(METRICS))),
+function Findings({ cluster, hasFleet }: { cluster: Cluster; hasFleet: boolean }) {
+  const findings = findingsOf(cluster);
+  const { running, unasked, survives } = standingOf(cluster.members);
+  const numbers = {
+    running: votersAmong(running),
+    total: votersAmong(cluster.members),
+    survives: Math.max(0, survives),
+  };
+  const unchecked = [
+    ...unasked.map(({ name }) => t("{name}, which this browser cannot reach", { name })),
+    ...running
+      .filter(({ metrics }) => !Object.keys(metrics).length)
+      .map(({ name }) => t("the metrics of {name}", { name })),
+    ...(hasFleet ? [] : [t("agents and rollouts")]),
+  ];
+  return (
+    <>
+      <p>
+        {!findings.length && <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>}{" "}
+        {t(
+          "Voters that answer: {running} of {total}; failures that the cluster survives: {survives}.",
+          numbers,
+        )}
+      </p>
+      {findings.map(({ level, check, text, fix }) => (
+        <div class={`finding ${level === "critical" ? "bad" : "warn"}`} data-check={check}>
+          <p>{text}</p>
+          <p class="literal">{fix}</p>
+        </div>
+      ))}
+      {unchecked.length > 0 && (
+        <p class="note">{t("Not checked: {what}.", { what: unchecked.join("; ") })}</p>
+      )}
+    </>
   );
-  const alarms = tolerance(votersIn(members)) < 0 ? [] : (await call("Alarm", {})).alarms;
-  // A member that has asked this browser for a certificate admits no stranger.
-  return { members, alarms, isOpen: !user().name && !session.certificate, nowS: Date.now() / 1000 };
 }
 
-export function Health() {
+export function Health(props: Props) {
   const examined = useLoad(examine, [], INTERVAL_S);
   const [comparisons, setComparisons] = useState(0);
   const hashes = useLoad(
@@ -44,29 +85,18 @@ export function Health() {
   const compare = (
     <button onClick={() => setComparisons(comparisons + 1)}>{t("Compare the members' keys")}</button>
   );
+  const mayRead = ["status", "rollout"].every((kind) => readable(below(prefixOf(kind))).length);
   return (
     <Section title={t("Health")} actions={user().isRoot && compare}>
       <Wait of={examined}>
         {(cluster) => {
-          const members = cluster.members.map((each) => ({ ...each, hash: hashes.value?.get(each.name) }));
-          const findings = findingsOf({ ...cluster, members });
-          const voters = votersIn(members);
-          const numbers = { ...voters, survives: Math.max(0, tolerance(voters)) };
+          const members = cluster.members.map((each) => ({ ...each, hash: hashes.value?.get(each.id) }));
           return (
             <>
-              <p>
-                {!findings.length && <Badge tone="good">{t("No findings")}</Badge>}{" "}
-                {t(
-                  "Voters that answer: {running} of {total}; failures that the cluster survives: {survives}.",
-                  numbers,
-                )}
-              </p>
-              {findings.map(({ level, check, text, fix }) => (
-                <div class={`finding ${level === "critical" ? "bad" : "warn"}`} data-check={check}>
-                  <p>{text}</p>
-                  <p class="literal">{fix}</p>
-                </div>
-              ))}
+              <Findings
+                cluster={{ ...cluster, ...fleetOf(props), members }}
+                hasFleet={mayRead && !!props.hosts && !!props.rollouts}
+              />
               <Wait of={hashes}>
                 {(found) =>
                   found && (

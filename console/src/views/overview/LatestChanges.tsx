@@ -1,8 +1,10 @@
-/** The latest changes that the user may read, without the agents' own keys; and undoing one. */
+/** The latest changes that the user may read, without etcd-py's internal keys; and undoing one. */
 
+import { transactionsOf, writeAll } from "../../api/changeSet";
 import { user } from "../../api/identity";
 import type { Change } from "../../api/generated";
-import { latestChanges, MOST_UNDONE, planUndo, undo, type Undoing } from "../../api/log";
+import { latestChanges, MOST_LISTED, planUndo } from "../../api/log";
+import { INTERNAL } from "../../model/internalKeys";
 import { below, type Span, without } from "../../model/spans";
 import { count, moment } from "../../model/units";
 import { t } from "../../strings";
@@ -10,18 +12,19 @@ import { Dialog, notify, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Literal, NoteField, Problem, Section, Table, Wait } from "../../ui/parts";
 import { keyLink } from "../../ui/place";
-import { Reveal, useMasking } from "../../ui/secrets";
+import { Reach } from "../../ui/Reach";
+import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { agentsPrefixes } from "../fleet/hosts";
 import { keysChanged } from "../keys/drafts";
 
 const SHOWN_CHANGES = 20;
 const SHOWN_KEYS = 3;
-const SHOWN_BYTES = 200;
 
 export function LatestChanges() {
-  const spans = agentsPrefixes().map(below).reduce(without, user().readable);
+  const spans = [...INTERNAL, ...agentsPrefixes()].map(below).reduce(without, user().readable);
   const changes = useLoad(() => latestChanges(spans, SHOWN_CHANGES), [useCell(keysChanged)]);
-  const askToUndo = (change: Change) => show((onClose) => <UndoDialog {...{ spans, change, onClose }} />);
+  const askToUndo = ({ revision }: Change) =>
+    show((onClose) => <UndoDialog {...{ spans, revision, onClose }} />);
   return (
     <Section title={t("Latest changes")} actions={<button onClick={changes.reload}>{t("Refresh")}</button>}>
       <Wait of={changes}>
@@ -43,12 +46,13 @@ export function LatestChanges() {
           </Table>
         )}
       </Wait>
+      {changes.value && spans[0] && <Reach span={spans[0]} after={changes.value} />}
     </Section>
   );
 }
 
 function ChangedKeys({ change: { events } }: { change: Change }) {
-  const more = count(events.length - SHOWN_KEYS) + (events.length > MOST_UNDONE ? "+" : "");
+  const more = count(events.length - SHOWN_KEYS) + (events.length > MOST_LISTED ? "+" : "");
   return (
     <div class="stack">
       {events
@@ -70,60 +74,44 @@ function ChangedKeys({ change: { events } }: { change: Change }) {
   );
 }
 
-function UndoDialog({ spans, change, onClose }: { spans: Span[]; change: Change; onClose(): void }) {
-  const { revision, events } = change;
+function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: bigint; onClose(): void }) {
   const planned = useLoad(async () => {
-    if (events.length <= MOST_UNDONE) return planUndo(spans, revision);
-    const command = `etcd-pyctl revert --change ${revision}`;
-    throw new Error(t("This change has over {count} keys. Use: {command}", { count: MOST_UNDONE, command }));
+    const keys = await planUndo(spans, revision);
+    const parts = await transactionsOf(keys.filter(({ obstacle }) => !obstacle));
+    return { parts, kept: keys.filter(({ obstacle }) => obstacle) };
   }, []);
-  const possible = planned.value?.filter(({ obstacle }) => !obstacle) ?? [];
-  const hasConflict = planned.value?.some(({ obstacle }) => obstacle === "changed");
-
-  async function run(field: (name: string) => string) {
-    notify(t("Saved at revision {revision}.", { revision: await undo(possible, field("note")) }));
-    keysChanged.value++;
-  }
-
-  const action = possible.length ? (hasConflict ? t("Undo only the others") : t("Undo")) : undefined;
-  return (
-    <Dialog title={t("Undo revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
-      <Problem error={hasConflict ? t("Keys were changed since. They stay as they are.") : ""} />
-      <Wait of={planned}>{(keys) => <UndoneKeys keys={keys} />}</Wait>
-      <NoteField suggestion={`revert of revision ${revision}`} />
-    </Dialog>
-  );
-}
-
-function UndoneKeys({ keys }: { keys: Undoing[] }) {
+  const { parts = [], kept = [] } = planned.value ?? {};
+  const hasConflict = kept.some(({ obstacle }) => obstacle === "changed");
   const obstacles = {
     lease: t("It has a lease, and stays."),
     changed: t("It was changed since, and stays."),
   };
+
+  async function run(field: (name: string) => string) {
+    const saved = await writeAll(parts, field("note")).finally(() => keysChanged.value++);
+    notify(t("Saved at revision {revision}.", { revision: saved }));
+  }
+
+  const action = parts.length ? (hasConflict ? t("Undo only the others") : t("Undo")) : undefined;
   return (
-    <Wait of={useMasking()}>
-      {({ mask, isHiding }) => (
-        <>
-          <Table
-            label={t("Keys")}
-            heads={[t("Key"), t("Now"), t("Afterwards")]}
-            items={keys}
-            keyOf={({ key }) => key}
-            empty={t("There is nothing to undo.")}
-          >
-            {({ key, now, before, obstacle }) => {
-              const shown = (kv: Undoing["now"]) =>
-                kv ? <Literal of={mask(key, kv.value)} most={SHOWN_BYTES} /> : t("Deleted");
-              return [<Literal of={key} />, shown(now), obstacle ? obstacles[obstacle] : shown(before)];
-            }}
-          </Table>
-          {isHiding && (
-            <div>
-              <Reveal />
-            </div>
-          )}
-        </>
+    <Dialog title={t("Undo revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
+      <Problem error={hasConflict ? t("Keys were changed since. They stay as they are.") : ""} />
+      {kept.length > 0 && (
+        <Table label={t("Keys")} heads={[t("Key"), t("Reason")]} items={kept} keyOf={({ key }) => key}>
+          {({ key, obstacle }) => [<Literal of={key} />, obstacle && obstacles[obstacle]]}
+        </Table>
       )}
-    </Wait>
+      <SeveralTransactions parts={parts} />
+      <Wait of={planned}>
+        {() =>
+          parts.length ? (
+            <Changes changes={parts.flat()} />
+          ) : (
+            <p class="quiet">{t("There is nothing to undo.")}</p>
+          )
+        }
+      </Wait>
+      <NoteField suggestion={`revert of revision ${revision}`} />
+    </Dialog>
   );
 }

@@ -16,9 +16,9 @@ export function Overview() {
   return (
     <>
       <div class="tiles">
-        <Health />
+        <Health hosts={hosts.value} rollouts={rollouts.value} />
         {groups.filter(needsAttention).map((group) => (
-          <Rollout key={group.top} group={group} />
+          <Rollout key={group.top} group={group} isBesideFindings />
         ))}
       </div>
       <Problem error={rollouts.error ?? hosts.error} />

@@ -1,4 +1,4 @@
-"""The paths below /console: its files, and the two things that it needs besides the JSON gateway."""
+"""The paths below /console: its files, and what it needs besides the JSON gateway."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from etcd_server.api.errors import EtcdError
-from etcd_server.api.proto import rpc_pb2
+from etcd_server.api.proto import history_pb2, rpc_pb2
 from etcd_server.services.turn.events import Batch
 from etcd_server.transport.answers import JSON, NO_SNIFF, TEXT, HttpAnswer, Request, error_text, header_of
 from etcd_server.transport.connections import Connection
@@ -14,12 +14,14 @@ from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.console import files
+from etcd_server.transport.http.console.imports import Imports
 from etcd_server.transport.http.protojson import dump
 from etcd_server.transport.http.routes import Route
 
 PREFIX = "/console/"
 ONLY_FOR_ROOT = "/etcdserverpb.Auth/UserList"
 """A call that changes nothing and needs the role root. Its result tells who may read the audit log."""
+FOR_ANY_USER = "/etcdpy.History/Secrets"
 _NOT_STORED = ("Cache-Control", "no-store")
 
 
@@ -39,6 +41,7 @@ class Console:
         self._beside = beside
         self._has_certified_user = has_certified_user
         self._audit_tail = audit_tail
+        self._imports = Imports()
 
     def routes(self, client: str) -> tuple[Route, ...]:
         """client: the name of the listeners that serve clients over HTTP."""
@@ -46,6 +49,7 @@ class Console:
             Route((client,), "GET, HEAD", PREFIX.rstrip("/"), self._redirect),
             Route((client,), "POST", f"{PREFIX}session", self._session),
             Route((client,), "POST", f"{PREFIX}audit", self._audit),
+            Route((client,), "POST", f"{PREFIX}import", self._import),
             Route((client,), "GET, HEAD", f"{PREFIX}*", self._file),
         )
 
@@ -67,6 +71,18 @@ class Console:
         exchange.respond_beside(
             self._beside, partial(files.answer, name, encodings, self._access.member_origins())
         )
+
+    def _import(self, request: Request, exchange: Exchange, batch: Batch) -> None:
+        def respond(answer: HttpAnswer) -> None:
+            exchange.respond_beside(self._beside, lambda: answer)  # which passes it to the loop
+
+        def checked(result: bytes | EtcdError) -> None:
+            if isinstance(result, EtcdError):
+                exchange.respond(gateway.failure(result))
+            else:
+                self._imports.start(request.body, respond)
+
+        exchange.ask(batch, FOR_ANY_USER, history_pb2.SecretsRequest(), checked, request.caller())
 
     def _audit(self, request: Request, exchange: Exchange, batch: Batch) -> None:
         tail = self._audit_tail

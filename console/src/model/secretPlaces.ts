@@ -1,0 +1,117 @@
+/** Where the secrets are within a value, as in etcd_client/secret_places.py. Both run tests/data/secrets.json. */
+
+import { type Bytes, fromText, toArray, toText } from "./bytes";
+
+/** `mask` is shown instead of the bytes from `start` up to `end`. */
+export interface Place {
+  start: number;
+  end: number;
+  mask: string;
+}
+
+/** Whether a text contains the name of a secret field. */
+export type Fields = (text: Bytes) => boolean;
+
+const MASK = "***";
+const QUOTED_MASK = '"***"';
+// \s would also match the byte A0, which is a part of other characters.
+const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")([ \t\r\n]*:[ \t\r\n]*)?|[{}[\]]|[^ \t\r\n{}[\],"]+/gs;
+const WORD = /[^ \t-\r]+/g;
+const SETTING = /^([ \t]*)((?:- |export )?["']?[^ \t-\r=:"'#;]+["']?)[ \t]*[=:][ \t]*(.*)$/s;
+const OTHER_LINE = /^[ \t]*(?:[#;[].*|- .*|---)?$/s;
+const COMPLETE = /^(?:"[^"\\]*"|'[^']*'|[^"'`|>[{(<&!*#$][^"'`]*)(?<![\\,])$/;
+
+const lenient = new TextDecoder();
+const folded = (text: string) => text.toLowerCase().replace(/[_.-]/g, "");
+
+export function fieldsOf(names: string[]): Fields {
+  const wanted = names.map(folded);
+  return (text) => {
+    const found = folded(/[\x80-\xff]/.test(text) ? lenient.decode(toArray(text)) : text);
+    return wanted.some((name) => found.includes(name));
+  };
+}
+
+export function parsed(value: Bytes): unknown {
+  try {
+    return JSON.parse(toText(value) ?? "");
+  } catch {
+    return undefined;
+  }
+}
+
+export const whole = (value: Bytes): Place[] => [{ start: 0, end: value.length, mask: MASK }];
+
+/** The values of the fields and the passwords of URLs, in ascending order. */
+export function placesIn(value: Bytes, areIn: Fields): Place[] {
+  return (parsed(value) instanceof Object ? inJson : inLines)(value, areIn) ?? whole(value);
+}
+
+/** Undefined if a text names a field, and another one may be its value: ["--password", "x"]. */
+function inJson(document: Bytes, areIn: Fields): Place[] | undefined {
+  const found: Place[] = [];
+  let [name, depth] = ["", 0];
+  let open: Place | undefined;
+  for (const { 0: token, 1: raw, 2: colon, index } of document.matchAll(JSON_TOKEN)) {
+    if (open) {
+      depth += Number(token === "{" || token === "[") - Number(token === "}" || token === "]");
+      open.end = index + token.length;
+      if (!depth) open = undefined;
+      continue;
+    }
+    if (!raw) continue;
+    const isEscaped = raw.includes("\\");
+    const content = isEscaped ? fromText(parsed(raw as Bytes) as string) : (raw.slice(1, -1) as Bytes);
+    const isNamed = areIn(content);
+    const string = { start: index, end: index + raw.length, mask: QUOTED_MASK };
+    if (colon) name = content.toLowerCase();
+    if (colon && isNamed) found.push((open = { ...string, start: index + token.length }));
+    else if (isNamed && /[=: \t\n>]/.test(content)) found.push(string);
+    else if (isNamed && (content.startsWith("-") || name === "name" || name === "key")) return undefined;
+    else if (!isEscaped) for (const place of inUrls(raw, index)) found.push(place);
+    else if (inUrls(content, 0).length) found.push(string);
+  }
+  return found;
+}
+
+function withoutTrailingSpace(line: string): Bytes {
+  let end = line.length;
+  while (/[ \t-\r]/.test(line[end - 1] ?? "")) end--;
+  return line.slice(0, end) as Bytes;
+}
+
+/** Env, INI, properties, TOML and YAML. Undefined unless each secret is a setting that ends with its line. */
+function inLines(value: Bytes, areIn: Fields): Place[] | undefined {
+  if (!areIn(value)) return inUrls(value, 0);
+  const found: Place[] = [];
+  const lines = value.split("\n");
+  if (lines.length === 1) return undefined;
+  let [start, secretIndent] = [0, Infinity];
+  for (const wholeLine of lines) {
+    const line = withoutTrailingSpace(wholeLine);
+    const [isSetting, indent = "", name = "", rest = ""] = SETTING.exec(line) ?? [];
+    const isContinuation = line.search(/[^ \t-\r]/) > secretIndent;
+    if (isContinuation || !(isSetting || OTHER_LINE.test(line))) return undefined;
+    if (!areIn(line)) {
+      for (const place of inUrls(line, start)) found.push(place);
+      if (line) secretIndent = Infinity;
+    } else if (isSetting && areIn(name as Bytes) && COMPLETE.test(rest)) {
+      found.push({ start: start + line.length - rest.length, end: start + line.length, mask: MASK });
+      secretIndent = indent.length;
+    } else return undefined;
+    start += wholeLine.length + 1;
+  }
+  return found;
+}
+
+/** The password of user:password@host, with or without a scheme. People do not escape its @ and /. */
+function inUrls(text: string, offset: number): Place[] {
+  if (!text.includes("@")) return [];
+  return [...text.matchAll(WORD)].flatMap(({ 0: word, index }) => {
+    const login = word.slice(0, Math.max(0, word.lastIndexOf("@")));
+    const scheme = login.indexOf("://");
+    const colon = login.indexOf(":", scheme < 0 ? 0 : scheme + 3);
+    if (colon < 0 || colon === login.length - 1) return [];
+    return [{ start: offset + index + colon + 1, end: offset + index + login.length, mask: MASK }];
+  });
+}

@@ -1,0 +1,155 @@
+/** The dialog that does what `etcd-pyctl apply` does. It shows the changes before it makes them. */
+
+import { useMemo, useState } from "preact/hooks";
+import { transactionsOf, writeAll } from "../../api/changeSet";
+import { planImport } from "../../api/keyFile";
+import { type Bytes, fromText, unescaped } from "../../model/bytes";
+import type { KeyChange } from "../../model/changeSet";
+import { count, size } from "../../model/units";
+import { t } from "../../strings";
+import { Dialog, notify } from "../../ui/dialogs";
+import { Field, NoteField, Upload } from "../../ui/parts";
+import { useMasking } from "../../ui/secrets";
+import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
+import { useProgress } from "./bulk";
+import { keysChanged } from "./drafts";
+
+const SHOWN_WARNINGS = 20;
+
+/** An uploaded `file` is sent as it is, and is not shown: it may have secrets. "" is: find it out. */
+interface Input {
+  text: string;
+  file?: { name: string; content: Bytes };
+  format: string;
+  prefix: string;
+  keys: string;
+}
+
+/** The member tells the format by the name's suffix. */
+function fileOf({ text, file, format }: Input) {
+  const name = file?.name ?? "text";
+  const content = file?.content ?? fromText(text);
+  if (!format && /\.(ya?ml|json|env)$/i.test(name)) return { name, content };
+  const guess = /^(\xef\xbb\xbf)?\s*\{/.test(content) ? "json" : "yaml";
+  return { name: `${name}.${format || guess}`, content };
+}
+
+export function ImportDialog({ onClose }: { onClose(): void }) {
+  const [input, setInput] = useState<Input>({ text: "", format: "", prefix: "", keys: "" });
+  const [compared, setCompared] = useState<{ input: Input; parts: KeyChange[][]; warnings: string[] }>();
+  const [done, onProgress] = useProgress();
+  const change = (changes: Partial<Input>) => setInput((last) => ({ ...last, ...changes }));
+  const plan = compared?.input === input ? compared : undefined;
+  const changes = plan?.parts.flat() ?? [];
+  const mask = useMasking().value?.mask;
+  const hasSecrets = useMemo(
+    () => changes.some(({ key, value }) => value && mask?.parts(key, value).length),
+    [plan, mask],
+  );
+
+  async function compare() {
+    const options = { prefix: unescaped(input.prefix), keys: input.keys || undefined };
+    const { changes, warnings } = await planImport({ ...fileOf(input), ...options });
+    setCompared({ input, parts: await transactionsOf(changes), warnings });
+  }
+
+  async function write(parts: KeyChange[][], note: string) {
+    try {
+      await writeAll(parts, note, onProgress);
+      notify(t("Keys written: {done} of {total}.", { done: changes.length, total: changes.length }));
+    } catch (error) {
+      setCompared(undefined);
+      notify((error as Error).message); // The dialog may have been closed.
+      throw error;
+    } finally {
+      keysChanged.value++;
+    }
+  }
+
+  return (
+    <Dialog
+      title={t("Import")}
+      action={changes.length ? t("Write") : t("Compare")}
+      isWide
+      staysOpen={!changes.length}
+      run={(field) => (plan && changes.length ? write(plan.parts, field("note")) : compare())}
+      onClose={onClose}
+    >
+      {input.file ? (
+        <p class="note">
+          <bdi>{input.file.name}</bdi> {size(input.file.content.length)}
+          <button type="button" onClick={() => change({ file: undefined })}>
+            {t("Remove")}
+          </button>
+        </p>
+      ) : hasSecrets ? (
+        <p class="note">
+          {t("The text has secrets, and is hidden.")}
+          <button type="button" onClick={() => setCompared(undefined)}>
+            {t("Edit")}
+          </button>
+        </p>
+      ) : (
+        <Field label={t("Keys and values, as one mapping in JSON or YAML")}>
+          <textarea
+            rows={plan ? 3 : 8}
+            spellcheck={false}
+            placeholder="/app/port: 8080"
+            value={input.text}
+            onInput={(event) => change({ text: event.currentTarget.value })}
+          />
+        </Field>
+      )}
+      <div class="bar">
+        <Field label={t("Format")}>
+          <select value={input.format} onChange={(event) => change({ format: event.currentTarget.value })}>
+            <option value="">{t("Automatic")}</option>
+            <option value="yaml">YAML</option>
+            <option value="json">JSON</option>
+            <option value="env">NAME=value</option>
+          </select>
+        </Field>
+        <Field label={t("Put before each key")}>
+          <input
+            placeholder="--prefix"
+            value={input.prefix}
+            onInput={(event) => change({ prefix: event.currentTarget.value })}
+          />
+        </Field>
+        {input.prefix && (
+          <Field label={t("The keys have it already")}>
+            <select value={input.keys} onChange={(event) => change({ keys: event.currentTarget.value })}>
+              <option value="">{t("Automatic")}</option>
+              <option value="whole">{t("Yes")} (--keys whole)</option>
+              <option value="relative">{t("No")} (--keys relative)</option>
+            </select>
+          </Field>
+        )}
+        <NoteField />
+        <Upload label={t("Upload")} onFile={(content, name) => change({ file: { name, content } })} />
+      </div>
+      {plan && (
+        <>
+          {plan.warnings.slice(0, SHOWN_WARNINGS).map((warning) => (
+            <p class="note warn">{warning}</p>
+          ))}
+          {plan.warnings.length > SHOWN_WARNINGS && (
+            <p class="note warn">
+              {t("and {count} more", { count: count(plan.warnings.length - SHOWN_WARNINGS) })}
+            </p>
+          )}
+          <SeveralTransactions parts={plan.parts} />
+          <p>
+            {changes.length
+              ? t("Keys that change: {count}.", { count: count(changes.length) })
+              : t("The store has these values already.")}
+          </p>
+          <Changes changes={changes} />
+          {done !== undefined && (
+            <p>{t("Keys written: {done} of {total}.", { done, total: changes.length })}</p>
+          )}
+        </>
+      )}
+    </Dialog>
+  );
+}

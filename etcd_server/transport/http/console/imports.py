@@ -1,0 +1,57 @@
+"""Runs `key_file.py` for a request. In the member's own process, reading YAML would hold the interpreter
+lock for seconds, and could not be limited in time and memory."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import etcd_server
+from etcd_server.transport.answers import JSON, HttpAnswer, error_text
+
+LIMIT_S = 60
+_AT_ONCE = 2
+_STATUSES = {0: 200, 2: 400}
+_PROGRAM = (
+    "import sys; sys.path[:] = sys.argv[1:]; "
+    "from etcd_server.transport.http.console.key_file import main; sys.exit(main())"
+)
+
+
+class Imports:
+    """A thread waits for each process."""
+
+    def __init__(self) -> None:
+        self._slots = threading.Semaphore(_AT_ONCE)
+
+    def start(self, body: bytes, respond: Callable[[HttpAnswer], None]) -> None:
+        """`respond` is called once, from any thread."""
+        if not self._slots.acquire(blocking=False):
+            respond(error_text(429, "this member is reading other files; try again"))
+            return
+
+        def run() -> None:
+            try:
+                answer = _answer(body)
+            finally:
+                self._slots.release()
+            respond(answer)
+
+        threading.Thread(target=run, name="import", daemon=True).start()
+
+
+def _answer(body: bytes) -> HttpAnswer:
+    path = [str(Path(etcd_server.__file__).parents[1]), *sys.path]
+    command = [sys.executable, "-I", "-S", "-B", "-c", _PROGRAM, *path]
+    try:
+        done = subprocess.run(command, input=body, capture_output=True, timeout=LIMIT_S, check=False)
+    except subprocess.TimeoutExpired:
+        return error_text(413, f"the file was not read within {LIMIT_S} s; use etcd-pyctl apply")
+    except OSError as error:
+        return error_text(500, f"the file could not be read: {error}")
+    if done.returncode not in _STATUSES:
+        return error_text(500, f"the file could not be read: its process ended with status {done.returncode}")
+    return HttpAnswer(_STATUSES[done.returncode], [JSON, ("Cache-Control", "no-store")], done.stdout)
