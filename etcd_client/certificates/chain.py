@@ -1,8 +1,8 @@
 """Whether the certificate of a server leads to a trusted one, with Go's verdict (crypto/x509, `Verify`).
 
-OpenSSL builds the path and checks its signatures, lengths and name constraints. It tries one issuer at each
-step where Go tries all, so it gets only certificates that Go would take for an issuer, and one trusted one at
-a time. It is given no purpose: its rules for purposes are not Go's.
+An authority is a name and a key. While a CA is rotated it has several certificates, renewed or cross-signed,
+and any of them may lead to a trusted one. So every path is tried, as in Go. OpenSSL cannot do this part: it
+tries one issuer at each step, and chooses it by identifiers that a renewal changes.
 """
 
 from __future__ import annotations
@@ -10,19 +10,15 @@ from __future__ import annotations
 import ssl
 from collections.abc import Collection, Sequence
 from datetime import datetime
+from itertools import count
 
-from OpenSSL import crypto
-
-from etcd_client.certificates.fields import Certificate, parse, readable, without_identifiers
+from etcd_client.certificates.fields import Certificate, parse, readable
+from etcd_client.certificates.signatures import is_signed_by
 
 # OpenSSL's X509_V_ERR_...
 UNSPECIFIED, NOT_YET_VALID, EXPIRED, UNKNOWN_ISSUER, WRONG_HOST = 1, 9, 10, 20, 62
-_NO_PATH = (2, 18, 19, 20, 21)
-_WORDS = {
-    7: "it was issued by another authority with a known name",
-    25: "an authority of it allows fewer authorities below it (path length)",
-    **dict.fromkeys((47, 48), "an authority of it does not allow its names (name constraints)"),
-}
+_MOST_ATTEMPTS = 100
+"""Go's limit. Authorities that sign each other make more paths than can be tried."""
 
 
 def refusal(sentence: str, code: int = UNSPECIFIED) -> ssl.SSLCertVerificationError:
@@ -58,47 +54,60 @@ def _find_path(
     leaf: Certificate, others: list[Certificate], trusted: Collection[bytes], now: datetime
 ) -> None:
     """Raises ssl.SSLCertVerificationError if there is none."""
+    if leaf.weak_signature:
+        raise refusal(f"it {leaf.weak_signature}")
     issuers = {each.issuer for each in (leaf, *others)}
     # A system trusts many authorities; only those that may have one of these names are parsed.
     roots = readable(der for der in trusted if any(name in der for name in issuers))
-    problems: list[str] = []
+    candidates = [*((each, True) for each in roots), *((each, False) for each in dict.fromkeys(others))]
+    attempts, problems, has_namesake = count(1), [], False
 
-    def is_usable(issuer: Certificate, is_trusted: bool) -> bool:
-        if issuer.subject not in issuers:
-            return False
-        problem = _problem(issuer, now) or ("" if is_trusted else issuer.weak_signature)
-        if not issuer.is_authority or not (is_trusted or issuer.is_version_3):
-            problem = "may not sign certificates (it needs CA:TRUE, and keyCertSign in a key usage)"
-        if problem and issuer != leaf:
-            problems.append(f"its authority {issuer.title} {problem}")
-        return not problem
+    def leads_to_a_root(path: list[Certificate]) -> bool:
+        nonlocal has_namesake
+        for issuer, is_trusted in candidates:
+            if issuer.subject != path[-1].issuer or any(_is_same(issuer, each) for each in path):
+                continue
+            if next(attempts) > _MOST_ATTEMPTS:
+                raise refusal(f"its authorities need over {_MOST_ATTEMPTS} checks of a signature")
+            if not issuer.weak_key and not is_signed_by(path[-1], issuer):
+                has_namesake = True
+            elif problem := _issuer_problem(issuer, path, now, is_trusted=is_trusted):
+                problems.append(f"its authority {issuer.title} {problem}")
+            elif is_trusted or leads_to_a_root([*path, issuer]):
+                return True
+        return False
 
-    if leaf.weak_signature:
-        raise refusal(f"it {leaf.weak_signature}")
-    between = [each for each in others if is_usable(each, False)]
-    for root in [each for each in roots if is_usable(each, True)]:
-        for number in {each.issuer_serial_number for each in (leaf, *between) if each.issuer == root.subject}:
-            store = crypto.X509Store()
-            store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
-            store.set_time(now)
-            try:
-                store.add_cert(_loaded(without_identifiers(root, number)))
-                path = [_loaded(each.der) for each in between]
-                crypto.X509StoreContext(store, _loaded(leaf.der), path).verify_certificate()
-            except crypto.X509StoreContextError as error:
-                if error.errors[0] not in _NO_PATH:
-                    problems.append(_WORDS.get(error.errors[0], str(error)))
-            except crypto.Error:
-                problems.append("it or an authority of it cannot be read")
-            else:
-                return
+    if leads_to_a_root([leaf]):
+        return
     if problems:
         raise refusal(problems[-1])
+    if has_namesake:
+        raise refusal("it was issued by another authority with a known name")
     raise refusal("it was issued by an unknown authority", UNKNOWN_ISSUER)
 
 
-def _loaded(der: bytes) -> crypto.X509:
-    return crypto.load_certificate(crypto.FILETYPE_ASN1, der)
+def _is_same(one: Certificate, other: Certificate) -> bool:
+    """Whether they are certificates of one owner, so that a path with both would be a circle."""
+    return (one.subject, one.key, one.names_extension) == (other.subject, other.key, other.names_extension)
+
+
+def _issuer_problem(issuer: Certificate, below: list[Certificate], now: datetime, *, is_trusted: bool) -> str:
+    """Why it cannot continue a path that begins with the server: the rest of a sentence, or nothing."""
+    if not issuer.is_authority or not (is_trusted or issuer.is_version_3):
+        return "may not sign certificates (it needs CA:TRUE, and keyCertSign in a key usage)"
+    if problem := _problem(issuer, now) or ("" if is_trusted else issuer.weak_signature):
+        return problem
+    if issuer.path_length is not None and len(below) - 1 > issuer.path_length:
+        return "allows fewer authorities below it (path length)"
+    if issuer.constraints_extension:
+        from etcd_client.certificates.constraints import (
+            allows,
+        )  # A slow import, and few authorities have any.
+
+        named = [below[0], *(each for each in below[1:] if each.names_extension)]
+        if not all(allows(issuer, each) for each in named):
+            return "does not allow its names (name constraints)"
+    return ""
 
 
 def _problem(certificate: Certificate, now: datetime) -> str:

@@ -18,15 +18,15 @@ from typing import NamedTuple
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-_BOOLEAN, _INTEGER, _UTC_TIME, _SEQUENCE = 0x01, 0x02, 0x17, 0x30
-_VERSION, _EXTENSIONS, _REJECTED_USES = 0xA0, 0xA3, 0xA0
-_DNS_NAME, _IP_ADDRESS, _ISSUER_SERIAL_NUMBER = 0x82, 0x87, 0x82
+_BOOLEAN, _INTEGER, _BIT_STRING, _UTC_TIME, _SEQUENCE = 0x01, 0x02, 0x03, 0x17, 0x30
+_VERSION, _EXTENSIONS, _REJECTED_USES, _PSS_HASH = 0xA0, 0xA3, 0xA0, 0xA0
+_DNS_NAME, _IP_ADDRESS = 0x82, 0x87
 _CODECS = {0x0C: "utf-8", 0x12: "ascii", 0x13: "ascii", 0x14: "latin-1", 0x16: "ascii", 0x1E: "utf-16-be"}
 _KEY_CERT_SIGN = 0x04
 
 _COMMON_NAME = "2.5.4.3"
-_KEY_ID, _KEY_USAGE, _NAMES, _CONSTRAINTS, _AUTHORITY_ID, _PURPOSES = (
-    f"2.5.29.{number}" for number in (14, 15, 17, 19, 35, 37)
+_KEY_USAGE, _NAMES, _CONSTRAINTS, _NAME_CONSTRAINTS, _PURPOSES = (
+    f"2.5.29.{number}" for number in (15, 17, 19, 30, 37)
 )
 _KNOWN_EXTENSIONS = {f"2.5.29.{number}" for number in (15, 17, 19, 30, 31, 32, 33, 37, 54)}
 _SERVER_PURPOSES = {"1.3.6.1.5.5.7.3.1", "2.5.29.37.0"}
@@ -41,6 +41,15 @@ _WEAK_HASHES = {
 _LEAST_RSA_BITS, _MOST_RSA_BITS, _LONGEST_ID_BYTES = 2048, 8192, 256
 _NEW_KEY = "issue it again with a key of RSA (2048 to 8192 bits), ECDSA (P-256, P-384, P-521) or Ed25519"
 _BLOCK = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END ")
+
+
+class Signature(NamedTuple):
+    """signed: the bytes that it covers. algorithm, pss_hash: object identifiers; the second may be empty."""
+
+    signed: bytes
+    algorithm: str
+    pss_hash: str
+    value: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +72,12 @@ class Certificate:
     is_for_servers: bool
     unknown_extension: str
     """A critical one that is not checked here."""
-    issuer_serial_number: bytes | None
-    """That of the authority's certificate when this one was issued, if it says so."""
+    path_length: int | None
+    """How many authorities may be between it and the certificate of a server."""
+    names_extension: bytes
+    constraints_extension: bytes
+    """The extensions with its alternative names and with its name constraints, in DER; or empty."""
+    signature: Signature
     weak_key: str
     weak_signature: str
     """The signature of a self-signed certificate proves nothing, and is never checked."""
@@ -129,10 +142,6 @@ def _values(content: bytes) -> list[_Value]:
     return found
 
 
-def _joined(tag: int, values: Iterable[_Value]) -> _Value:
-    return _Value(tag, b"".join(value.der for value in values))
-
-
 def blocks_of(pem: bytes) -> list[bytes]:
     """The certificates of a file, in DER; all else in it is skipped. Raises ValueError."""
     found = []
@@ -172,11 +181,16 @@ def readable(certificates: Iterable[bytes]) -> Iterator[Certificate]:
 def _parse(der: bytes) -> Certificate:
     [whole] = _values(der)
     signed, algorithm, signature = whole.items
+    if encoded(_SEQUENCE, signed.der, algorithm.der, signature.der) != der:
+        raise ValueError("expected DER, which has one form for each value")
     fields = signed.items
     is_version_3 = fields[0].tag == _VERSION and fields.pop(0).items[0].content == b"\x02"
-    serial_number, _, issuer, validity, subject, key, *optional = fields
+    serial_number, signed_algorithm, issuer, validity, subject, key, *optional = fields
+    if signed_algorithm != algorithm:
+        raise ValueError("the two algorithms of the signature differ")
     listed = [each.items for field in optional if field.tag == _EXTENSIONS for each in field.items[0].items]
     contents = {each[0].dotted: each[-1] for each in listed}
+    whole_extensions = {each[0].dotted: encoded(_SEQUENCE, *(part.der for part in each)) for each in listed}
     if len(contents) < len(listed) or (listed and not is_version_3):
         raise ValueError("an extension is there twice, or in version 1")
 
@@ -207,7 +221,10 @@ def _parse(der: bytes) -> Certificate:
         is_authority=(is_ca or not is_version_3) and (not any(usage) or bool(usage[0] & _KEY_CERT_SIGN)),
         is_for_servers=not purposes or bool(purposes & _SERVER_PURPOSES),
         unknown_extension=next((name for name in critical if name not in _KNOWN_EXTENSIONS), ""),
-        issuer_serial_number=dict(extension(_AUTHORITY_ID)).get(_ISSUER_SERIAL_NUMBER),
+        path_length=_path_length(extension(_CONSTRAINTS)),
+        names_extension=whole_extensions.get(_NAMES, b""),
+        constraints_extension=whole_extensions.get(_NAME_CONSTRAINTS, b""),
+        signature=_signature(signed, algorithm, signature),
         weak_key=_weak_key(key),
         weak_signature="" if subject == issuer else _weak_signature(algorithm, signature),
     )
@@ -257,19 +274,26 @@ def _weak_signature(algorithm: _Value, signature: _Value) -> str:
     return ""
 
 
-def without_identifiers(trusted: Certificate, serial_number: bytes | None) -> bytes:
-    """A copy of a trusted certificate without the identifier of its key, and with this serial number if any.
+def _path_length(constraints: list[_Value]) -> int | None:
+    lengths = [int.from_bytes(each.content, signed=True) for each in constraints if each.tag == _INTEGER]
+    if lengths and not 0 <= lengths[0] < 2**63:
+        raise ValueError("the path length is out of range")
+    return lengths[0] if lengths else None
 
-    Both can change when an authority is renewed. Go finds an authority by its name and key alone, OpenSSL
-    also by these. The signature of the copy is wrong, but that of a trusted certificate is never checked.
-    """
-    signed, *rest = _values(trusted.der)[0].items
-    fields = signed.items
-    if serial_number is not None:
-        fields[1 if fields[0].tag == _VERSION else 0] = _Value(_INTEGER, serial_number)
-    if fields[-1].tag == _EXTENSIONS:
-        kept = [
-            each for each in fields[-1].items[0].items if each.items[0].dotted not in (_KEY_ID, _AUTHORITY_ID)
-        ]
-        fields[-1] = _joined(_EXTENSIONS, [_joined(_SEQUENCE, kept)])
-    return _joined(_SEQUENCE, [_joined(_SEQUENCE, fields), *rest]).der
+
+def _signature(signed: _Value, algorithm: _Value, value: _Value) -> Signature:
+    kind, *parameters = algorithm.items
+    # In RSA-PSS the hash is the first parameter; without it, it is SHA-1.
+    hashes = [
+        each for some in parameters if some.tag == _SEQUENCE for each in some.items if each.tag == _PSS_HASH
+    ]
+    if value.tag != _BIT_STRING or value.content[0]:
+        raise ValueError("the signature is not of whole bytes")
+    return Signature(
+        signed.der, kind.dotted, hashes[0].items[0].items[0].dotted if hashes else "", value.content[1:]
+    )
+
+
+def encoded(tag: int, *parts: bytes) -> bytes:
+    """One value of DER."""
+    return _Value(tag, b"".join(parts)).der

@@ -45,6 +45,8 @@ _ALERTS = {
     "CERTIFICATE_EXPIRED": "this client's certificate has expired",
     "CERTIFICATE_REVOKED": "this client's certificate was revoked",
     "CERTIFICATE_UNKNOWN": "the server does not accept this client's certificate",
+    # Our own listener says this if it trusts a CA of the same name with another key, as after a rotation.
+    "DECRYPT_ERROR": "the server cannot verify this client's certificate; has its CA been replaced?",
     "HANDSHAKE_FAILURE": "the server and this client have no way of encryption in common",
     "PROTOCOL_VERSION": "the server and this client have no version of TLS in common",
 }

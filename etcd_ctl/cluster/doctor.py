@@ -21,7 +21,16 @@ UNKNOWN = 3
 _STATUSES = ("ok", "warning", "critical", "unknown")
 
 
-@click.command()
+class _Plugin(click.Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """A missing CA file must not end with 1, which a monitoring system takes for a warning."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.BadParameter as error:
+            raise Failure(error.format_message().rstrip("."), UNKNOWN) from error
+
+
+@click.command(cls=_Plugin)
 @click.option("--json", "as_json", is_flag=True, help="One JSON object.")
 @click.option(
     "--hashes/--no-hashes", default=True, help="Compare the members' keys; each reads all of its own."

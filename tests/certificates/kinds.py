@@ -330,10 +330,66 @@ def _paths() -> Iterator[Kind]:
         yield kind(title, go, sent, [ROOT], crl=crl, words="revoked")
 
 
-def _differences() -> Iterator[Kind]:
-    yield of_root(
-        "named as its authority", BOTH, make("root", ROOT, LOOPBACK), user="root", stricter=(PYTHON,)
+def _rotations() -> Iterator[Kind]:
+    """One authority, which is a name and a key, with several certificates."""
+    new, below = make("new", None, authority()), leaf(MIDDLE)
+
+    def middle(issuer: Made, *extensions: bytes, **options: Any) -> Made:
+        return make("middle", issuer, authority(), *extensions, key=MIDDLE.key, **options)
+
+    crossed = middle(new)
+    for title, root in (("first", ROOT), ("second", new)):
+        yield kind(f"cross-signed, the {title} root is trusted", BOTH, [below, MIDDLE, crossed], [root])
+    other = make("other", None, authority())
+    yield kind(
+        "cross-signed, neither is trusted", NEITHER, [below, MIDDLE, crossed], [other], words="unknown"
     )
+    bridge = make("root", new, authority(), key=ROOT.key)
+    yield kind("root cross-signed, sent after itself", BOTH, [below, MIDDLE, ROOT, bridge], [new])
+    successor = make("root", ROOT, authority())
+    yield kind("root with a new key, signed by the former", BOTH, [leaf(successor), successor], [ROOT])
+    yield of_root("named as its authority", BOTH, make("root", ROOT, LOOPBACK), user="root")
+    yield kind(
+        "after an intermediate with another key",
+        BOTH,
+        [below, make("middle", ROOT, authority()), MIDDLE],
+        [ROOT],
+    )
+    forged = middle(make("root", None, authority()))
+    yield kind("after a forged copy of the intermediate", BOTH, [below, forged, MIDDLE], [ROOT])
+    yield kind("only a forged copy of the intermediate", NEITHER, [below, forged], [ROOT], words="known name")
+    identifiers = (m.der(0x80, b"former"), m.der(0xA1, m.der(0xA4, ROOT.subject)), m.integer(1, 0x82))
+    bound = leaf(MIDDLE, m.extension("2.5.29.35", m.der(m.SEQUENCE, *identifiers)))
+    renewed = middle(ROOT, m.extension("2.5.29.14", m.der(4, b"present")))
+    yield kind("intermediate renewed with other identifiers", BOTH, [bound, renewed], [ROOT])
+    yield kind("cross-signed, the leaf names the former root", BOTH, [bound, crossed], [new])
+    yield kind("the cross-signed intermediate is trusted", BOTH, [bound], [crossed])
+    narrow = middle(ROOT, m.constraints("10.0.0.0/8"))
+    yield kind("intermediate renewed with wider constraints", BOTH, [below, narrow, MIDDLE], [ROOT])
+    for network, go in (("127.0.0.0/8", BOTH), ("10.0.0.0/8", NEITHER)):
+        limited = make("limited", None, authority(), m.constraints(network))
+        sent = [bound, MIDDLE, middle(limited)]
+        yield kind(f"cross-signed by a root for {network}", go, sent, [limited], words="name constraints")
+    limited = make("limited", None, authority(), m.constraints("db.example"))
+    named = middle(limited, hosts("ca.example"))
+    yield kind(
+        "intermediate with a forbidden host", NEITHER, [below, named], [limited], words="name constraints"
+    )
+    lower = make("lower", MIDDLE, authority())
+    short = make("middle", ROOT, authority(0), key=MIDDLE.key)
+    yield kind("intermediate renewed with a longer path", BOTH, [leaf(lower), lower, short, MIDDLE], [ROOT])
+    last = make("last", None, authority(0))
+    rolled = make("last", last, authority())
+    yield kind(
+        "a new key counts for the path length", NEITHER, [leaf(rolled), rolled], [last], words="path length"
+    )
+    for length in (255, 256, 2**31 - 1, 2**32, 2**63 - 1):
+        top = make("top", None, authority(length))
+        wide = make("wide", top, authority(length))
+        yield kind(f"path length {length}", BOTH, [leaf(wide), wide], [top])
+
+
+def _differences() -> Iterator[Kind]:
     of_uris = make("limited", None, authority(), m.constraints(m.der(0x86, b"db.example")))
     spiffe = make("app", of_uris, hosts("127.0.0.1", "spiffe://db.example/app"))
     yield kind("constraints on URIs", BOTH, [spiffe], [of_uris], stricter=(WIRE,), words="name constraints")
@@ -386,7 +442,17 @@ def _files() -> Iterator[Kind]:
 
 KINDS = [
     each
-    for some in (_leaves, _names, _keys, _trusted_leaves, _authorities, _paths, _differences, _files)
+    for some in (
+        _leaves,
+        _names,
+        _keys,
+        _trusted_leaves,
+        _authorities,
+        _paths,
+        _rotations,
+        _differences,
+        _files,
+    )
     for each in some()
 ]
 

@@ -188,6 +188,8 @@ def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
     ):
         assert single.findings(*options, *IMPATIENT) == {"unknown"} and single.report["findings"] == []
         assert reason in single.report["not_checked"][0]
+    done = single.ctl("doctor", "--cacert", str(single.folder / "missing.crt"))
+    assert done.returncode == 3 and "missing.crt" in done.stderr
 
 
 def test_backups(single: Patient, tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -18,6 +17,7 @@ from etcd_client import Client, Event, EventKind, KeyValue, ops
 from etcd_client.copies.changes import by_revision
 from etcd_client.copies.mirror import portions
 from etcd_client.errors import InputError
+from etcd_client.keyfiles import parse_env, parse_json, parse_yaml
 from etcd_common.display.sizes import size
 from etcd_common.durations import duration
 from etcd_ctl import commands, main
@@ -25,13 +25,11 @@ from etcd_ctl.cluster.metrics import parsed
 from etcd_ctl.commandline import Failure
 from etcd_ctl.completion import steps
 from etcd_ctl.data.edit import edited
-from etcd_ctl.data.files import parse_env, parse_json, parse_yaml
 from etcd_ctl.data.transfer import read
 from etcd_ctl.data.txn import comparison, operation, words_of
 from etcd_ctl.formats.go import quoted, unquoted
 from etcd_ctl.security.audit import authors_of
 from etcd_ctl.settings import Duration
-from etcd_ctl.times import parse_time
 
 
 @pytest.mark.parametrize(
@@ -76,22 +74,6 @@ def test_messages_have_the_name_of_a_link(
     printed = capsys.readouterr()
     assert printed.err == f'Error: unknown command "frob" for "{name} snapshot"; see {name} snapshot --help\n'
     assert f"_completion {name}\n" in printed.out and f"Usage: {name} put " in printed.out
-
-
-def test_moments() -> None:
-    now = datetime(2026, 12, 22, 10, 0, tzinfo=UTC)
-    for text, expected in (
-        ("10m-ago", "2026-12-22T09:50:00+00:00"),
-        ("1h30m-ago", "2026-12-22T08:30:00+00:00"),
-        ("2d", "2026-12-20T10:00:00+00:00"),
-        ("2026-12-22 09:00", "2026-12-22T09:00:00+00:00"),
-        ("2026-12-22T09:00:00Z", "2026-12-22T09:00:00+00:00"),
-        ("2026-12-22T09:00:00+02:00", "2026-12-22T09:00:00+02:00"),
-    ):
-        assert parse_time(text, now).isoformat() == expected
-    for text in ("", "10", "ago", "10x-ago", "-ago", "1m-ago-ago"):
-        with pytest.raises(ValueError):
-            parse_time(text, now)
 
 
 def test_times() -> None:

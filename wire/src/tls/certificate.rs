@@ -6,9 +6,12 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use x509_parser::asn1_rs::{Any, Oid, Tag};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
+
+use crate::tls::restated::basic_constraints;
 
 /// The names of a certificate's owner.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -109,7 +112,7 @@ pub struct Certificate {
     /// Its key may sign certificates.
     pub is_authority: bool,
     /// How many authorities may be between it and the owner of a certificate.
-    pub path_length: Option<u32>,
+    pub path_length: Option<u64>,
     /// A critical extension whose meaning is not known.
     pub unknown_extension: Option<String>,
     /// Why its key is refused: the rest of a sentence that begins with the certificate, with the cure.
@@ -129,7 +132,10 @@ impl Certificate {
         if !rest.is_empty() || (!is_version_3 && !extensions.is_empty()) {
             return None;
         }
-        let constraints = parsed.basic_constraints().ok()?.map(|found| found.value);
+        let constraints = match extensions.get(&OID_X509_EXT_BASIC_CONSTRAINTS) {
+            Some(found) => Some(basic_constraints(found.value)?),
+            None => None,
+        };
         let usage = parsed.key_usage().ok()?.map(|found| found.value);
         let purposes = parsed.extended_key_usage().ok()?.map(|found| found.value);
         let is_known =
@@ -143,9 +149,9 @@ impl Certificate {
             key: parsed.public_key().raw.to_vec().into(),
             not_before: unix_time(parsed.validity().not_before),
             not_after: unix_time(parsed.validity().not_after),
-            is_authority: constraints.map_or(!is_version_3, |found| found.ca)
+            is_authority: constraints.as_ref().map_or(!is_version_3, |found| found.is_authority)
                 && usage.is_none_or(|found| found.flags == 0 || found.key_cert_sign()),
-            path_length: constraints.and_then(|found| found.path_len_constraint),
+            path_length: constraints.and_then(|found| found.path_length),
             unknown_extension: unknown.map(|found| found.oid.to_id_string()),
             weak_key: weak_key(&parsed),
             weak_signature: weak_signature(&parsed).filter(|_| !is_self_issued),

@@ -133,7 +133,7 @@ fn check_issuers(
             Some("is another version of the same certificate; trust the one that is in use".to_owned())
         } else if !issuer.is_authority {
             Some("may not sign certificates (it needs CA:TRUE, and keyCertSign in a key usage)".to_owned())
-        } else if issuer.path_length.is_some_and(|most| below > most as usize) {
+        } else if issuer.path_length.is_some_and(|most| below as u64 > most) {
             Some("allows fewer authorities below it (path length)".to_owned())
         } else {
             problem_of(issuer, purpose, time)
@@ -184,7 +184,6 @@ fn explained(error: &webpki::Error, leaf: &Certificate, sent: &[Certificate]) ->
         CertExpired { not_after, .. } => of_authority(&format!("expired on {}", date(*not_after))),
         CertNotValidYet { not_before, .. } => of_authority(&format!("is valid only from {}", date(*not_before))),
         EndEntityUsedAsCa => of_authority("may not sign certificates (it needs CA:TRUE)"),
-        PathLenConstraintViolated => of_authority("allows fewer authorities below it (path length)"),
         NameConstraintViolation | MalformedDnsIdentifier | MalformedNameConstraint => {
             of_authority("does not allow its names (name constraints)")
         }

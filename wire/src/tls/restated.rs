@@ -18,6 +18,8 @@ const ECDSA: [u8; 9] = [6, 8, 42, 134, 72, 206, 61, 4, 3];
 
 // Extensions, by the last number of 2.5.29.N.
 const BASIC_CONSTRAINTS: u8 = 19;
+/// CA:TRUE without a path length. webpki reads none over 255, and `chain` checks that of the original.
+const AUTHORITY: [u8; 14] = [SEQUENCE, 12, 6, 3, 85, 29, BASIC_CONSTRAINTS, 4, 5, SEQUENCE, 3, 1, 1, 0xff];
 /// Policies, their mappings and inhibitAnyPolicy matter only under a policy constraint, which webpki still sees. The
 /// extended key usage (37) is checked in `chain`.
 const LEFT_OUT: [u8; 4] = [32, 33, 37, 54];
@@ -43,10 +45,16 @@ impl Restated {
         let mut kept = Vec::new();
         for list in optional.iter().filter(|field| field[0] == EXTENSIONS) {
             for extension in items(items(list)?.first()?)? {
-                let is_left_out = matches!(items(extension)?.first()?, [6, 3, 85, 29, last]
-                    if LEFT_OUT.contains(last) || (is_leaf && *last == BASIC_CONSTRAINTS));
-                if !is_left_out {
-                    kept.push(extension);
+                let parts = items(extension)?;
+                match parts.first()? {
+                    [6, 3, 85, 29, last] if LEFT_OUT.contains(last) => {}
+                    [6, 3, 85, 29, BASIC_CONSTRAINTS] => {
+                        let value = Any::from_der(parts.last()?).ok()?.1.data;
+                        if !is_leaf && basic_constraints(value)?.is_authority {
+                            kept.push(&AUTHORITY[..]);
+                        }
+                    }
+                    _ => kept.push(extension),
                 }
             }
         }
@@ -57,6 +65,27 @@ impl Restated {
         let der = join(SEQUENCE, &[&signed, &outer, signature]).into();
         Some(Restated { der, signed, original: original.to_vec() })
     }
+}
+
+/// The extension that says whether a certificate is that of an authority.
+pub struct BasicConstraints {
+    pub is_authority: bool,
+    pub path_length: Option<u64>,
+}
+
+/// Reads the value of the extension. As in Go a path length may have 63 bits; x509-parser reads 32.
+pub fn basic_constraints(value: &[u8]) -> Option<BasicConstraints> {
+    let fields = items(value).filter(|_| value.first() == Some(&SEQUENCE))?;
+    let (is_authority, rest) = match &fields[..] {
+        [[1, 1, flag], rest @ ..] => (*flag != 0, rest),
+        all => (false, all),
+    };
+    let path_length = match rest {
+        [] => None,
+        [number] => Some(u64::try_from(i64::from_der(number).ok()?.1).ok()?),
+        _ => return None,
+    };
+    Some(BasicConstraints { is_authority, path_length })
 }
 
 /// Some versions of Java give ECDSA a parameter, which Go ignores.
