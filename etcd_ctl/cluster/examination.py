@@ -58,6 +58,7 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         by_url = {each.url: each for each, _ in cluster.running}
         if by_url:
             all_at_once(lambda url: _examine_member(settings, client, cluster, by_url[url]), list(by_url))
+        _measure_at_peer_ports(settings, cluster)
         if scope.hashes and len(cluster.reading) > 1:
             _compare_keys(settings, client, cluster)
     cluster.unchecked += [
@@ -121,6 +122,15 @@ def _examine_member(settings: Settings, client: Client, cluster: Cluster, seen: 
         seen.error = f"{seen.url}: the members answer there in turn"
 
 
+def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
+    """A member without descriptors for clients still answers there, unless the port demands a certificate."""
+    impatient = replace(settings, command_timeout_s=settings.dial_timeout_s)
+    for seen in cluster.unasked:
+        for url in seen.member["peerURLs"][:1]:
+            with suppress(Failure, _OtherMember):
+                _measure(impatient, seen, url)
+
+
 def _outlast_election(client: Client, seen: Seen) -> None:
     """A change of the leader is no fault."""
     end_s = time.monotonic() + _ELECTION_S
@@ -130,10 +140,10 @@ def _outlast_election(client: Client, seen: Seen) -> None:
             seen.status = _ask(client, seen, "Status", {})
 
 
-def _measure(settings: Settings, seen: Seen) -> None:
+def _measure(settings: Settings, seen: Seen, url: str = "") -> None:
     """Raises Failure, _OtherMember."""
     began_s = time.time()
-    found = metrics.read(settings, seen.url, metrics.series)
+    found = metrics.read(settings, url or seen.url, metrics.series)
     own = f'etcd_server_id{{server_id="{seen.member["ID"]:x}"}}'
     if own not in found and any(name.startswith("etcd_server_id{") for name in found):
         raise _OtherMember

@@ -25,6 +25,7 @@ SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
 _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
+_CONNECTIONS_LEFT = "etcdpy_client_connections_left"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -89,7 +90,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             start += f"; if its host or its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
         if status is None:
-            if each not in cluster.unasked:
+            if each not in cluster.unasked and each.metrics.get(_CONNECTIONS_LEFT) != 0:
                 text = f"{name} does not answer ({each.error})"
                 yield Finding(level, "member", text, inspect if each.is_stuck else start)
         elif is_disk_full(status):
@@ -223,9 +224,12 @@ def _disks(cluster: Cluster) -> Iterator[Finding]:
 def _descriptors(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         used, limit = (each.metrics.get(f"process_{name}_fds", 0) for name in ("open", "max"))
-        if 0 < limit * _DESCRIPTOR_SHARE <= used:
+        fix = f"systemctl edit etcd-py  # on {each.name}; raise LimitNOFILE and restart it"
+        if each.metrics.get(_CONNECTIONS_LEFT) == 0:
+            text = f"{each.name} turns new clients away: it has too few file descriptors"
+            yield Finding(CRITICAL, "descriptors", text, fix)
+        elif 0 < limit * _DESCRIPTOR_SHARE <= used:
             text = f"{each.name} uses {used:.0f} of its {limit:.0f} file descriptors"
-            fix = f"systemctl edit etcd-py  # on {each.name}; raise LimitNOFILE and restart it"
             yield Finding(WARNING, "descriptors", text, fix)
 
 

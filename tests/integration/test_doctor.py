@@ -6,7 +6,9 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -16,7 +18,7 @@ from etcd_agent.cli.main import cli
 from etcd_client import Client
 from etcd_client.admin.gateway import call
 from etcd_client.errors import NoSpace
-from etcd_ctl.cluster import replace
+from etcd_ctl.cluster import findings, replace
 from tests.ctl import run_ctl
 from tests.integration.doctor_support import PASSWORD, Patient
 from tests.integration.fleet_support import AgentFleet
@@ -190,6 +192,34 @@ def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
         assert reason in single.report["not_checked"][0]
     done = single.ctl("doctor", "--cacert", str(single.folder / "missing.crt"))
     assert done.returncode == 3 and "missing.crt" in done.stderr
+
+
+def test_a_wrong_clock_and_too_many_clients(cluster: Patient) -> None:
+    early, crowded = cluster.followers()
+    cluster.restart(early, patch="time.time = lambda real=time.time: real() + 3600")
+    cluster.expect("warning clock")
+    assert cluster.finding("clock")["fix"].endswith(early.folder.name)
+    cluster.restart(early)
+    cluster.restart(crowded, patch="import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (400, 400))")
+    cluster.back_up(early)
+    with ExitStack() as clients:
+        for _ in range(400):
+            clients.enter_context(socket.create_connection(("127.0.0.1", crowded.client_port), 60))
+        cluster.expect("critical descriptors")
+        assert cluster.finding("descriptors")["text"].startswith(crowded.folder.name)
+    cluster.expect()
+
+
+def test_a_long_history(single: Patient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(findings, "_UNCOMPACTED_REVISIONS", 5)
+    with single.client() as client:
+        first, *_ = (client.put("/key", str(number)).revision for number in range(10))
+    single.expect("warning compaction")
+    single.follow(single.finding("compaction")["fix"])
+    single.back_up()
+    single.expect()
+    with single.client() as client:
+        assert client.get("/key", revision=first).value == b"0"
 
 
 def test_backups(single: Patient, tmp_path: Path) -> None:
