@@ -16,13 +16,15 @@ from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
 from etcd_agent.model import syntax
 from etcd_agent.model.omissions import warn
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
+from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Resource
-from etcd_agent.process import commands
+from etcd_agent.process import commands, procfs, units
 from etcd_agent.process.workers import idle
 from etcd_agent.store.keyspace import View
 
 __all__ = [
     "HOOK_API",
+    "Activity",
     "Adapted",
     "AgentError",
     "Applied",
@@ -33,6 +35,7 @@ __all__ = [
     "ReloadError",
     "RenderError",
     "Resource",
+    "ServiceState",
     "Snapshot",
     "Staged",
     "StagedFile",
@@ -42,9 +45,11 @@ __all__ = [
     "commands",
     "hookimpl",
     "idle",
+    "procfs",
     "syntax",
     "tables",
     "templates_beside",
+    "units",
     "warn",
 ]
 

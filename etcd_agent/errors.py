@@ -89,6 +89,10 @@ class ReloadError(AgentError):
     exit_status = 5
 
 
+class NoEffectError(ReloadError):
+    """The service has neither loaded the files nor refused them. That is no evidence against them."""
+
+
 class BusyError(ReloadError):
     """The service was (re)started too often.
 

@@ -10,6 +10,7 @@ from etcd_agent import (
     Applied,
     Problem,
     Resource,
+    ServiceState,
     Staged,
     StagedFile,
     Table,
@@ -66,6 +67,10 @@ class Service(Generic[S]):
         self.settings_of(resource)
 
     @hookimpl
+    def agent_observe(self, resource: Resource) -> ServiceState | None:
+        return observe(self.settings_of(resource), resource)
+
+    @hookimpl
     def agent_register_functions(
         self, register: Callable[[str, Callable[..., Any]], None], resource: Resource
     ) -> None:
@@ -108,6 +113,13 @@ def check(resource: Resource, staged: Staged, command: Sequence[str], complaint:
     for file in staged.files:
         reason = reason.replace(file.path, file.dest)
     return Problem(reason, command[0].rpartition("/")[2])
+
+
+def observe(settings: Settings | None, resource: Resource) -> ServiceState | None:
+    """The hook ``agent_observe``. With its own ``[reload]`` a resource may run the service in another way."""
+    if settings is None or not settings.unit or resource.reload.configured:
+        return None
+    return units.observe("systemctl", settings.unit, resource)
 
 
 def reload(settings: Settings | None, resource: Resource, applied: Applied, verb: str) -> str | None:

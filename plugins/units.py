@@ -6,7 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from etcd_agent import ReloadError, commands, tables
+from etcd_agent import ReloadError, Resource, ServiceState, commands, tables
+from etcd_agent import units as agent_units
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _UNIT = re.compile(
@@ -40,6 +41,12 @@ def show(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float)
         key, _, value = line.partition("=")
         found[key] = f"{found[key]} {value}" if key in found else value
     return found
+
+
+def observe(systemctl: str, unit: str, resource: Resource) -> ServiceState | None:
+    """The answer of ``agent_observe`` for a unit."""
+    timeout_s = resource.reload.timeout_s
+    return agent_units.observe(unit, timeout_s, systemctl=systemctl, is_sensitive=resource.sensitive)
 
 
 def act(systemctl: str, unit: str, verb: str, *, rollback: bool, timeout_s: float) -> str:

@@ -17,6 +17,7 @@ from functools import partial
 
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.hardening import with_remedy
 from etcd_agent.apply.isolation import Isolated
 from etcd_agent.apply.plan import Plan, awaits_trigger, go_back, make_plan, record_of
 from etcd_agent.apply.redact import Secrets, cleaned, concealed, masked
@@ -27,6 +28,7 @@ from etcd_agent.errors import (
     AgentError,
     CheckError,
     ConfigError,
+    FilesError,
     HealthError,
     ReloadError,
     printable,
@@ -275,14 +277,27 @@ class ResourceApplier:
             try:
                 result = self._pass(resource, snapshot, before, options)
                 self._use_acceptance(resource, snapshot, before)
+                result = result if options.noop else self._observed(resource, result)
             except AgentError as error:
-                result = error
+                result = with_remedy(error) if isinstance(error, CheckError | FilesError) else error
             except Exception as error:  # any error must affect this resource only
                 logger.debug("%s: unexpected", resource.name, exc_info=True)
                 result = unexpected(error)
             result = cleaned(result)
             self._tell(resource, result, revision, before, snapshot, time.monotonic() - started_s)
         return result
+
+    def _observed(self, resource: Resource, outcome: PassOutcome) -> PassOutcome:
+        try:
+            return self._executor.observe(resource, outcome)
+        except AgentError:
+            if outcome.kind in (ROLLED_BACK, HELD):
+                return outcome  # the cause of the rollback says more
+            raise
+
+    def changed_services(self) -> list[Resource]:
+        """The resources whose service has started or stopped since their last pass."""
+        return self._executor.service_watch.changed()
 
     def _use_acceptance(self, resource: Resource, snapshot: Snapshot | None, before: Manifest) -> None:
         """It ends when the accepted keys are in force, not with a pass that waits or is rolled back."""
@@ -506,10 +521,13 @@ class ResourceApplier:
 
     def _warn(self, resource: Resource, outcome: PassOutcome) -> None:
         """Log the warnings that the previous pass did not have."""
-        for warning in outcome.warnings:
+        warnings = outcome.warnings
+        if outcome.service:
+            warnings += (f"the files are written, but {outcome.service}",)
+        for warning in warnings:
             if warning not in self._warned.get(resource.name, ()):
                 logger.warning("%s: %s", resource.name, warning)
-        self._warned[resource.name] = outcome.warnings
+        self._warned[resource.name] = warnings
 
     def _repeated(self, event: Event, snapshot: Snapshot | None) -> int:
         """Counts consecutive repeats of an event, to suppress repeated log lines."""

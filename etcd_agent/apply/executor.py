@@ -14,6 +14,7 @@ One thread at a time works on a resource; different resources are independent.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import logging
 import os
@@ -23,16 +24,19 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_agent.apply.checks import Checker, stage_path
+from etcd_agent.apply.hardening import with_remedy
+from etcd_agent.apply.observer import Observer, Reloading
 from etcd_agent.apply.plan import Plan, sha256
 from etcd_agent.apply.redact import masked
-from etcd_agent.apply.reloads import Reloads
+from etcd_agent.apply.reloads import Reloads, is_shared
+from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase, changed_keys, from_json, to_json
 from etcd_agent.disk.ownership import Owners
-from etcd_agent.errors import AgentError, BusyError, FilesError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, BusyError, FilesError, HealthError, NoEffectError, ReloadError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import After, Before, Verdict, judge
 from etcd_agent.model.results import (
@@ -52,6 +56,7 @@ from etcd_agent.model.results import (
     Staged,
     StagedFile,
 )
+from etcd_agent.model.service import is_any_starting, needs_reload
 from etcd_agent.model.settings import Resource, Safety, Template
 from etcd_agent.process import workers
 
@@ -62,6 +67,8 @@ _ACTIONS = ("restart", "reload-or-restart", "reload")
 # What each destination should be; None: removed.
 _States = Mapping[str, FileState | None]
 _BAKE_STEP_S = 0.125
+# A second one is needed if the service restarts just before the first.
+_MOST_RELOADS = 2
 
 
 class _BakeInterruptedError(Exception):
@@ -107,6 +114,9 @@ class Executor:
         self._locks = locks
         self._reloads = reloads or Reloads()
         self._on_swap = on_swap
+        self._observer = Observer(plugins, self._sleep)
+        self.service_watch = ServiceWatch(self._observer)
+        self._reloading: dict[str, Reloading] = {}
         # The evidence for blame, by resource. Losing it at a restart costs one more attempt.
         self._before: dict[str, Before] = {}
         self._recovered: set[str] = set()
@@ -289,6 +299,44 @@ class Executor:
         self._save(resource, manifest)
         return self._bring_into_force(resource, manifest, APPLIED)
 
+    def observe(self, resource: Resource, outcome: PassOutcome) -> PassOutcome:
+        """The last step of a pass: the outcome with the state of the services.
+
+        A service that runs, but is not known to have loaded the files, is reloaded, which may raise.
+        """
+        manifest = self.manifest(resource)
+        if self._sync_only or manifest.phase is not Phase.IDLE or manifest.reload_pending or manifest.changed:
+            return outcome
+        files = _reloaded_files(resource, manifest.current)
+        applied = Applied(manifest.current.revision, files, (), resources=(resource.name,))
+        for reloads in itertools.count():
+            states = self._observer.look(resource, applied) if files else ()
+            is_unconfirmed = bool(states) and self._is_unconfirmed(resource)
+            if not needs_reload(states, is_unconfirmed=is_unconfirmed):
+                break
+            if reloads == _MOST_RELOADS:
+                raise ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
+            manifest = replace(manifest, reload_pending=True, changed=files)
+            self._save(resource, manifest)
+            detail = self._reload_current(resource, manifest).detail
+            kind = RESUMED if outcome.kind == UNCHANGED else outcome.kind
+            outcome = replace(outcome, kind=kind, detail=outcome.detail or detail, reloaded=True)
+        if is_unconfirmed and not is_any_starting(states):
+            self._note_unconfirmed(resource, False)  # all have stopped, and read the files at their start
+        self.service_watch.note(resource, applied, states)
+        absent = dict.fromkeys(str(each) for each in states if not each.is_running)
+        return replace(outcome, service="; ".join(absent))
+
+    def _is_unconfirmed(self, resource: Resource) -> bool:
+        """Whether a service was starting when its files were replaced. On disk, as ``once`` ends first."""
+        return self._files.read(self._path(resource, "unconfirmed")) is not None
+
+    def _note_unconfirmed(self, resource: Resource, is_unconfirmed: bool) -> None:
+        if is_unconfirmed:
+            self._files.write_private(self._path(resource, "unconfirmed"), b"")
+        elif self._is_unconfirmed(resource):
+            self._files.remove(self._path(resource, "unconfirmed"))
+
     # The fleet's permission.
 
     def _gated(self, resource: Resource) -> bool:
@@ -468,9 +516,17 @@ class Executor:
         )
 
         def reload(applied: Applied) -> str | None:
-            done: str | None = self._plugins.provide("agent_reload", resource=resource, applied=applied)
+            reloading.look_before()  # again: it may have waited for the reload of another resource
+            try:
+                done: str | None = self._plugins.provide("agent_reload", resource=resource, applied=applied)
+            except ReloadError as error:
+                raise reloading.explained(with_remedy(error)) from error
+            reloading.confirm()
             return done
 
+        reloading = self._reloading[resource.name] = Reloading(self._observer, resource, applied)
+        if is_shared(resource):
+            reloading.look_before()
         self._files.step("before reload", resource.name)
         try:
             detail = self._reloads.run(resource, applied, reload)
@@ -478,6 +534,10 @@ class Executor:
             raise
         except Exception as error:  # a bug in a provider fails this step only
             raise ReloadError(f"reload: a plugin failed: {type(error).__name__}: {error}") from error
+        if reloading.after is None:  # the reload of another resource has covered this one
+            reloading.confirm()
+        if reloading.before:
+            self._note_unconfirmed(resource, is_any_starting(reloading.before))
         self._files.step("after reload", resource.name)
         self._await_health(resource, applied)
         if not rollback and self._gate is not None and self._gated(resource):
@@ -495,12 +555,12 @@ class Executor:
                 return
         raise HealthError("unhealthy: " + "; ".join(map(str, found)))
 
-    def _is_healthy(self, resource: Resource, content: Content) -> bool:
+    def _is_healthy(self, resource: Resource, content: Content) -> bool | None:
         """One health test of the service as it is, as evidence for the verdict on a failure."""
         if self._sync_only or not resource.rollback.enabled:
             return False
         applied = Applied(content.revision, tuple(content.files), (), resources=(resource.name,))
-        return not self._plugins.veto("agent_health", resource=resource, applied=applied)
+        return self._plugins.is_healthy_before_apply(resource=resource, applied=applied)
 
     def _bake(self, gate: Gate, resource: Resource, applied: Applied) -> None:
         """Check health for the bake time before other hosts may follow."""
@@ -527,6 +587,8 @@ class Executor:
 
         ``cause``: the failure of the new files; None after a kill, when they are simply tried again.
         """
+        reloading = self._reloading.pop(resource.name, None)
+        was_disturbed = cause is not None and reloading is not None and reloading.was_disturbed()
         self._restore_files(resource, manifest)
         target, changed = manifest.target or manifest.current, manifest.changed
         error = str(cause or "interrupted while files were swapped")
@@ -547,7 +609,7 @@ class Executor:
         if manifest.bad is not None and manifest.bad.is_by_hand:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
         else:
-            verdict = self._blame(resource, bad, cause, works)
+            verdict = self._blame(resource, bad, cause, works, was_disturbed=was_disturbed)
         return PassOutcome(
             ROLLED_BACK,
             target.revision,
@@ -559,14 +621,23 @@ class Executor:
             blameless=verdict is Verdict.SERVICE,
         )
 
-    def _blame(self, resource: Resource, bad: Bad, cause: AgentError | None, works: bool | None) -> Verdict:
+    def _blame(
+        self,
+        resource: Resource,
+        bad: Bad,
+        cause: AgentError | None,
+        works: bool | None,
+        *,
+        was_disturbed: bool,
+    ) -> Verdict:
         """Judge the content ``bad`` after its rollback, and record it if it is to be held."""
         manifest = self.manifest(resource)
         before = self._before.pop(resource.name, Before())
         is_sick = isinstance(cause, HealthError) or (
-            before.is_well and not works and not self._is_healthy(resource, manifest.current)
+            before.is_well is True and not works and not self._is_healthy(resource, manifest.current)
         )
-        after = After(works, is_sick, self._reloads.failures_of_others(resource))
+        failures = self._reloads.failures_of_others(resource)
+        after = After(works, is_sick, failures, was_disturbed, was_silent=isinstance(cause, NoEffectError))
         content = f"{bad.data_revision} {bad.hash}".encode()
         is_suspect = self._suspect(resource) == content
         verdict = judge(before, after, is_suspect=is_suspect) if cause else Verdict.SERVICE
@@ -656,7 +727,7 @@ class Executor:
         if resource.sensitive or not self._keep_stage:
             self._files.remove_directory(self._path(resource, "stage"))
         self._files.remove_directory(self._path(resource, "overlay"))
-        for name in ("manifest.json", "checks", "leased", "suspect"):
+        for name in ("manifest.json", "checks", "leased", "suspect", "unconfirmed"):
             self._files.discard(self._path(resource, name))
         kept = 0 if resource.sensitive and not self._safety.sensitive_backups else self._safety.backups
         self.generations(resource).keep(kept)
@@ -689,6 +760,12 @@ def _templates(resource: Resource, manifest: Manifest, destinations: Iterable[st
         elif dest in records and records[dest].template < len(resource.templates):
             found[dest] = resource.templates[records[dest].template]
     return found
+
+
+def _reloaded_files(resource: Resource, content: Content) -> tuple[str, ...]:
+    """The files that the service must load: all but those whose template has ``action = "none"``."""
+    templates = ((dest, _template(resource, content, dest)) for dest in content.files)
+    return tuple(dest for dest, template in templates if template is None or template.action != "none")
 
 
 def _idly(sleep: Callable[[float], None]) -> Callable[[float], None]:

@@ -106,7 +106,7 @@ class Reloads:
         errors of ``reload``.
         """
         names = targets(resource)
-        shared = _is_shared(resource)
+        shared = is_shared(resource)
         key = (names[0], applied.action, applied.rollback) if shared else None
         while True:
             with self._lock:
@@ -162,7 +162,7 @@ class Reloads:
             yield
 
 
-def _is_shared(resource: Resource) -> bool:
+def is_shared(resource: Resource) -> bool:
     """Whether one reload can cover several resources. A plugin, or a command with a file, cannot."""
     reload = resource.reload
     if reload.cmd is not None:

@@ -36,6 +36,7 @@ _COLOURS = {
     State.FAILED: "red",
     State.ROLLED_BACK: "red",
     State.DRIFTED: "magenta",
+    State.NOT_RUNNING: "yellow",
 }
 
 

@@ -39,10 +39,10 @@ from etcd_agent.cli.support import (
 from etcd_agent.cli.terminal import echo, json_option, progress
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
-from etcd_agent.daemon.status import AgentStatus, read_status, report
+from etcd_agent.daemon.status import AgentStatus, present_status, read_status, report
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock
-from etcd_agent.errors import AgentError, ConfigError, Interrupted, StoreError, unexpected
+from etcd_agent.errors import AgentError, ConfigError, FilesError, Interrupted, StoreError, unexpected
 from etcd_agent.fleet.gate import open_gate
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
@@ -224,13 +224,20 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
     \b
     Exit status:
       0  the agent runs, and every resource is applied and reloaded
-      1  the agent does not run; its last status is shown
+      1  the agent does not run or does not answer; its last status is shown
       4  the agent cannot reach the store
-      6  a resource has failed, was rolled back, was changed by hand, or still waits
+      6  a resource has failed, was rolled back, was changed by hand or still waits,
+         or its service is not running
     """
     config = load_config()
-    said = read_status(config.state_dir)
-    alive = is_locked(config.state_dir)
+    said, alive = None, is_locked(config.state_dir)
+    if alive:
+        try:
+            said = present_status(config.state_dir)
+        except FilesError as error:
+            echo(f"etcd-py-agent: {error}", err=True)
+            alive = False
+    said = said or read_status(config.state_dir)
     if as_json:
         click.echo(json.dumps({**asdict(said), "alive": alive}, indent=1))
     else:

@@ -350,6 +350,7 @@ def _own_reload(table: Table, timeout_s: float) -> Reload:
         splay_s=table.take("splay", tables.duration, 0.0),
         min_interval_s=table.take("min_interval", tables.duration, 0.0),
         timeout_s=table.take("timeout", converters.positive_duration, timeout_s),
+        observe=table.take("observe", tables.boolean, True),
     )
     table.finish()
     if reload.cmd is not None and reload.unit is not None:

@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.reloads import Reloads, targets
 from etcd_agent.config.agent_file import load
@@ -41,9 +42,10 @@ from etcd_agent.fleet.plans import Planner
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import ResourceStatus, Snapshot
-from etcd_agent.model.settings import AgentConfig
+from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.workers import Workers
 from etcd_agent.store.follower import Store
+from etcd_agent.store.layers import with_readable_layers
 from etcd_agent.store.sources import Sources
 from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed
 
@@ -75,7 +77,24 @@ class _Swapping:
     name: str
 
 
-Message = Finished | _Wake | _Swapping | Order | GroupListed | GroupChanged | GroupFailed | signal.Signals
+@dataclass(frozen=True, slots=True)
+class _ServiceChanged:
+    """The service of the resource has started or stopped."""
+
+    resource: Resource
+
+
+Message = (
+    Finished
+    | _Wake
+    | _Swapping
+    | _ServiceChanged
+    | Order
+    | GroupListed
+    | GroupChanged
+    | GroupFailed
+    | signal.Signals
+)
 
 
 class Agent:
@@ -106,6 +125,7 @@ class Agent:
         self._locks = DestinationLocks(f"{config.runtime_dir}/destinations.lock")
         self._reloads = Reloads()
         self._store = Store(config)
+        config = self._config = with_readable_layers(config, self._store)
         self._services = Services(config, self._store.client, self._wake)
         self._applier = self._make_applier(config, self._services)
         self._scheduler = Scheduler(
@@ -156,11 +176,13 @@ class Agent:
                 self._watch_groups.follow(self._config, self._store)
                 self._services.offer(self._config)
                 self._answer_plans()
+                threading.Thread(target=self._watch_services, name="services", daemon=True).start()
                 while not self._stopping.is_set():
                     self._keep_state(lock)
                     self._turn()
                 return self._stop()
             finally:
+                self._stopping.set()
                 self._endpoints.close()
                 self._locks.close()
 
@@ -209,6 +231,12 @@ class Agent:
 
     def _wake(self, name: str) -> None:
         self._inbox.put(_Wake(name))
+
+    def _watch_services(self) -> None:
+        """In a thread, because a plugin may run a command to see its service."""
+        while not self._stopping.wait(service_watch.INTERVAL_S):
+            for resource in self._applier.changed_services():
+                self._inbox.put(_ServiceChanged(resource))
 
     def _keep_state(self, lock: StateLock) -> None:
         """Lock the state directory again if it was removed or replaced: two agents must never share one."""
@@ -271,6 +299,8 @@ class Agent:
                 self._scheduler.wake(name)
             case _Swapping(name):
                 self._scheduler.swapping(name)
+            case _ServiceChanged(resource):
+                self._scheduler.service_changed(resource, now)
             case Order():
                 self._accept(message)
             case signal.SIGHUP:
@@ -368,6 +398,7 @@ class Agent:
             config.credentials,
         )
         store = Store(config) if new_store else self._store
+        config = with_readable_layers(config, store)
         services = self._services
         if new_store or self._services.differ(config):
             services = Services(config, store.client, self._wake)

@@ -180,13 +180,22 @@ def order(state_dir: str, path: str, arguments: Mapping[str, str], limit_s: floa
     """Send an order to the running agent and return its answer. Raises FilesError if the agent
     cannot be reached.
     """
+    return _request(state_dir, "POST", f"{path}?{urlencode(arguments)}", limit_s)
+
+
+def present_status(state_dir: str, limit_s: float) -> dict[str, Any]:
+    """The status that the running agent has now. Raises FilesError if it does not answer."""
+    return _request(state_dir, "GET", "/status", limit_s)
+
+
+def _request(state_dir: str, method: str, target: str, limit_s: float) -> dict[str, Any]:
     connection = http.client.HTTPConnection("localhost", timeout=limit_s)
     try:
         connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         connection.sock.settimeout(limit_s)
         with _reachable(f"{state_dir}/{CONTROL}") as address:
             connection.sock.connect(address)
-        connection.request("POST", f"{path}?{urlencode(arguments)}")
+        connection.request(method, target)
         answer = json.loads(connection.getresponse().read())
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise FilesError(f"{state_dir}/{CONTROL}: the running agent does not answer: {error}") from error

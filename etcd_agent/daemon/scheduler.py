@@ -170,7 +170,7 @@ class Pacer:
         return ("a change", NEVER) if self.failures else ("", NEVER)
 
 
-_KNOWN = (State.APPLIED, State.DRIFTED, State.FAILED, State.ROLLED_BACK)
+_KNOWN = (State.APPLIED, State.DRIFTED, State.FAILED, State.ROLLED_BACK, State.NOT_RUNNING)
 
 
 class Scheduler:
@@ -234,7 +234,13 @@ class Scheduler:
         pacer.changed(now)
         self._push(resource.name)
         state = self.statuses[resource.name].state
-        self._note(pacer, now, State.PENDING if state is State.APPLIED else state)
+        self._note(pacer, now, State.PENDING if state in (State.APPLIED, State.NOT_RUNNING) else state)
+
+    def service_changed(self, resource: Resource, now: float) -> None:
+        """The service of the resource has started or stopped. There are no keys that have to settle."""
+        if resource.name in self._pacers:
+            self.changed(resource, now)
+            self.wake(resource.name)
 
     def set_unseen(self, names: frozenset[str], now: float) -> None:
         """The keys of these resources cannot be followed at present, so they are not known to be APPLIED."""
@@ -381,13 +387,15 @@ class Scheduler:
             state = State.PENDING
         elif outcome.drift or outcome.kind == DRIFTED:
             state = State.DRIFTED
+        elif outcome.service:
+            state = State.NOT_RUNNING
         else:
             state = State.APPLIED if pacer.first_change_at is None else State.PENDING
         return replace(
             status,
             state=state,
             revision=outcome.revision,
-            error=outcome.held,
+            error=outcome.held or (outcome.service and f"the files are written, but {outcome.service}"),
             changes=changes,
             hash=outcome.hash,
             drift=outcome.drift,

@@ -1,11 +1,12 @@
 """The agent's status: one immutable value, as JSON in the state directory and as one ASCII line.
 
-``etcd-py-agent status`` reads the file ``status.json``; systemd shows the line. Neither contains a value
-from the store.
+``etcd-py-agent status`` asks the running agent, and reads the file ``status.json`` only if there is none.
+systemd shows the line. Neither contains a value from the store.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
@@ -23,6 +24,8 @@ from etcd_common.display.columns import padded
 
 logger = logging.getLogger(__name__)
 
+_ASK_LIMIT_S = 10.0
+_RETRY_S = 5.0
 _LEAST_GAP_S = 0.05
 _GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays the syncs of passes
 
@@ -57,7 +60,7 @@ def summary(status: AgentStatus) -> str:
     """The line for systemd's STATUS=: "rev 4711, 3/3 applied, watching", with problems first."""
     applied = sum(each.state is State.APPLIED for each in status.resources)
     parts = [f"rev {status.revision}", f"{applied}/{len(status.resources)} applied"]
-    for state in (State.FAILED, State.ROLLED_BACK):
+    for state in (State.FAILED, State.ROLLED_BACK, State.NOT_RUNNING):
         names = [each.name for each in status.resources if each.state is state]
         if names:
             parts.append(f"{state.lower().replace('_', ' ')}: {', '.join(names[:5])}")
@@ -100,6 +103,19 @@ def read_status(state_dir: str) -> AgentStatus:
         raise FilesError(f"{path}: {error.strerror}: has the agent run with this state_dir?") from error
     except (ValueError, KeyError, TypeError) as error:
         raise FilesError(f"{path}: not a status file: {error}") from error
+
+
+def present_status(state_dir: str) -> AgentStatus:
+    """The status from the running agent itself: its file may be old, as on a full disk.
+
+    Raises FilesError if it does not answer.
+    """
+    from etcd_agent.daemon import http  # slow to import
+
+    try:
+        return _parse(http.present_status(state_dir, _ASK_LIMIT_S))
+    except (ValueError, KeyError, TypeError) as error:
+        raise FilesError(f"the answer of the running agent is not a status: {error}") from error
 
 
 def _parse(document: Mapping[str, Any]) -> AgentStatus:
@@ -148,6 +164,7 @@ class StatusFile:
         self._news = True
         self._written_at = float("-inf")
         self._gap_s = 0.0
+        self._is_failing = False
 
     def touch(self) -> None:
         """The status has changed."""
@@ -158,11 +175,17 @@ class StatusFile:
         return self._written_at + self._gap_s - now if self._news else float("inf")
 
     def write(self, status: AgentStatus, now: float) -> None:
-        """Write the file. An error is only logged."""
-        self._news = False
+        """Write the file. If that fails, the outdated one is removed, and it is tried again later."""
+        self._written_at = now
+        self._gap_s = max(_LEAST_GAP_S, _GAP_FOR_EACH_S * len(status.resources))
         try:
             write_status(self._state_dir, status)
         except OSError as error:
-            logger.warning("status.json cannot be written: %s", error.strerror)
-        self._written_at = now
-        self._gap_s = max(_LEAST_GAP_S, _GAP_FOR_EACH_S * len(status.resources))
+            if not self._is_failing:
+                logger.warning("status.json cannot be written: %s", error.strerror)
+            with contextlib.suppress(OSError):
+                os.unlink(status_path(self._state_dir))
+            self._is_failing, self._gap_s = True, _RETRY_S
+        else:
+            self._is_failing = False
+        self._news = self._is_failing

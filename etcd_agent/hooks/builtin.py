@@ -14,8 +14,9 @@ from dataclasses import replace
 from etcd_agent.errors import BusyError, ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
+from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, workers
+from etcd_agent.process import commands, units, workers
 
 logger = logging.getLogger("etcd_agent.event")
 
@@ -53,6 +54,13 @@ def environment(
 
 class BuiltinPlugin:
     """Implements ``[reload]`` and ``[health]`` of a resource file."""
+
+    @hookimpl
+    def agent_observe(self, resource: Resource) -> ServiceState | None:
+        unit = resource.reload.unit
+        if unit is None:
+            return None
+        return units.observe(unit, resource.reload.timeout_s, is_sensitive=resource.sensitive)
 
     @hookimpl(tryfirst=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:

@@ -17,7 +17,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -63,7 +63,7 @@ class PluginRecord:
 
 
 class PluginSet:
-    """The loaded plugins of one configuration, and the four ways to call them."""
+    """The loaded plugins of one configuration, and the ways to call them."""
 
     def __init__(self, config: PluginsConfig, builtins: Sequence[tuple[str, Any]] = ()) -> None:
         """Load all plugins. Raises ConfigError only with ``strict`` and a broken plugin."""
@@ -159,7 +159,19 @@ class PluginSet:
     def veto(self, hook: str, **arguments: Any) -> list[Problem]:
         """Veto: every plugin is called; an exception counts as a refusal, and so does a broken plugin."""
         found = list(map(Problem, self._lost_vetoes())) if hook == "agent_validate" else []
-        for record, call in self._each(hook, arguments):
+        return found + self._refusals(hook, self._each(hook, arguments))
+
+    def is_healthy_before_apply(self, **arguments: Any) -> bool | None:
+        """``agent_health`` of the plugins that allow it without a reload. None: others could object."""
+        calls = list(self._each("agent_health", arguments))
+        allowed = [(record, call) for record, call in calls if _allows_early_health(record)]
+        if self._refusals("agent_health", allowed):
+            return False
+        return True if len(allowed) == len(calls) else None
+
+    def _refusals(self, hook: str, calls: Iterable[tuple[PluginRecord, Any]]) -> list[Problem]:
+        found: list[Problem] = []
+        for record, call in calls:
             try:
                 answers = self._timed(record, hook, call)
             except AgentError as error:
@@ -177,6 +189,11 @@ class PluginSet:
             if answer is not None:
                 return answer
         return None
+
+    def gather(self, hook: str, **arguments: Any) -> list[Any]:
+        """Observation: the answers of all plugins. Their exceptions reach the caller."""
+        calls = self._each(hook, arguments)
+        return [answer for record, call in calls for answer in self._timed(record, hook, call)]
 
     def notify(self, hook: str, **arguments: Any) -> None:
         """Notification: an exception is logged and counted."""
@@ -311,6 +328,12 @@ def _may_veto(record: PluginRecord) -> bool:
             return _MAY_VETO.search(file.read().replace(b"\0", b"")) is not None  # also in UTF-16
     except OSError:
         return True
+
+
+def _allows_early_health(record: PluginRecord) -> bool:
+    """A plugin may take the hook as the sign that a reload has happened, as the first release did."""
+    is_ours = record.source == "built-in" or record.source.startswith(_OURS)
+    return bool(getattr(record.instance, "HEALTH_BEFORE_APPLY", is_ours))
 
 
 def _entry_points() -> list[importlib.metadata.EntryPoint]:

@@ -9,6 +9,7 @@ The effect of an exception in a plugin depends on the class of the hook, which i
 - *collection*: called at start; an exception marks that plugin broken and leaves it out.
 - *veto*: an exception counts as a refusal: the old files stay (a health veto: the old files come back).
 - *provider*: the first plugin that answers is used; an exception fails the step, as a failing command would.
+- *observation*: all answers are used; an exception fails the step, because the state is then unknown.
 - *notification*: an exception is logged and counted, and changes nothing.
 """
 
@@ -21,10 +22,11 @@ from typing import Any
 import pluggy
 
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged
+from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
 
 PROJECT = "etcd_py_agent"
-HOOK_API = "1.0"
+HOOK_API = "1.1"
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
@@ -90,6 +92,15 @@ class AgentSpecs:
         would be removed. None means no objection.
         """
 
+    @hookspec
+    def agent_observe(self, resource: Resource, applied: Applied) -> ServiceState | None:
+        """Say whether the service runs, and what shows which files it has loaded. *Observation.* Since 1.1.
+
+        None: the plugin has no service for this resource. Called before and after each reload, also one by
+        ``[reload]``, at the end of each pass, and from another thread while the service is not running. It
+        must be quick and change nothing. The agent concludes whether a reload had an effect or is needed.
+        """
+
     @hookspec(firstresult=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:
         """Make the service read its files again. *Provider.* Since 1.0.
@@ -104,8 +115,8 @@ class AgentSpecs:
         """Report that the service is not healthy with its new files. *Veto.* Since 1.0.
 
         Called after a reload, up to ``1 + resource.health.retries`` times until every plugin returns None.
-        Also called once before files are replaced, to learn whether the service works with the old ones;
-        ``applied.changed`` is then empty.
+        If the plugin sets ``HEALTH_BEFORE_APPLY = True``, it is also called before files are replaced, to
+        learn whether the service works with the old ones; ``applied.changed`` is then empty.
         """
 
     @hookspec

@@ -28,6 +28,7 @@ class State(enum.StrEnum):
     FAILED = "FAILED"
     ROLLED_BACK = "ROLLED_BACK"
     DRIFTED = "DRIFTED"
+    NOT_RUNNING = "NOT_RUNNING"
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +216,8 @@ class PassOutcome:
 
     After a rollback, ``retry``: the content is not held; ``blameless``: no evidence is against it.
     After a pass that succeeded with files that are not those of the present keys, ``held`` is why these keys
-    are held, or ``awaits`` what they wait for.
+    are held, or ``awaits`` what they wait for. ``service`` says which service is not running, and so has not
+    loaded the files.
     """
 
     kind: str
@@ -231,6 +233,7 @@ class PassOutcome:
     blameless: bool = False
     held: str = ""
     awaits: str = ""
+    service: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,6 +79,7 @@ class Reload:
     """How the service loads new files: by a command, an action on a systemd unit, or a plugin.
 
     ``name``: that of ``[reloads.NAME]``, which several resources use; "" for a resource's own.
+    ``observe`` False: the agent cannot see the service, so it takes a successful reload for granted.
     """
 
     cmd: Command | None = None
@@ -88,6 +89,7 @@ class Reload:
     min_interval_s: float = 0.0
     timeout_s: float = 60.0
     name: str = ""
+    observe: bool = True
 
     @property
     def configured(self) -> bool:

@@ -13,10 +13,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Activity,
     Applied,
     Problem,
     ReloadError,
     Resource,
+    ServiceState,
     View,
     attached,
     commands,
@@ -27,6 +29,8 @@ from etcd_agent import (
 
 from .. import envfile, extra_lines
 from . import drivers, formats, model, pool, spring
+from .. import envfile, extra_lines, processes
+from . import drivers, formats, model, pool
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -166,6 +170,20 @@ def agent_check_settings(resource: Resource) -> Problem | None:
         if template.src == f"{NAME}:pgpass.j2" and template.mode & _PRIVATE:
             return Problem('libpq ignores it with this mode: set mode = "0600"', template.dest)
     return None
+
+
+@hookimpl
+def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
+    """pgbouncer shows the marker of the file that it has read."""
+    settings = settings_of(resource)
+    if settings is None or not settings.pgbouncer:
+        return None
+    held = pool.held(settings.console, resource.reload.timeout_s)
+    if held is None:
+        return processes.not_running("pgbouncer", processes.named("pgbouncer"), "its console does not answer")
+    files = pool.expected(applied.files)
+    outdated = "" if files is None or held.marker == files.marker else "it shows the marker of another file"
+    return ServiceState("pgbouncer", Activity.RUNNING, outdated=outdated)
 
 
 @hookimpl

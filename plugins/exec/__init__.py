@@ -32,6 +32,7 @@ from etcd_agent import (
 from . import process, protocol
 
 AGENT_API = ">=1,<2"
+HEALTH_BEFORE_APPLY = False  # a program may take the request as the sign that a reload has happened
 NAME = "exec"
 logger = logging.getLogger(__name__)
 # An event only names its resource, so the resources with this hook are registered by agent_check_settings.

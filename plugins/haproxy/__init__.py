@@ -8,34 +8,37 @@ README.md is the manual. The plugin keeps no state: the file on disk and the run
 from __future__ import annotations
 
 import os
-import re
+import signal
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Activity,
     Applied,
     CheckError,
     Problem,
     ReloadError,
     Resource,
+    ServiceState,
     Staged,
     attached,
     commands,
     hookimpl,
+    procfs,
     syntax,
     tables,
     templates_beside,
 )
 
-from .. import certificates, web_service
+from .. import certificates, processes, web_service
 from ..versions import Program
 from . import check, control, fields, model, names, runtime
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
-_ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")
+_OTHER_CONFIGURATION = "haproxy serves another configuration than the one on disk"
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,15 +127,46 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         return Problem(f"haproxy's files cannot be prepared for haproxy -c: {error}")
     if result.ok:
         return None
-    reason = web_service.complaint(_ALERT, result, command, resource.check.timeout_s)
+    reason = web_service.complaint(control.ALERT, result, command, resource.check.timeout_s)
     for real, path in {**files, **check.data_files(staged)}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
 
 
 @hookimpl
+def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
+    """The worker that answers on the socket shows the marker of each file that it has read."""
+    settings = settings_of(resource)
+    if settings is None or not settings.socket:
+        return None
+    marked = _marked(applied)
+    variables = [want.variable for want in marked] or ["NONE"]
+    seen = [process for name in variables if (process := control.look(settings.socket, name))]
+    master = control.master_pid(settings.pid, seen[0].pid if seen else 0) or 0
+    is_busy = bool(master) and procfs.is_busy_with(master, signal.SIGUSR2)
+    errors = control.new_errors(settings.master_socket, master)
+    if len(seen) == len(variables):
+        is_current = all(each.structure == want.structure for each, want in zip(seen, marked, strict=False))
+        # Servers in marked files may change through the socket, without a new worker.
+        needs_new_worker = not marked or not (resource.reload.configured or _others_unchanged(applied))
+        workers = frozenset({str(seen[0].pid)}) if needs_new_worker else None
+        outdated = "" if is_current else _OTHER_CONFIGURATION
+        return ServiceState(
+            NAME, Activity.RUNNING, master, 0, workers, outdated, is_reloading=is_busy, new_errors=errors
+        )
+    if master and any(procfs.name(each).startswith(NAME) for each in procfs.children(master)):
+        outdated = f"it does not answer on {settings.socket}"  # as between its old and its new worker
+        return ServiceState(
+            NAME, Activity.RUNNING, master, outdated=outdated, is_reloading=is_busy, new_errors=errors
+        )
+    titles = {pid: procfs.title(pid) for pid in processes.named(NAME)}
+    starting = (pid for pid, title in titles.items() if any(path in title for path in settings.conf))
+    return processes.not_running(NAME, (master, *starting), f"nothing answers on {settings.socket}")
+
+
+@hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
-    """Use the socket if only weights, states and addresses differ; otherwise reload and verify."""
+    """Use the socket if only weights, states and addresses differ; otherwise reload."""
     settings = settings_of(resource)
     if settings is None or not settings.socket or resource.reload.configured:
         return None
@@ -140,7 +174,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     before = control.look(settings.socket, marked[0].variable if marked else "NONE")
     if before is None:
         if control.master_pid(settings.pid) is None:
-            return "haproxy does not run; it reads its files when it starts"
+            return "haproxy is not running, so it is not reloaded"
         raise ReloadError(
             f"haproxy runs, but does not answer on {settings.socket}; it needs a line 'stats socket PATH "
             "level admin' in its section global"
@@ -149,22 +183,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
         done = _through_socket(settings, marked)
         if done is not None:
             return done
-    control.reload(settings.master_socket, settings.pid)
-
-    def is_new(process: control.Process) -> bool:
-        return process.pid != before.pid and all(not _differs(settings, want) for want in marked)
-
-    def look() -> control.Process | None:
-        return control.look(settings.socket, "NONE")
-
-    timeout_s = resource.reload.timeout_s
-    if not control.await_process(
-        look, is_new, timeout_s, lambda: control.reload_failed(settings.master_socket)
-    ):
-        raise ReloadError(
-            f"haproxy was told to reload, but after {timeout_s:g} s the process that answers on "
-            f"{settings.socket} has not read the new files; see its log"
-        )
+    control.reload(settings.master_socket, settings.pid, before.pid)
     return f"haproxy reloaded ({len(applied.changed)} files changed)"
 
 
@@ -228,6 +247,6 @@ def _differs(settings: Settings, want: runtime.Wanted) -> str | None:
     if process is None:
         return "haproxy does not answer"
     if process.structure != want.structure:
-        return "haproxy serves another configuration than the one on disk"
+        return _OTHER_CONFIGURATION
     found = runtime.differences(want.servers, process.servers)
     return f"a server is not as the file says: {found[0]}" if found else None

@@ -1,4 +1,4 @@
-"""The running HAProxy: its admin socket, its master, and the wait for the end of a reload.
+"""The running HAProxy: its admin socket and its master.
 
 A reload (SIGUSR2, or ``reload`` on the master's socket) does not report its result: with an invalid
 configuration the master keeps its old workers. The result shows in which process answers on the admin socket.
@@ -6,7 +6,6 @@ configuration the master keeps its old workers. The result shows in which proces
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import socket
@@ -14,12 +13,12 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from etcd_agent import ReloadError, idle
+from etcd_agent import ReloadError, idle, procfs
 
-from .. import pidfile
+from .. import processes
 from . import runtime
 
-_POLL_S = 0.02
+ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")
 _ASK_TIMEOUT_S = 5.0
 _MAX_ANSWER_BYTES = 64 * 1024 * 1024
 _FAILED = re.compile(r"\[failed: (\d+)\]")
@@ -74,12 +73,16 @@ def change(path: str, commands: list[str]) -> None:
         ask(path, command)
 
 
-def master_pid(pid_file: str) -> int | None:
-    """The pid in the file if a haproxy runs under it, else None."""
-    return pidfile.running(pid_file, "haproxy")
+def master_pid(pid_file: str, worker: int = 0) -> int | None:
+    """The master of that worker, wherever its pid file is; otherwise the haproxy that the file names."""
+    if worker and procfs.name(worker).startswith("haproxy"):
+        parent = procfs.parent(worker)
+        if procfs.name(parent).startswith("haproxy") and not procfs.is_in_container(parent):
+            return parent
+    return processes.running(pid_file, "haproxy")
 
 
-def reload(master_socket: str, pid_file: str) -> None:
+def reload(master_socket: str, pid_file: str, worker: int = 0) -> None:
     """Make the master read its files again. ReloadError if it cannot be reached."""
     if master_socket:
         try:
@@ -87,13 +90,26 @@ def reload(master_socket: str, pid_file: str) -> None:
         except OSError as error:
             raise ReloadError(f"the master cannot be asked to reload: {error}") from error
         return
-    pid = master_pid(pid_file)
+    pid = master_pid(pid_file, worker)
     if pid is None:
         raise ReloadError(f"no master of haproxy runs under the pid in {pid_file}")
-    try:
-        os.kill(pid, signal.SIGUSR2)
-    except OSError as error:
-        raise ReloadError(f"haproxy's master ({pid}) cannot be signalled: {error.strerror}") from error
+    processes.send(pid, signal.SIGUSR2, "haproxy's master")
+
+
+def new_errors(master_socket: str, master: int) -> Callable[[], str]:
+    """A function for the alerts of the next reload. The master keeps them since HAProxy 2.7."""
+    logged = processes.new_errors(master, (), ALERT)
+
+    def errors() -> str:
+        if not reload_failed(master_socket):
+            return logged()
+        try:
+            kept = ALERT.findall(ask(master_socket, "show startup-logs"))
+        except OSError:
+            kept = []
+        return " | ".join(kept) or logged() or "its master reports a failed reload"
+
+    return errors
 
 
 def reload_failed(master_socket: str) -> bool:
@@ -105,24 +121,3 @@ def reload_failed(master_socket: str) -> bool:
     except OSError:
         return False
     return found is not None and int(found.group(1)) > 0
-
-
-def await_process(
-    look_again: Callable[[], Process | None],
-    is_it: Callable[[Process], bool],
-    timeout_s: float,
-    failed: Callable[[], bool],
-) -> bool:
-    """Wait until a process that ``is_it`` answers; False at the limit, or as soon as the reload ``failed``.
-
-    The workers are children of another process, which gives no event to wait for, so the socket is polled.
-    """
-    deadline_s = time.monotonic() + timeout_s
-    while True:
-        process = look_again()
-        if process is not None and is_it(process):
-            return True
-        if time.monotonic() >= deadline_s or failed():
-            return False
-        with idle():
-            time.sleep(_POLL_S)

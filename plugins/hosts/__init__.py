@@ -13,11 +13,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Activity,
     Adapted,
     Applied,
     Problem,
     ReloadError,
     Resource,
+    ServiceState,
     Staged,
     attached,
     commands,
@@ -27,7 +29,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import extra_lines, pidfile, registered
+from .. import extra_lines, processes, registered
 from ..key_reader import listen
 from . import model, names
 
@@ -136,6 +138,16 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 
 @hookimpl
+def agent_observe(resource: Resource) -> ServiceState | None:
+    settings = settings_of(resource)
+    if settings is None or not settings.pid:
+        return None
+    if pid := _pid(settings.pid):
+        return ServiceState("dnsmasq", Activity.RUNNING, pid)
+    return processes.not_running("dnsmasq", processes.named("dnsmasq"), f"by {settings.pid}")
+
+
+@hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     """SIGHUP makes dnsmasq read its hosts files again; its configuration needs a restart."""
     settings = settings_of(resource)
@@ -147,7 +159,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
         return "dnsmasq restarted"
     pid = _pid(settings.pid)
     if pid is None:
-        return "dnsmasq does not run; it reads its files when it starts"
+        return "dnsmasq is not running, so it is not reloaded"
     if settings.reload is not None:
         _run(resource, settings.reload)
         return "dnsmasq reads its hosts files again"
@@ -170,7 +182,7 @@ def _run(resource: Resource, command: tuple[str, ...] | str) -> None:
 
 
 def _pid(path: str) -> int | None:
-    return pidfile.running(path, "dnsmasq")
+    return processes.running(path, "dnsmasq")
 
 
 @hookimpl

@@ -10,17 +10,19 @@ from __future__ import annotations
 import http.client
 import os
 import re
+import signal
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Activity,
     Applied,
     CheckError,
     Problem,
-    ReloadError,
     Resource,
+    ServiceState,
     Staged,
     attached,
     commands,
@@ -31,12 +33,13 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, key_reader, web_service
+from .. import certificates, key_reader, processes, web_service
 from . import fields, model, names, process, stream, tree
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
 _REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
+_OTHER_MARKER = "nginx serves another configuration than the one on disk"
 MARKER_PATH = "/etcd-py-agent/marker"
 
 
@@ -57,7 +60,7 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     settings = Settings(
-        **web_service.take(table, resource, fields.BINARY, "/run/nginx.pid", fields.LEVELS),
+        **web_service.take(table, resource, fields.BINARY, process.DEFAULT_PID_FILE, fields.LEVELS),
         conf=table.take("conf", tables.absolute_path, "/etc/nginx/nginx.conf"),
         prefix=table.take("prefix", web_service.OPTIONAL_PATH, ""),
         marker=table.take("marker", tables.optional(_marker_address), ""),
@@ -122,25 +125,43 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 
 @hookimpl
+def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
+    settings = settings_of(resource)
+    if settings is None:
+        return None
+    # Only a file that the agent would have repaired is known to have the agent's content.
+    files = applied.files if resource.drift == "repair" and not applied.changed else ()
+    try:
+        state = _nginx(settings).observe(files)
+    except process.HiddenError:
+        if not settings.marker:
+            raise
+        state = ServiceState("nginx", Activity.STARTING, detail=f"nothing answers on {settings.marker}")
+    if state.pid or not settings.marker or not resource.reload.configured:
+        return state
+    # The process is hidden or in a container, but the marker tells what it serves.
+    expected = _expected_marker(applied)
+    problem = _marker_problem(settings.marker, expected, resource.health.timeout_s) if expected else None
+    if expected is None or (problem is not None and problem.message != _OTHER_MARKER):
+        return state
+    return ServiceState("nginx", Activity.RUNNING, outdated=problem.message if problem else "")
+
+
+@hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
-    """Reload, and wait for new workers: nginx itself does not report whether the reload succeeded."""
+    """Signal the master itself: ``nginx -s reload`` would need its pid file."""
     settings = settings_of(resource)
     if settings is None or resource.reload.configured:
         return None
-    master = process.master_pid(settings.pid)
+    master = _nginx(settings).master()
     if master is None:
-        return "nginx does not run; it reads its files when it starts"
-    before = process.workers(master)
-    timeout_s = resource.reload.timeout_s
-    command = _command(settings, settings.conf, "-q", "-s", "reload")
-    result = commands.run(command, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(f"nginx -s reload: {web_service.complaint(_REASON, result, command, timeout_s)}")
-    if not process.await_new_workers(settings.pid, before, timeout_s):
-        raise ReloadError(
-            f"nginx was told to reload, but after {timeout_s:g} s its old workers still serve; see its log"
-        )
+        return "nginx is not running, so it is not reloaded"
+    processes.send(master, signal.SIGHUP, "nginx's master")
     return f"nginx reloaded ({len(applied.changed)} files changed)"
+
+
+def _nginx(settings: Settings) -> process.Nginx:
+    return process.Nginx(settings.binary, settings.conf, settings.pid)
 
 
 @hookimpl
@@ -150,7 +171,7 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
     if settings is None:
         return None
     try:
-        master = process.master_pid(settings.pid)
+        master = _nginx(settings).master()
     except process.HiddenError as error:
         if not settings.marker:
             return Problem(str(error))
@@ -195,5 +216,5 @@ def _marker_problem(address: str, expected: str, timeout_s: float) -> Problem | 
     finally:
         connection.close()
     if answer.status != 200 or served != expected:
-        return Problem("nginx serves another configuration than the one on disk", address)
+        return Problem(_OTHER_MARKER, address)
     return None

@@ -1,20 +1,31 @@
-"""The running nginx: its master, its workers, and whether new workers have replaced the old ones.
+"""The running nginx: the master that uses a configuration, and its workers.
 
-``nginx -s reload`` exits with 0 as soon as the signal is sent. Whether the master accepted the new
-configuration is only visible in /proc: new workers appear, and the titles of the old ones change to "shutting
-down". This module reads /proc and the pid file and sends no signals.
+nginx does not answer a reload. Whether the master has accepted the new configuration is only visible in
+/proc: new workers appear, and the titles of the old ones change to "shutting down".
 """
 
 from __future__ import annotations
 
 import os
+import re
+import signal
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 
-from etcd_agent import ReloadError, idle
+from etcd_agent import Activity, ReloadError, ServiceState, commands, procfs
 
-_POLL_S = 0.02
-_PROC = "/proc"
+from .. import processes
+
+DEFAULT_PID_FILE = "/run/nginx.pid"
+_MASTER = "nginx: master process"
+_ERROR_LOG = re.compile(r"""^(?:[^#\n]*[;{}])?[ \t]*error_log\s+["']?([^\s;"']+)""", re.MULTILINE)
+# Options with which nginx tests or signals, and does not start.
+_NO_START = re.compile(r" -q?[tTsvV]")
+_ASK_LIMIT_S = 30.0
+# The start of a process is known to a clock tick, and the clocks are read at different moments.
+_TOLERANCE_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,95 +41,143 @@ class HiddenError(ReloadError):
     """A process has nginx's pid, but /proc does not show it (hidepid, systemd's ProtectProc)."""
 
 
+@dataclass(frozen=True, slots=True)
+class Nginx:
+    """The nginx of a resource: its program, its main file, and the pid file of the settings."""
+
+    binary: str
+    conf: str
+    pid_file: str
+
+    def master(self) -> int | None:
+        """The master process that uses the configuration, wherever its pid file is. Raises HiddenError."""
+        named = master_pid(self.pid_file)
+        if named is not None and (self.pid_file != DEFAULT_PID_FILE or self._may_use_conf(named)):
+            return named
+        masters = [pid for pid in self._processes() if _is_master(pid) and self._uses_conf(pid)]
+        # A worker has the title of its master for a moment, and an upgrade of the binary has two masters.
+        return max(masters, key=lambda pid: (bool(workers(pid)), procfs.start_ticks(pid)), default=None)
+
+    def observe(self, files: Iterable[str]) -> ServiceState:
+        """``files``: workers that are older than one of them are outdated. Raises HiddenError."""
+        master = self.master()
+        if master is None:
+            starting = (
+                pid
+                for pid in self._processes()
+                if (_is_master(pid) or not procfs.title(pid).startswith("nginx: "))
+                and not _NO_START.search(procfs.title(pid))
+                and self._may_use_conf(pid)
+            )
+            return processes.not_running("nginx", starting, f"no master process uses {self.conf}")
+        is_busy = procfs.is_busy_with(master, signal.SIGHUP)  # first: it is busy until the workers exist
+        accepting = [worker for worker in workers(master) if not worker.leaving]
+        if not procfs.is_alive(master):
+            return self.observe(files)
+        if not accepting:
+            activity = Activity.STARTING if is_busy else Activity.FAILED
+            return ServiceState("nginx", activity, master, detail="no worker accepts connections")
+        error = re.compile(rf"\[emerg\] (?:{master}#\d+: |(?!\d+#))(.*)")
+        return ServiceState(
+            "nginx",
+            Activity.RUNNING,
+            master,
+            workers=frozenset(f"{worker.pid}@{worker.start}" for worker in accepting),
+            outdated=_newer_file(files, min(worker.start for worker in accepting)),
+            is_reloading=is_busy,
+            new_errors=processes.new_errors(master, self._logs(master), error),
+        )
+
+    def _processes(self) -> list[int]:
+        return processes.named("nginx", "openresty", os.path.basename(self.binary))
+
+    def _uses_conf(self, pid: int) -> bool:
+        if f" -c {self.conf} " in f"{procfs.title(pid)} ":  # also a path with spaces
+            return True
+        conf = self._conf_of(pid)
+        return conf is not None and os.path.realpath(conf) == os.path.realpath(self.conf)
+
+    def _may_use_conf(self, pid: int) -> bool:
+        return self._uses_conf(pid) or not os.path.isfile(self._conf_of(pid) or "")
+
+    def _conf_of(self, pid: int) -> str | None:
+        """The main file by the command line and the defaults of the build; None if they do not tell."""
+        conf = _option(pid, "c") or _built_with(self.binary, "conf-path") or "conf/nginx.conf"
+        return self._resolved(pid, conf)
+
+    def _resolved(self, pid: int, path: str) -> str | None:
+        """nginx takes a relative path from its prefix, and a relative prefix from its working directory."""
+        if not os.path.isabs(path):
+            prefix = _option(pid, "p") or _built_with(self.binary, "prefix") or "/usr/local/nginx"
+            path = os.path.join(prefix, path)
+        try:
+            return (
+                path if os.path.isabs(path) else os.path.join(os.readlink(f"{procfs.ROOT}/{pid}/cwd"), path)
+            )
+        except OSError:
+            return None
+
+    def _logs(self, master: int) -> list[str]:
+        """The files in which the master may log. The agent's unit may not look at its descriptors."""
+        try:
+            with open(self.conf, encoding="utf-8", errors="surrogateescape") as file:
+                named = _ERROR_LOG.findall(file.read())
+        except OSError:
+            named = []
+        default = _option(master, "e") or _built_with(self.binary, "error-log-path") or "logs/error.log"
+        return [path for each in (*named, default) if (path := self._resolved(master, each))]
+
+
 def master_pid(pid_file: str) -> int | None:
     """The pid in the file if a master of nginx runs under it, else None. Raises HiddenError."""
-    try:
-        with open(pid_file, encoding="ascii") as file:
-            pid = int(file.read().strip() or "0")
-    except (OSError, ValueError):
+    pid = processes.pid_in(pid_file)
+    if pid is None:
         return None
-    if pid <= 0:
-        return None
-    if not os.path.exists(f"{_PROC}/{pid}") and _lives(pid):
+    if procfs.is_hidden(pid):
         raise HiddenError(
             f"nginx's pid {pid} is in use, but /proc does not show it (ProtectProc?), so its workers cannot "
             "be watched; let it be seen, or give the resource a [reload] and a marker"
         )
-    return pid if _title(pid).startswith("nginx: master") else None
+    return pid if _is_master(pid) else None
 
 
-def _lives(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return True
-    return True
+def _is_master(pid: int) -> bool:
+    return procfs.title(pid).startswith(_MASTER)
 
 
 def workers(master: int) -> tuple[Worker, ...]:
-    """The master's worker processes (not its cache helpers)."""
+    """The master's worker processes (not its cache helpers), also those that have not set their title yet."""
     found = []
-    for pid in _children(master):
-        title = _title(pid)
-        if title.startswith("nginx: worker process"):
-            found.append(Worker(pid, _start(pid), "shutting down" in title))
+    for pid in procfs.children(master):
+        title = procfs.title(pid)
+        if title.startswith("nginx: worker process") or (_is_master(pid) and not procfs.children(pid)):
+            found.append(Worker(pid, procfs.start_ticks(pid), "shutting down" in title))
     return tuple(found)
 
 
-def await_new_workers(pid_file: str, before: tuple[Worker, ...], timeout_s: float) -> bool:
-    """Wait until no worker of ``before`` accepts connections and a new one does; False at the time limit.
-
-    The workers are children of another process, which gives no event to wait for, so /proc is polled.
-    """
-    old = {(worker.pid, worker.start) for worker in before}
-    deadline_s = time.monotonic() + timeout_s
-    while True:
-        master = master_pid(pid_file)
-        now = workers(master) if master is not None else ()
-        accepting = {(worker.pid, worker.start) for worker in now if not worker.leaving}
-        if accepting and not accepting & old:
-            return True
-        if time.monotonic() >= deadline_s:
-            return False
-        with idle():
-            time.sleep(_POLL_S)
+def _option(pid: int, letter: str) -> str | None:
+    found = re.findall(rf" -{letter} ?(\S+)", procfs.title(pid))
+    return str(found[-1]) if found else None
 
 
-def _children(pid: int) -> list[int]:
-    try:
-        with open(f"{_PROC}/{pid}/task/{pid}/children", encoding="ascii") as file:
-            return [int(child) for child in file.read().split()]
-    except FileNotFoundError:  # a kernel without CONFIG_PROC_CHILDREN, or no such process
-        return [int(name) for name in os.listdir(_PROC) if name.isdecimal() and _parent(int(name)) == pid]
-    except OSError:
-        return []
+def _built_with(binary: str, option: str) -> str | None:
+    found = re.search(rf" --{option}='?([^\s']+)", _build(binary))
+    return found.group(1) if found else None
 
 
-def _fields(pid: int) -> list[str]:
-    """The fields of /proc/PID/stat after the name, which may contain any character."""
-    try:
-        with open(f"{_PROC}/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            return file.read().rpartition(")")[2].split()
-    except OSError:
-        return []
+@lru_cache(maxsize=16)
+def _build(binary: str) -> str:
+    return commands.run((binary, "-V"), timeout_s=_ASK_LIMIT_S).output
 
 
-def _parent(pid: int) -> int:
-    fields = _fields(pid)
-    return int(fields[1]) if fields else 0
-
-
-def _start(pid: int) -> int:
-    fields = _fields(pid)
-    return int(fields[19]) if fields else 0
-
-
-def _title(pid: int) -> str:
-    """The title that ``ps`` shows; "" for a process that has ended."""
-    try:
-        with open(f"{_PROC}/{pid}/cmdline", "rb") as file:
-            return file.read().replace(b"\0", b" ").decode("utf-8", "replace").strip()
-    except OSError:
-        return ""
+def _newer_file(files: Iterable[str], start_ticks: int) -> str:
+    """Says so if a file was written after that start of a process. A time in the future proves nothing."""
+    now_s = time.time()
+    started_s = now_s - time.clock_gettime(time.CLOCK_BOOTTIME) + start_ticks / os.sysconf("SC_CLK_TCK")
+    for path in files:
+        try:
+            if started_s + _TOLERANCE_S < os.path.getmtime(path) <= now_s:
+                return f"its workers are older than {path}"
+        except OSError:
+            continue
+    return ""

@@ -6,11 +6,25 @@ so no reload is needed.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import urlsplit
 
-from etcd_agent import Applied, Problem, Resource, View, attached, hookimpl, idle, tables, templates_beside
+from etcd_agent import (
+    Activity,
+    Applied,
+    Problem,
+    Resource,
+    ServiceState,
+    View,
+    attached,
+    hookimpl,
+    idle,
+    tables,
+    templates_beside,
+)
 
 from .. import registered
 from . import model
@@ -71,6 +85,21 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 @hookimpl
 def agent_check_settings(resource: Resource) -> None:
     settings_of(resource)
+
+
+@hookimpl
+def agent_observe(resource: Resource) -> ServiceState | None:
+    """Prometheus follows its files, so it only has to run. It is never taken for starting."""
+    settings = settings_of(resource)
+    if settings is None or not settings.api:
+        return None
+    url = urlsplit(settings.api)
+    address = (url.hostname, url.port or (443 if url.scheme == "https" else 80))
+    try:
+        with idle(), socket.create_connection(address, resource.health.timeout_s):
+            return ServiceState("Prometheus", Activity.RUNNING)
+    except OSError:
+        return ServiceState("Prometheus", Activity.STOPPED, detail=f"nothing answers on {url.hostname}")
 
 
 @hookimpl

@@ -49,6 +49,7 @@ _SERVICE = service.Service(
 )
 settings_of = _SERVICE.settings_of
 agent_check_settings = _SERVICE.agent_check_settings
+agent_observe = _SERVICE.agent_observe
 agent_register_functions = _SERVICE.agent_register_functions
 agent_register_templates = templates_beside(__file__, NAME, {"rsyslog.conf.j2": SYNTAX})
 

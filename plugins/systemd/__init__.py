@@ -16,6 +16,7 @@ from etcd_agent import (
     Applied,
     Problem,
     Resource,
+    ServiceState,
     Staged,
     attached,
     hookimpl,
@@ -109,6 +110,14 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         return check.verify(settings.analyze, settings.unit, staged, resource.check.timeout_s)
     except OSError as error:
         return Problem(f"the drop-ins cannot be laid out for systemd-analyze: {error}")
+
+
+@hookimpl
+def agent_observe(resource: Resource) -> ServiceState | None:
+    settings = settings_of(resource)
+    if settings is None or (settings.action == "none" and not resource.reload.configured):
+        return None
+    return units.observe(settings.systemctl, settings.unit, resource)
 
 
 @hookimpl

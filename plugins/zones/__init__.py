@@ -13,7 +13,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from etcd_agent import Applied, Problem, Resource, Staged, attached, hookimpl, syntax, templates_beside
+from etcd_agent import (
+    Applied,
+    Problem,
+    Resource,
+    ServiceState,
+    Staged,
+    attached,
+    hookimpl,
+    syntax,
+    templates_beside,
+)
 
 from .. import service, units
 from . import model
@@ -113,6 +123,11 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
             if problem := service.check(resource, staged, (settings.program, *each), "error:| at line "):
                 return problem
     return None
+
+
+@hookimpl
+def agent_observe(resource: Resource) -> ServiceState | None:
+    return service.observe(settings_of(resource), resource)
 
 
 @hookimpl

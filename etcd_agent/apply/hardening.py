@@ -1,0 +1,49 @@
+"""Names the drop-in that allows what the sandbox of the agent's unit has refused."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import TypeVar
+
+from etcd_agent.errors import AgentError
+from etcd_agent.process import procfs
+
+E = TypeVar("E", bound=AgentError)
+
+_READ_ONLY = re.compile(r"Read-only file system|EROFS")
+_PATH = re.compile(r"""(?<![\w/.])/[^\s"'`:,()]+""")
+_NOT_PERMITTED = re.compile(r"Operation not permitted|EPERM")
+# The capability that a refused call needs, by the words of the message.
+_CAPABILITIES = (
+    (re.compile(r"kill|signal", re.IGNORECASE), "CAP_KILL"),
+    (
+        re.compile(r"set\w*[ug]id|(set|init)groups|\b(su|sudo|runuser|setpriv)\b", re.IGNORECASE),
+        "CAP_SETUID CAP_SETGID",
+    ),
+    (re.compile(r"chroot", re.IGNORECASE), "CAP_SYS_CHROOT"),
+    (re.compile(r"netlink|\b(nft|ip6?tables\S*|ipset|ipvsadm|ip|tc|wg)\b", re.IGNORECASE), "CAP_NET_ADMIN"),
+)
+
+
+def directives(message: str) -> str:
+    """The lines of a drop-in that would prevent this error; "" if a sandbox does not cause it."""
+    if found := _READ_ONLY.search(message):
+        paths = _PATH.findall(message[: found.start()])[-1:] or _PATH.findall(message[found.end() :])[:1]
+        folder = (paths[0] if os.path.isdir(paths[0]) else os.path.dirname(paths[0])) if paths else "FOLDER"
+        return f"ReadWritePaths={folder}"
+    if _NOT_PERMITTED.search(message):
+        needed = next((names for words, names in _CAPABILITIES if words.search(message)), "~")
+        return f"CapabilityBoundingSet={needed}"
+    return ""
+
+
+def with_remedy(error: E) -> E:
+    """The error of a command or a write of the agent, with the drop-in if the agent runs in its unit."""
+    wanted, unit = directives(str(error)), procfs.own_unit() or ""
+    if not wanted or not unit.startswith("etcd-py-agent") or "systemctl edit" in str(error):
+        return error
+    return type(error)(
+        f"{error}; the sandbox of {unit} may be the cause: run `systemctl edit {unit}`, "
+        f"add {wanted} below [Service], and restart the unit"
+    )

@@ -1,0 +1,125 @@
+"""The one rule for all services: files are in force only when the service was seen to have loaded them.
+
+Plugins say what they see (``agent_observe``); the conclusions are drawn here. After the files were replaced:
+
+- a service that runs must show the effect of the reload;
+- a service without any process will read the new files when it starts;
+- a service that is starting may have read the old files, so it is reloaded once it runs.
+
+No clock is involved, because a daemon reads its files some time before its process can be found.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from etcd_agent.errors import AgentError, NoEffectError, ReloadError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import (
+    Activity,
+    ServiceState,
+    is_loading,
+    reload_lacks,
+    was_stopped_or_restarted,
+)
+from etcd_agent.model.settings import Resource
+
+# A reload command may return before the service has begun to reload.
+_IDLE_LIMIT_S = 5.0
+_FIRST_PAUSE_S = 0.01
+_LONGEST_PAUSE_S = 0.25
+
+States = Sequence[ServiceState]
+
+
+class Observer:
+    """Asks the plugins about the services of a resource. Safe from any thread."""
+
+    def __init__(self, plugins: PluginSet, sleep: Callable[[float], None]) -> None:
+        self._plugins = plugins
+        self._sleep = sleep
+
+    def look(self, resource: Resource, applied: Applied) -> States:
+        """The services of the resource as they are now. ReloadError if a plugin cannot tell."""
+        if not resource.reload.observe or (applied.action or resource.reload.action) == "none":
+            return ()
+        try:
+            return self._plugins.gather("agent_observe", resource=resource, applied=applied)
+        except AgentError:
+            raise
+        except Exception as error:  # a bug in a plugin fails this step only
+            raise ReloadError(f"a plugin failed in agent_observe: {type(error).__name__}: {error}") from error
+
+    def await_effect(self, resource: Resource, applied: Applied, before: States) -> States:
+        """Wait until each service that ran ``before`` has loaded the files, or has stopped.
+
+        Raises ReloadError as soon as one has given up, with its own message.
+        """
+        running = {each.name: each for each in before if each.is_running}
+        waited_s = idle_s = 0.0
+        pause_s = _FIRST_PAUSE_S
+        while before:
+            now = self.look(resource, applied)
+            pairs = [(running[each.name], each) for each in now if each.name in running]
+            for earlier, each in pairs:
+                if each.activity is Activity.FAILED:
+                    raise ReloadError(_joined(f"after the reload {each}", earlier.new_errors()))
+            late = [pair for pair in pairs if pair[1].is_running and reload_lacks(*pair)]
+            if not late:
+                return now
+            earlier, each = late[0]
+            idle_s = 0.0 if is_loading(earlier, each) else idle_s + pause_s
+            is_over = idle_s >= _IDLE_LIMIT_S or waited_s >= resource.reload.timeout_s
+            failure = f"{each.name} has not loaded the new files: {reload_lacks(earlier, each)}"
+            if (is_over or idle_s >= _LONGEST_PAUSE_S) and (errors := earlier.new_errors()):
+                raise ReloadError(_joined(failure, errors))
+            if is_over:
+                raise NoEffectError(f"{failure} after {waited_s:.0f} s, and it has logged no error")
+            self._sleep(pause_s)
+            waited_s += pause_s
+            pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)
+        return ()
+
+
+@dataclass(slots=True)
+class Reloading:
+    """One reload of a resource's files, with the services as they were before and after it."""
+
+    observer: Observer
+    resource: Resource
+    applied: Applied
+    before: States = ()
+    after: States | None = None
+
+    def look_before(self) -> None:
+        self.before, self.after = self.observer.look(self.resource, self.applied), None
+
+    def confirm(self) -> None:
+        """Raises ReloadError."""
+        self.after = self.observer.await_effect(self.resource, self.applied, self.before)
+
+    def explained(self, error: ReloadError) -> ReloadError:
+        """The error of a reload command, with what the services have logged meanwhile."""
+        errors = [each.new_errors() for each in self.before]
+        return type(error)(_joined(str(error), *(each for each in errors if each not in str(error))))
+
+    def was_disturbed(self) -> bool:
+        """After a failure: whether a service did not run all the time, for a reason other than its files."""
+        if not all(each.is_running for each in self.before):
+            return True
+        if self.resource.reload.cmd is not None:
+            return False  # the command itself may have stopped or restarted the service
+        try:
+            now = {each.name: each for each in self.observer.look(self.resource, self.applied)}
+        except AgentError:
+            return False
+        return any(
+            each.name in now and was_stopped_or_restarted(each, now[each.name])
+            for each in (self.before if self.after is None else self.after)
+        )
+
+
+def _joined(*parts: str) -> str:
+    return "; ".join(filter(None, parts))

@@ -1,0 +1,74 @@
+"""Notices that a service has started or stopped since the last pass of its resource.
+
+A running service with a known process costs one read in /proc. The plugins are asked only about the others.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from etcd_agent.apply.observer import Observer, States
+from etcd_agent.errors import AgentError
+from etcd_agent.model.results import Applied
+from etcd_agent.model.settings import Resource
+from etcd_agent.process import procfs
+
+INTERVAL_S = 1.0
+# Plugins may start a program to answer.
+_ASK_NOT_RUNNING_S = 2.0
+_ASK_RUNNING_S = 10.0
+
+
+@dataclass(slots=True)
+class _Seen:
+    resource: Resource
+    applied: Applied
+    states: States
+    unasked_s: float = 0.0
+
+
+class ServiceWatch:
+    """The last observation of each resource that has a service. Safe from any thread."""
+
+    def __init__(self, observer: Observer, is_alive: Callable[[int], bool] = procfs.is_alive) -> None:
+        self._observer = observer
+        self._is_alive = is_alive
+        self._lock = threading.Lock()
+        self._seen: dict[str, _Seen] = {}
+
+    def note(self, resource: Resource, applied: Applied, states: States) -> None:
+        """The status of the resource rests on this observation."""
+        with self._lock:
+            if states:
+                self._seen[resource.name] = _Seen(resource, applied, states)
+            else:
+                self._seen.pop(resource.name, None)
+
+    def changed(self) -> list[Resource]:
+        """The resources that need a pass, each once for an observation. Call it every ``INTERVAL_S``."""
+        with self._lock:
+            every = list(self._seen.values())
+        alive = set(filter(self._is_alive, {state.pid for each in every for state in each.states} - {0}))
+        found = [each for each in every if self._has_changed(each, alive)]
+        with self._lock:
+            return [
+                self._seen.pop(each.resource.name).resource
+                for each in found
+                if self._seen.get(each.resource.name) is each
+            ]
+
+    def _has_changed(self, seen: _Seen, alive: set[int]) -> bool:
+        if all(state.is_running and state.pid in alive for state in seen.states):
+            return False
+        seen.unasked_s += INTERVAL_S
+        is_quiet = all(state.is_running and not state.pid for state in seen.states)
+        if seen.unasked_s < (_ASK_RUNNING_S if is_quiet else _ASK_NOT_RUNNING_S):
+            return False
+        seen.unasked_s = 0.0
+        try:
+            now = self._observer.look(seen.resource, seen.applied)
+        except AgentError:
+            return True  # the pass reports it
+        return [(each.activity, each.pid) for each in now] != [(s.activity, s.pid) for s in seen.states]

@@ -1,0 +1,76 @@
+"""What a plugin has observed of a service, and what follows from two observations. Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+
+class Activity(enum.Enum):
+    """STOPPED and FAILED promise that no process of the service exists, so its next start reads the files
+    as they are then. A process that is STARTING may already have read older ones.
+    """
+
+    RUNNING = "is running"
+    STARTING = "is not running yet"
+    STOPPED = "is not running"
+    FAILED = "is not running: it has failed"
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceState:
+    """The answer of ``agent_observe``. Only ``name`` and ``activity`` are required.
+
+    ``pid``: the main process. ``restarts``: how often the service was restarted after a failure.
+    ``workers``: the processes that take new work, if each reload replaces them. ``outdated``: how it is known
+    that the service has not loaded the files on disk. ``is_reloading``: it is reading its files now.
+    ``detail``: where the plugin has looked. ``new_errors`` returns the errors that the service has logged
+    since this observation.
+    """
+
+    name: str
+    activity: Activity
+    pid: int = 0
+    restarts: int = 0
+    workers: frozenset[str] | None = None
+    outdated: str = ""
+    is_reloading: bool = False
+    detail: str = ""
+    new_errors: Callable[[], str] = field(default=str, compare=False)
+
+    @property
+    def is_running(self) -> bool:
+        return self.activity is Activity.RUNNING
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.activity.value}" + (f" ({self.detail})" if self.detail else "")
+
+
+def is_any_starting(states: Sequence[ServiceState]) -> bool:
+    return any(each.activity is Activity.STARTING for each in states)
+
+
+def needs_reload(states: Sequence[ServiceState], *, is_unconfirmed: bool) -> bool:
+    """``is_unconfirmed``: one of the services was starting when the files were replaced."""
+    may_be_outdated = is_unconfirmed and not is_any_starting(states)
+    return any(each.is_running and (may_be_outdated or each.outdated) for each in states)
+
+
+def reload_lacks(before: ServiceState, now: ServiceState) -> str:
+    """What shows that a running service has not loaded its files since ``before``; "" if it has."""
+    if now.workers is not None and (not now.workers or now.workers & (before.workers or frozenset())):
+        return "its old workers still serve"
+    return now.outdated
+
+
+def is_loading(before: ServiceState, now: ServiceState) -> bool:
+    """Whether a reload that is not complete still makes progress."""
+    return now.is_reloading or bool((now.workers or frozenset()) - (before.workers or frozenset()))
+
+
+def was_stopped_or_restarted(before: ServiceState, now: ServiceState) -> bool:
+    """Whether someone has stopped or restarted a running service, as opposed to its own failure."""
+    if now.activity is Activity.FAILED or now.restarts > before.restarts:
+        return False
+    return not now.is_running or now.pid != before.pid
