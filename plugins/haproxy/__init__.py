@@ -10,12 +10,13 @@ from __future__ import annotations
 import os
 import signal
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
     Activity,
+    Adapted,
     Applied,
     CheckError,
     Problem,
@@ -34,7 +35,7 @@ from etcd_agent import (
 
 from .. import certificates, processes, web_service
 from ..versions import Program
-from . import check, control, fields, model, names, runtime
+from . import check, control, fields, model, references, runtime
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -78,7 +79,6 @@ def _paths(value: Any) -> tuple[str, ...]:
     return tuple(tables.absolute_path(path) for path in paths)
 
 
-agent_adapt = web_service.resolving_names(NAME, names.adapt)
 agent_register_templates = templates_beside(
     __file__,
     NAME,
@@ -102,6 +102,15 @@ def agent_check_settings(resource: Resource) -> Problem | None:
             f"plugins.haproxy.master_socket {lack}; without the setting it is reloaded by a signal"
         )
     return certificates.exposed(resource, NAME)
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    """Neither a backend without keys nor a host name that does not resolve may stop the other servers."""
+    settings = settings_of(resource)
+    return None if settings is None else references.adapt(resource, settings.conf, files, previous)
 
 
 @hookimpl

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from etcd_agent import CheckError, Staged
 
@@ -33,7 +33,7 @@ def files(conf: Sequence[str], staged: Staged) -> dict[str, str]:
     removed = {os.path.realpath(dest) for dest in staged.removed}
     found: dict[str, str] = {}
     for entry in conf:
-        for path in _expanded(entry, paths):
+        for path in expanded(entry, paths):
             if os.path.realpath(path) not in removed:
                 found[path] = paths.get(os.path.realpath(path), path)
     read = {os.path.realpath(path) for path in found}
@@ -53,7 +53,7 @@ def stats_socket(conf: Sequence[str]) -> str:
     for entry in conf:
         # The check reports a file that cannot be read.
         with contextlib.suppress(OSError):
-            for path in _expanded(entry, {}):
+            for path in expanded(entry, {}):
                 with open(path, encoding="utf-8", errors="replace") as file:
                     for socket, options in _SOCKET.findall(file.read()):
                         levels[socket] = level[1] if (level := _LEVEL.search(options)) else "operator"
@@ -81,7 +81,7 @@ def with_staged_data(found: Mapping[str, str], staged: Staged, directory: str) -
     return result
 
 
-def _expanded(entry: str, staged: Mapping[str, str]) -> list[str]:
+def expanded(entry: str, staged: Collection[str]) -> list[str]:
     """A file, or the future ``*.cfg`` of a folder."""
     if not os.path.isdir(entry):
         return [entry]
