@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_table import Table
 from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
+from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.attachment import attached, templates_beside
 from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
 from etcd_agent.model import syntax
@@ -26,6 +27,7 @@ __all__ = [
     "HOOK_API",
     "Activity",
     "Adapted",
+    "Adoption",
     "AgentError",
     "Applied",
     "CheckError",

@@ -167,11 +167,11 @@ def port(text: str) -> int:
     return int(text)
 
 
-def address(value: Any, server_sockets: str = "") -> str:
+def address(value: Any, server_sockets: str | Sequence[str] = "") -> str:
     """The address of a server: ``host:port``, ``10.0.0.1:80``, ``[::1]:80`` or ``unix:/path``.
 
     Only a file's permissions protect most sockets, such as HAProxy's own, and a proxy would publish them. So
-    the path must be below the folder ``server_sockets``; "" refuses every path.
+    the path must be one of ``server_sockets``, or below one of them; "" refuses every path.
     """
     if isinstance(value, str) and value.startswith("unix:"):
         return _socket_below("server_sockets", server_sockets, value)
@@ -212,15 +212,18 @@ def listen(value: Any, sockets: str = "") -> str:
     return f"[{ip}]:{port(number)}" if ip.version == 6 else f"{ip}:{port(number)}"
 
 
-def _socket_below(setting: str, folder: str, value: str) -> str:
+def _socket_below(setting: str, allowed: str | Sequence[str], value: str) -> str:
     path = value.removeprefix("unix:")
     if not FILE.fullmatch(path):
         raise ValueError(f"expected unix:/absolute/path, not {shown(value)}")
-    if not folder:
+    if not allowed:
         raise ValueError(f"sockets are refused: the plugin's setting {setting} names no folder for them")
-    if posixpath.normpath(path) != path or not path.startswith(folder.rstrip("/") + "/"):
+    places = [allowed] if isinstance(allowed, str) else allowed
+    is_allowed = any(f"{path}/".startswith(place.rstrip("/") + "/") for place in places)
+    if posixpath.normpath(path) != path or not is_allowed:
         raise ValueError(
-            f"expected a socket below {folder} (the plugin's setting {setting}), not {shown(value)}"
+            f"expected a socket below {' or '.join(places)} (the plugin's setting {setting}), "
+            f"not {shown(value)}"
         )
     return value
 

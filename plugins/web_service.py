@@ -21,7 +21,7 @@ class Settings:
     binary: str
     pid: str
     sockets: str
-    server_sockets: str
+    server_sockets: str | tuple[str, ...]
     services: str
     certificates: str
     extra: Mapping[str, extra_lines.Lines]
@@ -37,7 +37,7 @@ def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequen
         "binary": table.take("binary", tables.absolute_path, binary),
         "pid": table.take("pid", tables.absolute_path, pid),
         "sockets": table.take("sockets", OPTIONAL_PATH, ""),
-        "server_sockets": table.take("server_sockets", OPTIONAL_PATH, ""),
+        "server_sockets": table.take("server_sockets", _path_or_paths, ""),
         "services": registered.setting(table, resource),
         "certificates": table.take("certificates", OPTIONAL_PATH, ""),
         "extra": table.take("extra", extra_lines.setting(levels), no_lines),
@@ -45,6 +45,10 @@ def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequen
         "check": table.take("check", tables.boolean, True),
         "require_running": table.take("require_running", tables.boolean, False),
     }
+
+
+def _path_or_paths(value: Any) -> str | tuple[str, ...]:
+    return tuple(map(tables.absolute_path, value)) if isinstance(value, list) else OPTIONAL_PATH(value)
 
 
 def resolving_names(

@@ -15,15 +15,17 @@ The effect of an exception in a plugin depends on the class of the hook, which i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import pluggy
 
+from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
+from etcd_agent.store.keyspace import View
 
 PROJECT = "etcd_py_agent"
 HOOK_API = "1.1"
@@ -122,6 +124,14 @@ class AgentSpecs:
     @hookspec
     def agent_event(self, event: Event) -> None:
         """Receive an event of a resource. *Notification.* Since 1.0."""
+
+    @hookspec(firstresult=True)
+    def agent_adopt(self, resource: Resource, keys: View, generated: Collection[str]) -> Adoption | None:
+        """Propose how the service's present files would follow keys, and change nothing. *Provider.*
+
+        Only ``etcd-py-agent adopt`` calls it. ``resource`` may have no templates yet. ``keys`` are all keys
+        below its prefix. ``generated`` are the real paths that the agent writes, which cannot be edited.
+        """
 
 
 def problems(answers: Sequence[Problem | str]) -> list[Problem]:

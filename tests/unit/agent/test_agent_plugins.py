@@ -304,6 +304,13 @@ def test_agent_health_fails_closed(pair: tuple[PluginSet, Answering]) -> None:
     assert len(plugins.veto("agent_health", resource=RESOURCE, applied=Applied(1, (), ()))) == 1
 
 
+def test_agent_adopt_is_answered_by_the_plugin_that_can(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_adopt(resource)")
+    (tmp_path / "able.py").write_text(source.replace("pass", "return resource.name"))
+    (tmp_path / "other.py").write_text(source)
+    assert load(tmp_path).provide("agent_adopt", resource=RESOURCE, keys=None, generated=()) == "web"
+
+
 def test_agent_event_reaches_the_others(pair: tuple[PluginSet, Answering]) -> None:
     plugins, answering = pair
     plugins.notify("agent_event", event=EVENT)
