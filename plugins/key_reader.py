@@ -171,7 +171,7 @@ def address(value: Any, server_sockets: str | Sequence[str] = "") -> str:
     """The address of a server: ``host:port``, ``10.0.0.1:80``, ``[::1]:80`` or ``unix:/path``.
 
     Only a file's permissions protect most sockets, such as HAProxy's own, and a proxy would publish them. So
-    the path must be one of ``server_sockets``, or below one of them; "" refuses every path.
+    the path must be below the folder ``server_sockets``; "" refuses every path. A list has folders and sockets.
     """
     if isinstance(value, str) and value.startswith("unix:"):
         return _socket_below("server_sockets", server_sockets, value)
@@ -219,7 +219,8 @@ def _socket_below(setting: str, allowed: str | Sequence[str], value: str) -> str
     if not allowed:
         raise ValueError(f"sockets are refused: the plugin's setting {setting} names no folder for them")
     places = [allowed] if isinstance(allowed, str) else allowed
-    is_allowed = any(f"{path}/".startswith(place.rstrip("/") + "/") for place in places)
+    is_listed = not isinstance(allowed, str) and path in allowed
+    is_allowed = is_listed or any(path.startswith(place.rstrip("/") + "/") for place in places)
     if posixpath.normpath(path) != path or not is_allowed:
         raise ValueError(
             f"expected a socket below {' or '.join(places)} (the plugin's setting {setting}), "
