@@ -171,7 +171,7 @@ def address(value: Any, server_sockets: str | Sequence[str] = "") -> str:
     """The address of a server: ``host:port``, ``10.0.0.1:80``, ``[::1]:80`` or ``unix:/path``.
 
     Only a file's permissions protect most sockets, such as HAProxy's own, and a proxy would publish them. So
-    the path must be below the folder ``server_sockets``; "" refuses every path. A list has folders and sockets.
+    the path must be below the folder ``server_sockets``; "" refuses every path. A list may name sockets.
     """
     if isinstance(value, str) and value.startswith("unix:"):
         return _socket_below("server_sockets", server_sockets, value)

@@ -56,7 +56,7 @@ from etcd_agent.model.results import (
     Staged,
     StagedFile,
 )
-from etcd_agent.model.service import is_any_starting, needs_reload
+from etcd_agent.model.service import Due, due_after, needs_reload
 from etcd_agent.model.settings import Resource, Safety, Template
 from etcd_agent.process import workers
 
@@ -307,12 +307,12 @@ class Executor:
         manifest = self.manifest(resource)
         if self._sync_only or manifest.phase is not Phase.IDLE or manifest.reload_pending or manifest.changed:
             return outcome
-        files = _reloaded_files(resource, manifest.current)
+        files = _reloaded_files(resource, manifest)
         applied = Applied(manifest.current.revision, files, (), resources=(resource.name,))
         for reloads in itertools.count():
             states = self._observer.look(resource, applied) if files else ()
-            is_unconfirmed = bool(states) and self._is_unconfirmed(resource)
-            if not needs_reload(states, is_unconfirmed=is_unconfirmed):
+            due = self._due(resource) if states else Due.NOTHING
+            if not needs_reload(states, due):
                 break
             if reloads == _MOST_RELOADS:
                 raise ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
@@ -321,21 +321,28 @@ class Executor:
             detail = self._reload_current(resource, manifest).detail
             kind = RESUMED if outcome.kind == UNCHANGED else outcome.kind
             outcome = replace(outcome, kind=kind, detail=outcome.detail or detail, reloaded=True)
-        if is_unconfirmed and not is_any_starting(states):
-            self._note_unconfirmed(resource, False)  # all have stopped, and read the files at their start
         self.service_watch.note(resource, applied, states)
+        if due is not Due.NOTHING and due_after(states) is not Due.RELOAD:
+            if due_after(states) is Due.NOTHING:
+                self._await_health(resource, replace(applied, changed=files))
+            self._note_due(resource, due_after(states))
         absent = dict.fromkeys(str(each) for each in states if not each.is_running)
         return replace(outcome, service="; ".join(absent))
 
-    def _is_unconfirmed(self, resource: Resource) -> bool:
-        """Whether a service was starting when its files were replaced. On disk, as ``once`` ends first."""
-        return self._files.read(self._path(resource, "unconfirmed")) is not None
+    def _due(self, resource: Resource) -> Due:
+        """On disk, because ``once`` ends before the service runs."""
+        state = self._files.read(self._path(resource, "due"))
+        if state is None:
+            return Due.NOTHING
+        return Due.HEALTH_TEST if state.content == Due.HEALTH_TEST.encode() else Due.RELOAD
 
-    def _note_unconfirmed(self, resource: Resource, is_unconfirmed: bool) -> None:
-        if is_unconfirmed:
-            self._files.write_private(self._path(resource, "unconfirmed"), b"")
-        elif self._is_unconfirmed(resource):
-            self._files.remove(self._path(resource, "unconfirmed"))
+    def _note_due(self, resource: Resource, due: Due) -> None:
+        if due is self._due(resource):
+            return
+        if due is Due.NOTHING:
+            self._files.remove(self._path(resource, "due"))
+        else:
+            self._files.write_private(self._path(resource, "due"), due.encode())
 
     # The fleet's permission.
 
@@ -484,6 +491,8 @@ class Executor:
         except (ReloadError, HealthError) as error:
             if not resource.rollback.enabled or isinstance(error, BusyError):
                 raise
+            if self._reloading[resource.name].had_failed and self._due(resource) is not Due.NOTHING:
+                raise  # the service has never worked with the old files, and could not start with them
             self._reloads.note_failure(resource)
             return self._restore(resource, self._restoring(resource, manifest), error)
         changed = manifest.changed
@@ -536,10 +545,10 @@ class Executor:
             raise ReloadError(f"reload: a plugin failed: {type(error).__name__}: {error}") from error
         if reloading.after is None:  # the reload of another resource has covered this one
             reloading.confirm()
-        if reloading.before:
-            self._note_unconfirmed(resource, is_any_starting(reloading.before))
         self._files.step("after reload", resource.name)
         self._await_health(resource, applied)
+        if reloading.before:
+            self._note_due(resource, reloading.due())
         if not rollback and self._gate is not None and self._gated(resource):
             self._bake(self._gate, resource, applied)
         return str(detail or "no reload configured")
@@ -599,7 +608,7 @@ class Executor:
         if resource.rollback.reload:
             try:
                 self._reload_current(resource, manifest)
-                works = True
+                works = None if self._was_skipped(resource) else True
             except AgentError as again:
                 works = False
                 error = f"{error}; with the old files: {'the same' if str(again) == error else again}"
@@ -620,6 +629,10 @@ class Executor:
             retry=verdict is not Verdict.CONTENT,
             blameless=verdict is Verdict.SERVICE,
         )
+
+    def _was_skipped(self, resource: Resource) -> bool:
+        reloading = self._reloading.get(resource.name)
+        return reloading is not None and reloading.was_skipped
 
     def _blame(
         self,
@@ -727,7 +740,7 @@ class Executor:
         if resource.sensitive or not self._keep_stage:
             self._files.remove_directory(self._path(resource, "stage"))
         self._files.remove_directory(self._path(resource, "overlay"))
-        for name in ("manifest.json", "checks", "leased", "suspect", "unconfirmed"):
+        for name in ("manifest.json", "checks", "leased", "suspect", "due"):
             self._files.discard(self._path(resource, name))
         kept = 0 if resource.sensitive and not self._safety.sensitive_backups else self._safety.backups
         self.generations(resource).keep(kept)
@@ -762,10 +775,11 @@ def _templates(resource: Resource, manifest: Manifest, destinations: Iterable[st
     return found
 
 
-def _reloaded_files(resource: Resource, content: Content) -> tuple[str, ...]:
+def _reloaded_files(resource: Resource, manifest: Manifest) -> tuple[str, ...]:
     """The files that the service must load: all but those whose template has ``action = "none"``."""
-    templates = ((dest, _template(resource, content, dest)) for dest in content.files)
-    return tuple(dest for dest, template in templates if template is None or template.action != "none")
+    files = manifest.current.files
+    known = _templates(resource, manifest, files)
+    return tuple(dest for dest in files if dest not in known or known[dest].action != "none")
 
 
 def _idly(sleep: Callable[[float], None]) -> Callable[[float], None]:

@@ -3,7 +3,7 @@
 Plugins say what they see (``agent_observe``); the conclusions are drawn here. After the files were replaced:
 
 - a service that runs must show the effect of the reload;
-- a service without any process will read the new files when it starts;
+- a service without any process will read the new files when it starts, and its health is tested then;
 - a service that is starting may have read the old files, so it is reloaded once it runs.
 
 No clock is involved, because a daemon reads its files some time before its process can be found.
@@ -19,7 +19,9 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import (
     Activity,
+    Due,
     ServiceState,
+    due_after,
     is_loading,
     reload_lacks,
     was_stopped_or_restarted,
@@ -105,12 +107,30 @@ class Reloading:
         errors = [each.new_errors() for each in self.before]
         return type(error)(_joined(str(error), *(each for each in errors if each not in str(error))))
 
+    def due(self) -> Due:
+        """After the health test, which says nothing if a service did not run all the time."""
+        due = due_after(self.before)
+        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted() else due
+
+    @property
+    def had_failed(self) -> bool:
+        """Whether a service had failed before the reload."""
+        return any(each.activity is Activity.FAILED for each in self.before)
+
+    @property
+    def was_skipped(self) -> bool:
+        """Whether a service was stopped or starting, so that a success says nothing about the files."""
+        states = (*(self.before if self.resource.reload.cmd is None else ()), *(self.after or ()))
+        return any(each.activity in (Activity.STOPPED, Activity.STARTING) for each in states)
+
     def was_disturbed(self) -> bool:
         """After a failure: whether a service did not run all the time, for a reason other than its files."""
         if not all(each.is_running for each in self.before):
             return True
-        if self.resource.reload.cmd is not None:
-            return False  # the command itself may have stopped or restarted the service
+        # A command may itself stop or restart the service.
+        return self.resource.reload.cmd is None and self._has_stopped_or_restarted()
+
+    def _has_stopped_or_restarted(self) -> bool:
         try:
             now = {each.name: each for each in self.observer.look(self.resource, self.applied)}
         except AgentError:

@@ -21,7 +21,7 @@ from etcd_agent.templates.go_hint import explained
 
 # Functions that read a key, and the method of ``View`` that checks the key without reading its value.
 _READERS = {"getv": "exists", "get": "exists", "exists": "exists", "gets": "gets", "getvs": "gets",
-            "ls": "ls", "lsdir": "ls"}  # fmt: skip
+            "ls": "ls", "lsdir": "ls", "getBytes": "exists"}  # fmt: skip
 _REFERENCES = (nodes.Include, nodes.Import, nodes.FromImport, nodes.Extends)
 
 
@@ -106,7 +106,7 @@ class _Search:
 
     def _never_there(self, call: nodes.Call, tested: Collection[str]) -> str:
         """The same for a file of confd, which may read such a key with a default, or after a test."""
-        key = _only_key(call, ("get", "getv"))
+        key = _only_key(call, ("get", "getv", "getBytes"))
         if not key or key in tested or not self._view.always_fails(key):
             return ""
         return f"key {key!r} lies outside the resource's keys {list(self._view.resource.keys)}: never there"

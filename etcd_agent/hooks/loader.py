@@ -72,6 +72,7 @@ class PluginSet:
         # Made once for each hook: making them takes longer than calling them.
         self._callers: dict[str, list[tuple[PluginRecord, Any]]] = {}
         self._disabled = set(config.disable)
+        self._tolerates_broken = config.tolerates_broken
         os._exit = _exit
         self.records: list[PluginRecord] = []
         for name, instance in builtins:
@@ -96,12 +97,14 @@ class PluginSet:
         if lost := self._lost_vetoes():
             raise ConfigError(lost[0])
 
-    def _lost_vetoes(self) -> list[str]:
+    def _lost_vetoes(self, resource: Resource | None = None) -> list[str]:
+        attached = resource.plugins if resource else ()
         return [
             f"plugin {record.name} ({record.source}) is broken: {record.reason}; it may have checks, "
             "so nothing is applied: repair it, or name it in plugins.disable"
             for record in self.records
             if record.state == BROKEN and _may_veto(record)
+            if not self._tolerates_broken or record.name in attached
         ]
 
     def implementing(self, hook: str) -> list[tuple[str, str, int]]:
@@ -158,8 +161,8 @@ class PluginSet:
 
     def veto(self, hook: str, **arguments: Any) -> list[Problem]:
         """Veto: every plugin is called; an exception counts as a refusal, and so does a broken plugin."""
-        found = list(map(Problem, self._lost_vetoes())) if hook == "agent_validate" else []
-        return found + self._refusals(hook, self._each(hook, arguments))
+        lost = self._lost_vetoes(arguments.get("resource")) if hook == "agent_validate" else []
+        return list(map(Problem, lost)) + self._refusals(hook, self._each(hook, arguments))
 
     def is_healthy_before_apply(self, **arguments: Any) -> bool | None:
         """``agent_health`` of the plugins that allow it without a reload. None: others could object."""

@@ -35,7 +35,7 @@ class Before:
 class After:
     """The service after the failure.
 
-    ``old_files_work``: with reload and health test; None if ``rollback.reload`` forbids to try.
+    ``old_files_work``: with reload and health test; None if they could not be tried.
     ``was_unhealthy``: its health test has failed, not only its reload. ``failures``: as in ``Before``.
     ``was_disturbed``: it was seen not to run, or to be stopped or restarted by someone else.
     ``was_silent``: it has neither loaded the files nor refused them.

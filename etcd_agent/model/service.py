@@ -47,14 +47,24 @@ class ServiceState:
         return f"{self.name} {self.activity.value}" + (f" ({self.detail})" if self.detail else "")
 
 
-def is_any_starting(states: Sequence[ServiceState]) -> bool:
-    return any(each.activity is Activity.STARTING for each in states)
+class Due(enum.StrEnum):
+    """What must still be done once the services run. The values are stored."""
+
+    NOTHING = ""
+    HEALTH_TEST = "health test"
+    RELOAD = "reload"
 
 
-def needs_reload(states: Sequence[ServiceState], *, is_unconfirmed: bool) -> bool:
-    """``is_unconfirmed``: one of the services was starting when the files were replaced."""
-    may_be_outdated = is_unconfirmed and not is_any_starting(states)
-    return any(each.is_running and (may_be_outdated or each.outdated) for each in states)
+def due_after(states: Sequence[ServiceState]) -> Due:
+    """``states``: the services after their files were replaced, and before any reload."""
+    if any(each.activity is Activity.STARTING for each in states):
+        return Due.RELOAD
+    return Due.NOTHING if all(each.is_running for each in states) else Due.HEALTH_TEST
+
+
+def needs_reload(states: Sequence[ServiceState], due: Due) -> bool:
+    is_time = due is Due.RELOAD and due_after(states) is not Due.RELOAD
+    return any(each.is_running and (is_time or each.outdated) for each in states)
 
 
 def reload_lacks(before: ServiceState, now: ServiceState) -> str:

@@ -27,10 +27,8 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import envfile, extra_lines
-from . import drivers, formats, model, pool, spring
 from .. import envfile, extra_lines, processes
-from . import drivers, formats, model, pool
+from . import drivers, formats, model, pool, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN

@@ -326,7 +326,6 @@ def test_a_reload_without_effect_is_rolled_back(world: World) -> None:
     has its port."""
     world.put_all(world.one)
     world.start_nginx()
-    world.write_agent('[reload]\ntimeout = "5s"\n')
     world.start_agent()
     world.wait_answer("one")
     good = world.output.read_text()
@@ -341,7 +340,7 @@ def test_a_reload_without_effect_is_rolled_back(world: World) -> None:
             json.dumps([f"127.0.0.1:{world.http_port}", f"127.0.0.1:{taken}"]),
         )
         error = str(world.wait_status(state="ROLLED_BACK")["error"])
-        assert "old workers still serve" in error
+        assert "old workers still serve" in error and "Address already in use" in error
     assert world.output.read_text() == good and world.answer() == "one"
     world.client.put("/demo/nginx/servers/web/listen", f"127.0.0.1:{world.http_port}")
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.two.address)

@@ -1,9 +1,9 @@
 """One host with an agent, its services and a store, in virtual time, with random faults.
 
 The host has three resources. The store is unavailable, slow, compacted, restored from an old copy, or
-replaced by another one. The services stop and start, also during an apply. Commands hang, reject files and
-fail. An operator rolls back. The agent is killed and restarted. Nothing waits in real time: a pass ends when
-its commands would have ended. Equal seeds give equal runs.
+replaced by another one. At any step of an apply the services may stop, start slowly, restart or ignore a
+reload. Commands hang, reject files and fail. An operator rolls back. The agent is killed and restarted.
+Nothing waits in real time: a pass ends when its commands would have ended. Equal seeds give equal runs.
 """
 
 from __future__ import annotations
@@ -18,20 +18,22 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, cast
 
+from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.render import Renderer
+from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Order
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.daemon.status import AgentStatus
 from etcd_agent.disk.files import FileSystem
-from etcd_agent.disk.manifest import Phase
 from etcd_agent.errors import GuardError, ReloadError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Entry, FileState, PassOutcome, Problem, Snapshot, Staged, State
+from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import (
     AgentConfig,
     Backend,
@@ -55,6 +57,7 @@ MARKS = ("BAD", "FAIL", "SICK", "CRASH")
 INTERVAL_S = 300.0
 RETRY = Retry(backoff_s=0.5, max_backoff_s=20.0)
 MIN_INTERVAL_S = 30.0
+NOTICED_S = 3.0
 TEMPLATES = {
     "base": '{{ getv("/base/v", "none") }}',
     "top": '{{ getv("/top/v", "none") }} {{ getv("/base/v", "none") }}',
@@ -69,11 +72,13 @@ class Killed(BaseException):
 class MemoryFiles(FileSystem):
     """A disk in memory. ``fuse``: the number of steps until the process is killed."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_step: Callable[[], None] = lambda: None) -> None:
         self.files: dict[str, FileState] = {}
         self.fuse = -1
+        self.on_step = on_step
 
     def step(self, what: str, path: str) -> None:
+        self.on_step()
         if self.fuse == 0:
             self.fuse = -1
             raise Killed
@@ -221,33 +226,78 @@ class Host:
     the health test for ``SICK``. A command that hangs takes its full time limit.
 
     ``CRASH`` ends a service, which starts again after some seconds.
-    While the services are stopped, their health test fails, and so does the reload of ``base``; the others
-    succeed without effect, as that of a unit does. ``fuse``: the number of reloads until they start or stop.
-    ``coincidences``: how often they did that while a resource was being changed to a text.
+    While the services do not run, their health test fails for ``base`` and ``top``, and the reload of
+    ``base`` fails; the rest succeeds without effect, as with a unit. A start reads the files some time before
+    the services run. ``fuses``: the numbers of steps until the next events.
     """
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.running: dict[str, str] = {}
         self.reloaded_at: dict[str, list[float]] = {}
-        self.is_up = True
+        self.activity = Activity.RUNNING
+        self.down_since = 0.0
+        self.pid = 1
+        self.reloads: Counter[str] = Counter()
+        self.crashes: Counter[str] = Counter()
         self.crashed: set[str] = set()
         self.refuses_all = False
-        self.coincidences: Counter[tuple[str, str | None]] = Counter()
-        self.fuse = -1
+        self.reloads_to_ignore = 0
+        self.fuses: list[int] = []
 
-    def set_up(self, is_up: bool, reloading: Resource | None = None) -> None:
-        """A service that starts reads its files."""
-        for each in self.world.config.resources if is_up != self.is_up else ():
-            if each is reloading or self.world.agent.applier.manifest(each).phase is Phase.WRITTEN:
-                self.coincidences[each.name, self.world.wanted(each)] += 1
-        if is_up and not self.is_up:
-            self.running = {each.name: self.world.text(each) for each in self.world.config.resources}
-        self.is_up = is_up
+    @property
+    def is_up(self) -> bool:
+        return self.activity is Activity.RUNNING
+
+    def step(self) -> None:
+        due = self.fuses.count(0)
+        self.fuses = [each - 1 for each in self.fuses if each]
+        for _ in range(due):
+            self.random_event()
+
+    def random_event(self) -> None:
+        match self.world.random.randrange(5):
+            case 0:
+                self.stop()
+            case 1:
+                self.stop()
+                self.start()
+            case 2 if self.activity is not Activity.STARTING:
+                self.stop()
+                self.begin_start()
+            case 3 if self.is_up:
+                self.reloads_to_ignore += 1
+            case _:
+                self.start()
+
+    def stop(self) -> None:
+        self.down_since = self.world.now if self.is_up else self.down_since
+        self.activity = Activity.STOPPED
+
+    def begin_start(self) -> None:
+        self.activity = Activity.STARTING
+        self.pid = pid = self.pid + 1
+        self.running = {each.name: self.world.text(each) for each in self.world.config.resources}
+        seconds = self.world.random.choice([0.01, 1.0, 20.0])
+        self.world.later(seconds, lambda: self.start() if self.pid == pid and not self.is_up else None)
+
+    def start(self) -> None:
+        if self.activity is Activity.STOPPED:
+            self.begin_start()
+        self.activity = Activity.RUNNING
 
     def restart(self, resource: Resource) -> None:
         self.crashed.discard(resource.name)
         self.running[resource.name] = self.world.text(resource)
+        self.reloads[resource.name] += 1
+
+    @hookimpl
+    def agent_observe(self, resource: Resource) -> ServiceState:
+        self.step()
+        name = resource.name
+        activity = Activity.FAILED if name in self.crashed else self.activity
+        workers = frozenset({f"{self.pid}.{self.reloads[name]}"})
+        return ServiceState(name, activity, self.pid, self.crashes[name], workers)
 
     @hookimpl
     def agent_validate(self, staged: Staged) -> Problem | None:
@@ -257,10 +307,8 @@ class Host:
 
     @hookimpl
     def agent_reload(self, resource: Resource, applied: Applied) -> str:
+        self.step()
         text = self.world.text(resource)
-        if self.fuse == 0:
-            self.set_up(not self.is_up, resource)
-        self.fuse -= 1
         if resource.name in self.crashed or (not self.is_up and resource.name == "base"):
             raise ReloadError("it does not run")
         if not self.is_up:
@@ -269,16 +317,24 @@ class Host:
             self.world.spend(resource.reload.timeout_s)
             raise ReloadError("ran too long and was killed")
         self.world.spend(self.world.random.uniform(0.0, 1.0))
+        if self.reloads_to_ignore:
+            self.reloads_to_ignore -= 1
+            return "reloaded"
         if "FAIL" in text:
             raise ReloadError("exit status 1")
         if "CRASH" in text:
             self.crashed.add(resource.name)
+            self.crashes[resource.name] += 1
             self.world.later(3.0, lambda: self.restart(resource))
+        self.reloads[resource.name] += 1
         self.world.note_reload(resource, text, applied)
         return "reloaded"
 
     @hookimpl
     def agent_health(self, resource: Resource) -> Problem | None:
+        self.step()
+        if not self.is_up and resource.name == "other":
+            return None
         is_well = self.is_up and not re.search("SICK|CRASH", self.running.get(resource.name, ""))
         return None if is_well and resource.name not in self.crashed else Problem("sick")
 
@@ -298,6 +354,8 @@ class Agent:
             sleep=world.spend,
             on_swap=lambda name: self.scheduler.swapping(name),
         )
+        host = world.host
+        executor.service_watch = ServiceWatch(executor._observer, lambda pid: host.is_up and pid == host.pid)
         self.applier = ResourceApplier(config, plugins, executor)
         self.applier._renderer = world.renderer
         self.scheduler = Scheduler(
@@ -315,6 +373,13 @@ class Agent:
             current = self.applier.manifest(resource).current
             self.sources.expect({current.cluster_id: current.revision})
         self.sources.follow(self.world.config, cast(Store, None))
+        self.watch_services()
+
+    def watch_services(self) -> None:
+        if self.world.agent is self:
+            for resource in self.applier.changed_services():
+                self.scheduler.service_changed(resource, self.world.now)
+            self.world.later(service_watch.INTERVAL_S, self.watch_services)
 
     def take(self, seen: GroupListed | GroupChanged | GroupFailed) -> None:
         for resource in self.sources.take(seen):
@@ -391,8 +456,8 @@ class World:
         self.is_slow = False
         self.gap = False
         self.hanging = False
-        self.files = MemoryFiles()
         self.host = Host(self)
+        self.files = MemoryFiles(self.host.step)
         self.config = configuration()
         self.accepted = {7}
         self.applied_revision: dict[str, int] = {}
@@ -483,9 +548,10 @@ class World:
             case 10:
                 self.files.fuse = random.randrange(1, 60)
             case 11 | 12:
-                self.host.set_up(not self.host.is_up)
+                self.host.random_event()
             case 13:
-                self.host.fuse = random.randrange(3)
+                self.host.fuses = [random.randrange(60) for _ in range(random.choice([1, 3, 10]))]
+                self.write(random.choice(KEYS), self.value())
             case 14:
                 self.host.refuses_all = not self.host.refuses_all
             case 15:
@@ -526,13 +592,19 @@ class World:
             assert base >= seen, f"top runs with base {seen}, base itself with {base!r}"
 
     def check_applied(self) -> None:
-        """APPLIED is reported only while files and service agree with keys that the agent can follow."""
+        """APPLIED is reported only while files and service agree with keys that the agent can follow.
+
+        Only the end of a service may go unnoticed for a moment.
+        """
         for resource in self.config.resources:
             if self.agent.scheduler.statuses[resource.name].state is State.APPLIED:
+                down_s = 0.0 if self.host.is_up else self.now - self.host.down_since
+                assert down_s <= NOTICED_S, f"{resource.name} is APPLIED, but stopped for {down_s:.0f} s"
                 text = self.text(resource)
                 loaded = self.host.running.get(resource.name) if self.host.is_up else text
                 found = (text, loaded, self.wanted(resource))
                 assert len(set(found)) == 1, f"{resource.name} is APPLIED with file, service and keys {found}"
+                assert not (self.host.is_up and "SICK" in text), f"{resource.name} is APPLIED, but unhealthy"
                 assert not any(each.away for each in self.watchers), (
                     f"{resource.name} is APPLIED without a store"
                 )

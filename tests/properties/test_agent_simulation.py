@@ -17,9 +17,11 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import executor, plan
+from etcd_agent.apply import executor, observer, plan
 from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.render import Renderer
+from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.cli.fleet import is_well
 from etcd_agent.cli.main import _status_of
 from etcd_agent.daemon.metrics import Metrics
@@ -27,6 +29,7 @@ from etcd_agent.daemon.scheduler import Pacer, Scheduler
 from etcd_agent.fleet.report import document_of
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import PassOutcome, ResourceStatus, State
+from etcd_agent.model.service import Due
 from etcd_agent.store.watch_groups import WatchGroups
 from tests.properties.agent_world import (
     KEYS,
@@ -67,8 +70,8 @@ def simulate(seed: int, renderer: Renderer) -> World:
     check_views(world)
     passes, began = world.agent.passes, world.now
     world.is_away = world.hanging = world.host.refuses_all = False
-    world.files.fuse = world.host.fuse = -1
-    world.host.set_up(True)
+    world.files.fuse, world.host.fuses, world.host.reloads_to_ignore = -1, [], 0
+    world.host.start()
     for watcher in list(world.watchers):
         watcher.relist()
     while any(since <= began for since in world.agent.scheduler.running.values()):
@@ -78,7 +81,9 @@ def simulate(seed: int, renderer: Renderer) -> World:
     check_views(world)
     for resource in world.config.resources:
         owed = world.agent.applier.manifest(resource).reload_pending
-        assert not owed, f"{resource.name}: a reload is still pending"
+        # A file that was written while its service was stopped was never tried; the service may refuse it.
+        is_refused = any(mark in world.text(resource) for mark in MARKS)
+        assert is_refused or not owed, f"{resource.name}: a reload is still pending"
     for key in KEYS:
         world.write(key, world.value())
     world.run(5 + RETRY.max_backoff_s + 2 * MIN_INTERVAL_S + 60.0)
@@ -100,13 +105,9 @@ def test_after_all_faults_the_newest_keys_are_applied(
 
 
 def check_converged(world: World) -> None:
-    """Valid keys are in force, unless an operator holds them. A service that starts or stops during two
-    attempts with the same content cannot be told from one that refuses it, so that may be held too."""
+    """Valid keys are in force, unless an operator holds them."""
     keys = texts(world.store.keys)
     for resource in world.config.resources:
-        names = (resource.name, *resource.requires)
-        if any(world.host.coincidences[name, expected(name, keys)] > 1 for name in names):
-            continue
         wanted = expected(resource.name, keys)
         held = world.held.get(resource.name, set())
         if any(mark in wanted for mark in MARKS) or wanted in held:
@@ -206,6 +207,9 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     "another cluster is taken": ((plan, "guard_cluster", lambda snapshot, manifest: None),),
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
     "what a kill left is not taken up": ((Executor, "settle", lambda self, resource, defer=False: None),),
+    "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
+    "a start has read the new files": ((Reloading, "due", lambda self: Due.HEALTH_TEST),),
+    "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),
     "a failure is not tried again": (
         (Pacer, "failed", lambda self, now, **how: setattr(self, "failures", 1)),
     ),

@@ -201,7 +201,7 @@ def test_a_dnsmasq_of_another_user_is_reloaded_by_a_command(
     """The agent's unit has no CAP_KILL, and dnsmasq does not run as root."""
     module = plugin_module("hosts")
     (tmp_path / "pid").write_text(str(os.getpid()))
-    monkeypatch.setattr(module.pidfile, "running", lambda path, program: os.getpid())
+    monkeypatch.setattr(module.processes, "running", lambda path, program: os.getpid())
     applied = Applied(1, (), ())
 
     def refuse(pid: int, number: int) -> None:

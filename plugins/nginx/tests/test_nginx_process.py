@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import time
+import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from etcd_agent import Activity, procfs
+from tests.live import wait_until
+from tests.service_support import needs, running
 from tests.unit.agent.support import nginx_module, write_tree
 
 NGINX = "/usr/sbin/nginx"
@@ -20,25 +22,33 @@ def process() -> Any:
     return nginx_module("process")
 
 
-def proc(folder: Path, pid: int, title: str, parent: int, start: int) -> None:
-    fields = " ".join(["S", str(parent), *["0"] * 17, str(start), "0"])
-    write_tree(folder, {f"{pid}/cmdline": title + "\0", f"{pid}/stat": f"{pid} (ng) inx) {fields}\n"})
+@pytest.fixture
+def proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Adds a process to a simulated /proc."""
+    monkeypatch.setattr(procfs, "ROOT", str(tmp_path))
+
+    def add(pid: int, title: str, parent: int = 1, start: int = 5, status: str = "") -> None:
+        fields = " ".join(["S", str(parent), *["0"] * 17, str(start), "0"])
+        files = {"cmdline": title + "\0", "stat": f"{pid} (ng) inx) {fields}\n", "comm": "nginx\n"}
+        files["status"] = f"State:\tS (sleeping)\n{status}"
+        write_tree(tmp_path / str(pid), files)
+
+    return add
 
 
-def test_master_and_workers(tmp_path: Path, process: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "_PROC", str(tmp_path))
-    proc(tmp_path, 100, "nginx: master process nginx -c x", 1, 5)
-    proc(tmp_path, 101, "nginx: worker process", 100, 6)
-    proc(tmp_path, 102, "nginx: worker process is shutting down", 100, 7)
-    proc(tmp_path, 103, "nginx: cache manager process", 100, 8)
-    proc(tmp_path, 104, "nginx: worker process", 99, 9)
+def test_master_and_workers(tmp_path: Path, process: Any, proc: Any) -> None:
+    proc(100, "nginx: master process nginx -c x", 1, 5)
+    proc(101, "nginx: worker process", 100, 6)
+    proc(102, "nginx: worker process is shutting down", 100, 7)
+    proc(103, "nginx: cache manager process", 100, 8)
+    proc(104, "nginx: worker process", 99, 9)
     (tmp_path / "pid").write_text("100\n")
     assert process.master_pid(str(tmp_path / "pid")) == 100
     found = sorted((worker.pid, worker.start, worker.leaving) for worker in process.workers(100))
     assert found == [(101, 6, False), (102, 7, True)]
 
 
-@pytest.mark.parametrize("text", ["", "x", "0", "-5", "4194304"])
+@pytest.mark.parametrize("text", ["", "x", "0", "-5", "4194304", "9" * 30])
 def test_no_master(tmp_path: Path, process: Any, text: str) -> None:
     (tmp_path / "pid").write_text(text)
     assert process.master_pid(str(tmp_path / "pid")) is None
@@ -50,34 +60,55 @@ def test_a_pid_of_another_program(tmp_path: Path, process: Any) -> None:
     assert process.master_pid(str(tmp_path / "pid")) is None
 
 
-def test_a_hidden_process_is_not_treated_as_a_stopped_one(
-    tmp_path: Path, process: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(process, "_PROC", str(tmp_path))
+def test_a_hidden_process_is_not_treated_as_a_stopped_one(tmp_path: Path, process: Any, proc: Any) -> None:
     (tmp_path / "pid").write_text(str(os.getpid()))
     with pytest.raises(process.HiddenError, match="/proc does not show it"):
         process.master_pid(str(tmp_path / "pid"))
 
 
-@pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")
-def test_a_reload_of_a_real_nginx_is_noticed(tmp_path: Path, process: Any) -> None:
-    conf = f"daemon off; pid {tmp_path}/pid; error_log {tmp_path}/log; events {{}}\n"
-    write_tree(tmp_path, {"nginx.conf": conf})
-    command = [NGINX, "-p", str(tmp_path), "-c", str(tmp_path / "nginx.conf"), "-e", str(tmp_path / "log")]
-    nginx = subprocess.Popen(command)
-    try:
-        pid_file = str(tmp_path / "pid")
-        assert process.await_new_workers(pid_file, (), 10.0)
-        before = process.workers(nginx.pid)
-        assert process.master_pid(pid_file) == nginx.pid and len(before) == 1
-        started_s = time.monotonic()
-        assert not process.await_new_workers(pid_file, before, 0.2), "nothing was reloaded"
-        assert time.monotonic() - started_s >= 0.2
-        subprocess.run([*command, "-s", "reload"], check=True, timeout=60)
-        assert process.await_new_workers(pid_file, before, 10.0)
-        assert not {worker.pid for worker in before} & {
-            worker.pid for worker in process.workers(nginx.pid) if not worker.leaving
-        }
-    finally:
-        nginx.terminate()
-        nginx.wait(60)
+@needs(NGINX)
+@pytest.mark.parametrize(
+    ("title", "status", "activity"),
+    [
+        ("nginx: master process nginx -c DIR/nginx.conf", "", Activity.RUNNING),
+        ("nginx: master process nginx -g daemon on; -cDIR/./link.conf", "", Activity.RUNNING),
+        ("nginx: master process nginx -p DIR/ -c nginx.conf", "", Activity.RUNNING),
+        ("nginx: master process nginx -c DIR/other.conf", "", Activity.STOPPED),
+        ("nginx: master process nginx -c DIR/nginx.conf", "NSpid:\t100\t1\n", Activity.STOPPED),
+        ("/usr/sbin/nginx -c DIR/nginx.conf", "", Activity.STARTING),
+        ("/usr/sbin/nginx -t -q -c DIR/nginx.conf", "", Activity.STOPPED),
+        ("/usr/sbin/nginx -c DIR/other.conf", "", Activity.STOPPED),
+    ],
+)
+def test_the_master_is_found_by_its_configuration(
+    tmp_path: Path, process: Any, proc: Any, title: str, status: str, activity: Activity
+) -> None:
+    write_tree(tmp_path, {"nginx.conf": "", "other.conf": ""})
+    (tmp_path / "link.conf").symlink_to("nginx.conf")
+    proc(100, title.replace("DIR", str(tmp_path)), status=status)
+    proc(101, "nginx: worker process", 100)
+    nginx = process.Nginx(NGINX, str(tmp_path / "nginx.conf"), str(tmp_path / "no.pid"))
+    assert nginx.observe(()).activity is activity
+
+
+@needs(NGINX)
+def test_a_real_nginx_shows_a_reload_and_the_reason_of_a_failed_one(tmp_path: Path, process: Any) -> None:
+    conf = tmp_path / "nginx.conf"
+    conf.write_text(f"daemon off; pid {tmp_path}/pid; error_log {tmp_path}/log; events {{}}\n")
+    nginx = process.Nginx(NGINX, str(conf), process.DEFAULT_PID_FILE)
+    assert nginx.observe(()).activity is Activity.STOPPED
+    with running(NGINX, "-c", conf, "-e", "stderr") as master:
+        wait_until(lambda: nginx.observe(()).is_running, "the start")
+        first = nginx.observe([str(conf)])
+        assert (first.pid, len(first.workers), first.outdated) == (master.pid, 1, "")
+        master.send_signal(signal.SIGHUP)
+        wait_until(lambda: not nginx.observe(()).workers & first.workers, "new workers")
+        second = nginx.observe(())
+        conf.write_text(f"{conf.read_text()}nonsense on;\n")
+        master.send_signal(signal.SIGHUP)
+        wait_until(lambda: 'unknown directive "nonsense"' in second.new_errors(), "the message")
+        wait_until(lambda: not nginx.observe(()).is_reloading, "the end of the reload")
+        assert nginx.observe(()).workers == second.workers
+        wait_until(lambda: conf.touch() or nginx.observe([str(conf)]).outdated, "a file that is newer")
+        master.terminate()
+        wait_until(lambda: nginx.observe(()).activity is Activity.STOPPED, "the end")
