@@ -16,8 +16,8 @@ LIMIT_S = 60
 _AT_ONCE = 2
 _STATUSES = {0: 200, 2: 400}
 _PROGRAM = (
-    "import sys; sys.path[:] = sys.argv[1:]; "
-    "from etcd_server.transport.http.console.key_file import main; sys.exit(main())"
+    "import runpy, sys; sys.path[:] = sys.argv[1:]; "
+    "runpy.run_module('etcd_server.transport.http.console.key_file', run_name='__main__')"
 )
 
 

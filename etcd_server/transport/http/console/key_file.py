@@ -73,3 +73,7 @@ def main() -> int:
         sys.stdout.write(json.dumps({"code": 3, "message": reason}))
         return REFUSED
     return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
