@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509 import load_pem_x509_crl
 
 from etcd_client import Client, NotNow
 from etcd_client.connection.refusals import Attempt
@@ -52,8 +53,9 @@ class Cluster:
     """Two members with the printed settings, except for the URLs: the ports are chosen here."""
 
     def __init__(self, kind: str, folder: Path) -> None:
-        self.folder = folder
+        self.folder, self._kind = folder, kind
         settings = files_printed(folder)
+        self.convert_lists()
         self.members = [SecureEtcd(kind, folder, name=name, https=True) for name in MEMBERS]
         peers = [each.peer_url.replace("http:", "https:") for each in self.members]
         together = ",".join(f"{each.name}={peer}" for each, peer in zip(self.members, peers, strict=True))
@@ -61,6 +63,13 @@ class Cluster:
             each.add_flags("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer)
             each.add_flags("--initial-cluster", together)
             each.add_environment(settings[each.name])
+
+    def convert_lists(self) -> None:
+        """etcd 3.7 reads revocation lists only in DER, as docs/certificates.md says."""
+        for path in self.folder.glob("*/*.crl") if self._kind == "3.7" else ():
+            path.write_bytes(
+                load_pem_x509_crl((self.folder / path.name).read_bytes()).public_bytes(Encoding.DER)
+            )
 
     def start(self) -> None:
         with ThreadPoolExecutor(len(self.members)) as threads:
@@ -131,6 +140,7 @@ def test_a_certificate_for_clients_does_not_open_the_port_for_members(running: C
 def test_renewed_and_revoked_certificates_count_without_a_restart(running: Cluster) -> None:
     before = running.certificate_shown()
     cert(running.folder, "renew", "m1/server.crt")
+    running.convert_lists()
     renewed = (running.folder / "m1/server.crt").read_text()
     assert renewed != before
     wait_until(lambda: running.certificate_shown() == renewed, "the renewed certificate")
@@ -138,6 +148,7 @@ def test_renewed_and_revoked_certificates_count_without_a_restart(running: Clust
     with running.client("lost") as client:
         client.put("/k", "v")
     cert(running.folder, "revoke", "lost.crt")
+    running.convert_lists()
     wait_until(lambda: running.refuses("lost"), "the refusal of the revoked certificate")
     with running.client() as client:
         client.put("/k", "v")
