@@ -305,6 +305,12 @@ export const CHINESE = {
   "No host reports that it reads this key.": "没有主机上报读取该键。",
   "{name}: no file changes.": "{name}：没有文件变更。",
 
+  Templates: "模板",
+  "Has reached": "已到达",
+  "Not alive since it reached them": "到达后失联的主机",
+  "being undone": "正在撤销",
+  undone: "已撤销",
+  "not up to date": "不是最新",
   // Access
   "Authentication is on.": "认证已启用。",
   "Authentication is off: every client may do everything.": "认证未启用：任何客户端都可以执行任何操作。",
@@ -408,6 +414,7 @@ export const CHINESE = {
   "the metrics of {name}": "{name} 的指标",
   "agents and rollouts": "代理和发布",
   "Not checked: {what}.": "未检查：{what}。",
+  "{name} turns new clients away: it has too few file descriptors": "{name} 拒绝新的客户端：文件描述符不足",
   "Latest changes": "最近的变更",
   "Undo revision {revision}?": "撤销修订号 {revision}？",
   "Undo only the others": "只撤销其余的键",

@@ -162,3 +162,17 @@ def test_a_halt_is_a_finding_and_its_error_stands_once(site: Site, client: Clien
         expect(page.get_by_text("web1 rolled back revision 3")).to_be_visible()
         expect(page.get_by_text(error)).to_have_count(1)
     client.delete_prefix(top)
+
+
+def test_a_service_that_does_not_run_is_not_up_to_date(site: Site, client: Client) -> None:
+    records = {
+        "status/web1": {"group": "web"},
+        "status/web1/app": {"state": "NOT_RUNNING", "error": "nginx is not running"},
+        "rollout/web/state/app": {"number": 2, "state": "done", "author": "alice", "note": "a new upstream"},
+    }
+    client.txn(success=[ops.put(f"/_agents/{key}", json.dumps(value)) for key, value in records.items()])
+    page = site.open("fleet")
+    expect(row(page, "NOT_RUNNING")).to_contain_text("nginx is not running")
+    for text in ("not up to date", "a new upstream"):
+        expect(page.get_by_text(text, exact=True)).to_be_visible()
+    client.delete_prefix("/_agents/")

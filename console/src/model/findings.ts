@@ -25,6 +25,7 @@ const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
+const CONNECTIONS_LEFT = "etcdpy_client_connections_left";
 const LAG_ENTRIES = 5000;
 const QUOTA_SHARE = 0.8;
 const UNCOMPACTED_REVISIONS = 100_000;
@@ -89,7 +90,8 @@ function* eachMember({ members, running, unasked, survives, quorum, hasLostQuoru
     }
     if (!status) {
       const text = t("{name} does not answer ({error})", { name, error: member.error });
-      if (!unasked.includes(member)) yield found("member", text, member.isStuck ? inspect : start);
+      if (!unasked.includes(member) && member.metrics[CONNECTIONS_LEFT] !== 0)
+        yield found("member", text, member.isStuck ? inspect : start);
     } else if (isDiskFull(status)) {
       const fix = `df -h /var/lib/etcd-py  # on ${name}; free some space, and it accepts writes again`;
       yield critical("space", t("the disk of {name} is full: it refuses writes", { name }), fix);
@@ -244,13 +246,19 @@ function* disks({ members }: Facts): Findings {
 function* descriptors({ members }: Facts): Findings {
   for (const { name, metrics } of members) {
     const { process_open_fds: used = 0, process_max_fds: limit = 0 } = metrics;
-    if (limit <= 0 || used < limit * DESCRIPTOR_SHARE) continue;
-    const text = t("{name} uses {used} of its {limit} file descriptors", { name, used, limit });
-    yield warning(
-      "descriptors",
-      text,
-      `systemctl edit etcd-py  # on ${name}; raise LimitNOFILE and restart it`,
-    );
+    const fix = `systemctl edit etcd-py  # on ${name}; raise LimitNOFILE and restart it`;
+    if (metrics[CONNECTIONS_LEFT] === 0)
+      yield critical(
+        "descriptors",
+        t("{name} turns new clients away: it has too few file descriptors", { name }),
+        fix,
+      );
+    else if (limit > 0 && used >= limit * DESCRIPTOR_SHARE)
+      yield warning(
+        "descriptors",
+        t("{name} uses {used} of its {limit} file descriptors", { name, used, limit }),
+        fix,
+      );
   }
 }
 

@@ -118,6 +118,9 @@ const isApplied = (resource: Resource) =>
 
 export const isWell = (host: Host) => host.isAlive && host.resources.every(isApplied);
 
+export const isChanging = ({ isAlive, resources }: Host) =>
+  isAlive && resources.some(({ state }) => ["PENDING", "WAITING_SLOT", "APPLYING"].includes(state));
+
 export const isReading = ({ keys }: Resource, key: string) =>
   keys.some((top) => !top || key === top || key.startsWith(`${top}/`));
 

@@ -31,6 +31,12 @@ export interface Progress {
   keys: string[];
   waiting: string[];
   failed: string[];
+  templates: string[];
+  /** The hosts that have got the change, and those of them that are not alive. */
+  exposed: string[];
+  dead: string[];
+  author: string;
+  note: string;
 }
 
 /** `top`: the beginning of the group's keys. */
@@ -73,6 +79,11 @@ function progressOf(part: string, value: Bytes): Progress {
     keys: names(document.keys),
     waiting: names(document.waiting),
     failed: names(document.failed),
+    templates: names(document.templates),
+    exposed: names(document.exposed),
+    dead: names(document.dead),
+    author: textOf(document.author),
+    note: textOf(document.note),
   };
 }
 
@@ -101,7 +112,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (kind === "state") group(part).rollouts.push(progressOf(resource, value));
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
-  // As `rollouts_of` in etcd_agent/fleet/control.py.
+  // As `rollouts_of` in etcd_agent/fleet/status.py.
   for (const { rollouts, hasCoordinator } of groups.values())
     for (const rollout of rollouts)
       if (rollout.state === "in progress" && !hasCoordinator)

@@ -3,7 +3,7 @@
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
 import { type Bytes, fromText } from "../../model/bytes";
-import { isWell } from "../../model/fleet";
+import { isChanging, isWell } from "../../model/fleet";
 import {
   type Group,
   type Incident,
@@ -44,6 +44,11 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
   const { resource, number, state, next, isUndone } = rollout;
   const lists = [
     [t("Keys"), rollout.keys],
+    [t("Templates"), rollout.templates],
+    [t("User"), rollout.author ? [rollout.author] : []],
+    [t("Note"), rollout.note ? [rollout.note] : []],
+    [t("Has reached"), state === "done" ? [] : rollout.exposed],
+    [t("Not alive since it reached them"), rollout.dead],
     [t("Waits for"), rollout.waiting],
     [t("Not applied on"), rollout.failed],
   ] as const;
@@ -54,6 +59,7 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
           <bdi>{resource}</bdi> #{number}
         </strong>
         <StateBadge state={state} />
+        {isUndone && <Badge tone="warn">{state === "in progress" ? t("being undone") : t("undone")}</Badge>}
         <span class="grow long">{reason}</span>
         {(state === "paused" || state === "blocked") && (
           <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>
@@ -87,7 +93,7 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
     revision,
     time: duration(nowS - atS),
   });
-  const isRunning = slots.length > 0 || done < hosts.length;
+  const isRunning = slots.length > 0 || hosts.some(isChanging);
   const worst = halt ? "halted" : STATES.find((state) => rollouts.some((each) => each.state === state));
   const state = worst && worst !== "done" ? worst : isRunning ? "in progress" : undefined;
   const isStopped = state === "halted";
@@ -106,7 +112,13 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
   };
   const actions = (
     <>
-      {state ? <StateBadge state={state} /> : <Badge tone="good">{t("up to date")}</Badge>}
+      {state ? (
+        <StateBadge state={state} />
+      ) : done < hosts.length ? (
+        <Badge tone="warn">{t("not up to date")}</Badge>
+      ) : (
+        <Badge tone="good">{t("up to date")}</Badge>
+      )}
       <button onClick={() => (isStopped ? askToResume : askToHalt)(group)}>
         {isStopped ? t("Resume") : t("Halt")}
       </button>
