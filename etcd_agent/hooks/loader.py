@@ -28,7 +28,7 @@ import pluggy
 from etcd_agent.disk import paths
 from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
-from etcd_agent.model.results import FileState, Problem, RenderedFile
+from etcd_agent.model.results import Applied, FileState, Problem, RenderedFile
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 
@@ -164,13 +164,17 @@ class PluginSet:
         lost = self._lost_vetoes(arguments.get("resource")) if hook == "agent_validate" else []
         return list(map(Problem, lost)) + self._refusals(hook, self._each(hook, arguments))
 
-    def is_healthy_before_apply(self, **arguments: Any) -> bool | None:
+    def is_healthy_before_apply(self, resource: Resource, applied: Applied) -> bool | None:
         """``agent_health`` of the plugins that allow it without a reload. None: others could object."""
-        calls = list(self._each("agent_health", arguments))
-        allowed = [(record, call) for record, call in calls if _allows_early_health(record)]
-        if self._refusals("agent_health", allowed):
+        calls = list(self._each("agent_health", {"resource": resource, "applied": applied}))
+        if self._refusals("agent_health", (each for each in calls if _allows_early_health(each[0]))):
             return False
-        return True if len(allowed) == len(calls) else None
+        unasked = (record for record, _ in calls if not _allows_early_health(record))
+        # The project's own plugins act only on resources that attach them.
+        could_object = (
+            each.name in resource.plugins or not each.source.startswith(_OURS) for each in unasked
+        )
+        return None if any(could_object) else True
 
     def _refusals(self, hook: str, calls: Iterable[tuple[PluginRecord, Any]]) -> list[Problem]:
         found: list[Problem] = []

@@ -72,7 +72,7 @@ def test_a_broken_file_disables_only_itself(tmp_path: Path) -> None:
     assert "unknown hook 'agent_evnt'" in reasons["d_unknown"]
     assert "evnt" in reasons["e_wrong_argument"]
     assert "it implements no hook" in reasons["f_no_hook"]
-    assert "it needs hook API >=2,<3, this agent has 1.0" in reasons["g_api"]
+    assert "it needs hook API >=2,<3, this agent has 1.1" in reasons["g_api"]
     plugins.notify("agent_event", event=EVENT)
     assert [record.calls for record in plugins.records if record.state == LOADED] == [1, 1]
 
@@ -297,6 +297,27 @@ def test_agent_reload_takes_the_first_answer_and_its_error(pair: tuple[PluginSet
     else:
         with pytest.raises(RuntimeError):
             plugins.provide("agent_reload", resource=RESOURCE, applied=Applied(1, (), ()))
+
+
+def test_agent_observe_gives_all_answers_and_hides_no_error() -> None:
+    class Observing:
+        def __init__(self, answer: object) -> None:
+            self.answer = answer
+
+        @hookimpl
+        def agent_observe(self) -> object:
+            if isinstance(self.answer, Exception):
+                raise self.answer
+            return self.answer
+
+    def observed(*answers: object) -> list[object]:
+        each = [(f"plugin{number}", Observing(answer)) for number, answer in enumerate(answers)]
+        plugins = PluginSet(PluginsConfig("/none"), each)
+        return plugins.gather("agent_observe", resource=RESOURCE, applied=Applied(1, (), ()))
+
+    assert sorted(observed("a", None, "b")) == ["a", "b"]
+    with pytest.raises(OSError, match="hidden"):
+        observed("a", OSError("hidden"))
 
 
 def test_agent_health_fails_closed(pair: tuple[PluginSet, Answering]) -> None:
