@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from etcd_agent import View, syntax, tables
+from etcd_agent import RenderError, View, syntax, tables, warn
 
 from .key_reader import Reader
 
@@ -46,9 +46,15 @@ def named(value: Any) -> dict[str, Lines]:
 
 
 class Extra:
-    """The extra lines of one resource. RenderError for a key that is not allowed or is at no level."""
+    """The extra lines of one resource. RenderError for a key that is not allowed or is at no level.
 
-    def __init__(self, view: View, plugin: str, levels: Sequence[str]) -> None:
+    Warns of lines for a block that has no keys. ``keys_of`` maps a folder of places to the folder of their
+    keys, where the two differ.
+    """
+
+    def __init__(
+        self, view: View, plugin: str, levels: Sequence[str], keys_of: Mapping[str, str] | None = None
+    ) -> None:
         settings = view.resource.settings(plugin) or {}
         given = list(setting(levels)(settings.get("extra", {})).items())
         reader = Reader(view)
@@ -69,6 +75,14 @@ class Extra:
         self._by_pattern: dict[str, list[tuple[int, Lines]]] = {}
         for position, (pattern, lines) in enumerate(given):
             self._by_pattern.setdefault(pattern, []).append((position, lines))
+        for pattern in self._by_pattern:
+            block = _named_part(pattern, levels)
+            folder, _, name = block.rpartition("/")
+            block = f"{(keys_of or {}).get(folder, folder)}/{name}"
+            if name and not any(
+                _has_keys(view, "", each.split("/")[1:]) for each in _sources(block, settings)
+            ):
+                warn(f"extra lines for {pattern}: no such place; {view.absolute(block)} has no keys")
 
     def at(self, place: str) -> Lines:
         """The lines for one block: those of the settings in their order, then those of keys."""
@@ -77,6 +91,32 @@ class Extra:
         patterns = map("/".join, itertools.product(*choices))
         found = sorted(each for pattern in patterns for each in self._by_pattern.get(pattern, ()))
         return tuple(line for _, lines in found for line in lines)
+
+
+def _named_part(place: str, levels: Sequence[str]) -> str:
+    """The place up to its last name; "" for one that always exists, such as "/global"."""
+    level = next(level for level in levels if _matches(place, level))
+    return "/".join(place.split("/")[: level.rpartition("*")[0].count("/") + 1])
+
+
+def _sources(block: str, settings: Mapping[str, Any]) -> Iterator[str]:
+    """The keys that can define a block: its own, and those of the registered service of its name."""
+    yield block
+    _, folder, name, *below = block.split("/")
+    services = settings.get("services")
+    if isinstance(services, str) and services and folder in ("upstreams", "streams", "backends"):
+        yield "/".join([services.rstrip("/"), name, *below[1:]])
+
+
+def _has_keys(view: View, top: str, names: Sequence[str]) -> bool:
+    """Whether there is a key at or below ``top`` and ``names``, of which each may be "*"."""
+    if not names:
+        return bool(view.keys(f"{top}/")) or (view.resource.covers(top) and view.exists(top))
+    try:
+        children = view.ls(top) if names[0] == "*" else names[:1]
+    except RenderError:  # not watched
+        return False
+    return any(_has_keys(view, f"{top}/{child}", names[1:]) for child in children)
 
 
 def _matches(place: str, pattern: str) -> bool:

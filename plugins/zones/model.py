@@ -51,7 +51,7 @@ def names(view: View) -> list[str]:
 @lru_cache(maxsize=1)
 def extra(view: View) -> Extra:
     """The lines of all zones, read once for a rendering: each zone has a file that asks."""
-    return Extra(view, PLUGIN, LEVELS)
+    return Extra(view, PLUGIN, LEVELS, keys_of={"/unbound": "/zones"})
 
 
 def zone(view: View, name: str) -> list[Record]:

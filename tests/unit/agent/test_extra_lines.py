@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from etcd_agent import RenderError, syntax, tables
+from etcd_agent.model import omissions
 from plugins import extra_lines
 from tests.markdown import ROOT
 from tests.plugin_support import resource_of, view_of
@@ -53,3 +54,35 @@ def test_wrong_settings_are_refused(value: Any) -> None:
 def test_no_other_module_creates_verbatim_text() -> None:
     creators = [path.name for path in (ROOT / "plugins").rglob("*.py") if "Verbatim(" in path.read_text()]
     assert creators == ["extra_lines.py"]
+
+
+@pytest.mark.parametrize(
+    ("place", "exists"),
+    [
+        ("/", True),
+        ("/global", True),
+        ("/backends/web", True),
+        ("/backends/*", True),
+        ("/backends/*/servers/a", True),
+        ("/backends/shop/servers/one", True),
+        ("/frontends/in/bind", True),
+        ("/backends/wbe", False),
+        ("/backends/we", False),
+        ("/backends/web/servers/b", False),
+        ("/backends/*/servers/b", False),
+        ("/frontends/out/bind", False),
+        ("/unwatched/*", False),
+    ],
+)
+@pytest.mark.parametrize("from_keys", [False, True])
+def test_lines_without_a_place_cause_a_warning(place: str, exists: bool, from_keys: bool) -> None:
+    levels = ("/", "/global", "/backends/*", "/backends/*/servers/*", "/frontends/*/bind", "/unwatched/*")
+    keys = {"/backends/web/servers/a": "a:1", "/frontends/in/mode": "tcp", "/services/shop/one": "{}"}
+    keys |= {f"/extra{place}".rstrip("/"): "x"} if from_keys else {}
+    settings = {"services": "/services", "extra_from_keys": True, "extra": {} if from_keys else {place: "x"}}
+    resource = resource_of("p", settings, keys=("/backends", "/frontends", "/services", "/extra"))
+    with omissions.collected() as warnings:
+        extra_lines.Extra(view_of(resource, keys), "p", levels)
+    assert [each.partition(";")[0] for each in warnings] == [f"extra lines for {place}: no such place"][
+        exists:
+    ]
