@@ -120,7 +120,9 @@ def with_settings(text: str, settings: Mapping[str, Any], path: str) -> str:
         table, _, key = name.rpartition(".")
         try:
             wanted = tomllib.loads(text)
-            holder = wanted.setdefault(table, {}) if table else wanted
+            holder = wanted
+            for part in filter(None, table.split(".")):
+                holder = holder.setdefault(part, {})
             if holder.get(key) == value:
                 continue
             holder.pop(key, None)

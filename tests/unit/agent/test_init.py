@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_agent.cli import init, terminal
+from etcd_agent.cli import agent_setup, terminal
 from etcd_agent.cli.samples import samples, with_settings
 from etcd_agent.config import agent_file
 from etcd_agent.errors import ConfigError
@@ -59,8 +59,8 @@ def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
-    monkeypatch.setattr(init, "_UNITS", f"{tmp_path}/units")
-    monkeypatch.setattr(init, "_HIDDEN", (f"{tmp_path}/ca.crt",))
+    monkeypatch.setattr(agent_setup, "_UNITS", f"{tmp_path}/units")
+    monkeypatch.setattr(agent_setup, "_HIDDEN", (f"{tmp_path}/ca.crt",))
     monkeypatch.chdir(tmp_path)
     write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
     (tmp_path / "a.key").chmod(0o600)
