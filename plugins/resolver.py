@@ -23,10 +23,14 @@ _MOST_THREADS = 32
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The addresses to use, in the resolver's order. ``problem`` is "" if it has just given them."""
+    """The addresses to use, in the resolver's order. ``problem`` is "" if it has just given them.
+
+    ``is_unknown``: the resolver works, and says that there is no such host.
+    """
 
     addresses: tuple[str, ...]
     problem: str = ""
+    is_unknown: bool = False
 
 
 def texts(files: Mapping[str, bytes]) -> dict[str, str]:
@@ -62,7 +66,7 @@ def _answer(found: tuple[str, ...] | OSError | None, last: tuple[str, ...]) -> A
     if found is None:
         return Answer(last, "no answer in time")
     does_not_exist = found.errno in (socket.EAI_NONAME, socket.EAI_NODATA, socket.EAI_ADDRFAMILY)
-    return Answer(() if does_not_exist else last, found.strerror or str(found))
+    return Answer(() if does_not_exist else last, found.strerror or str(found), does_not_exist)
 
 
 def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str, ...] | OSError]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Adapted, Resource, Table, commands, hookimpl, tables
+from etcd_agent import Resource, Table, commands, tables
 
 from . import extra_lines, registered
 
@@ -49,22 +49,6 @@ def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequen
 
 def _path_or_paths(value: Any) -> str | tuple[str, ...]:
     return tuple(map(tables.absolute_path, value)) if isinstance(value, list) else OPTIONAL_PATH(value)
-
-
-def resolving_names(
-    plugin: str, adapt: Callable[[Mapping[str, bytes], Mapping[str, bytes], float], Adapted]
-) -> Callable[..., Adapted | None]:
-    """The hook ``agent_adapt``: a host name that does not resolve must not stop the other servers."""
-
-    @hookimpl
-    def agent_adapt(
-        resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
-    ) -> Adapted | None:
-        if resource.settings(plugin) is None:
-            return None
-        return adapt(files, previous, resource.check.timeout_s)
-
-    return agent_adapt
 
 
 def complaint(

@@ -12,18 +12,22 @@ import os
 import re
 import signal
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
     Activity,
+    Adapted,
+    Adoption,
     Applied,
     CheckError,
     Problem,
     Resource,
     ServiceState,
     Staged,
+    View,
     attached,
     commands,
     hookimpl,
@@ -34,12 +38,14 @@ from etcd_agent import (
 )
 
 from .. import certificates, key_reader, processes, web_service
-from . import fields, model, names, process, stream, tree
+from . import adoption, blocks, fields, model, names, process, references, stream, tree
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
 _REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
 _OTHER_MARKER = "nginx serves another configuration than the one on disk"
+# The agent keeps only a part of a long output.
+_OUTPUT_TO = ("/bin/sh", "-c", 'exec "$@" >"$0"')
 MARKER_PATH = "/etcd-py-agent/marker"
 
 
@@ -78,7 +84,6 @@ def _marker_address(value: Any) -> str:
     return address
 
 
-agent_adapt = web_service.resolving_names(NAME, names.adapt)
 agent_register_templates = templates_beside(
     __file__,
     NAME,
@@ -91,6 +96,7 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
     if resource.settings(NAME) is not None:
         register("nginx", model.build)
         register("nginx_stream", stream.build)
+        register("nginx_servers", blocks.included_servers)
         register("certificate", certificates.pem)
 
 
@@ -101,8 +107,23 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
+def agent_adopt(resource: Resource, keys: View, generated: Collection[str]) -> Adoption | None:
+    settings = settings_of(resource)
+    return None if settings is None else adoption.propose(_nginx(settings), keys, generated)
+
+
+@hookimpl
+def agent_adapt(
+    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted | None:
+    """Neither an upstream without keys nor a host name that does not resolve may stop the other servers."""
+    settings = settings_of(resource)
+    return None if settings is None else references.adapt(resource, settings.conf, files, previous)
+
+
+@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    """``nginx -t`` on a copy of the whole configuration that includes the staged files."""
+    """nginx tests a copy of the whole configuration with the staged files, and says which it has read."""
     settings = settings_of(resource)
     if settings is None or not settings.check:
         return None
@@ -112,10 +133,12 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         with tempfile.TemporaryDirectory(prefix="nginx-check-", dir=parent) as directory:
             copy = tree.copy_tree(settings.conf, staged, directory)
             failure = "nginx -t cannot be run"
-            command = _command(settings, copy.main, "-t", "-q")
-            result = commands.run(command, timeout_s=resource.check.timeout_s)
+            command, dump = _command(settings, copy.main, "-T", "-q"), Path(directory, "etcd-py-agent.dump")
+            result = commands.run((*_OUTPUT_TO, str(dump), *command), timeout_s=resource.check.timeout_s)
             if result.ok:
-                return None
+                unread = copy.unread(os.fsdecode(dump.read_bytes()))
+                why = f"nothing includes it, and no directive names it, starting from {settings.conf}"
+                return Problem(f"nginx would not read {unread[0]}: {why}") if unread else None
             reason = web_service.complaint(_REASON, result, command, resource.check.timeout_s)
             return Problem(f"nginx -t: {copy.translate(reason)}")
     except CheckError as error:

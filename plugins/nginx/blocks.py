@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+
+from etcd_agent import View, warn
 
 from ..directives import Directive, Keys, Values, line, parameters
+from ..key_reader import NAME, shown
 from ..versions import Program
 from . import fields
 
@@ -33,14 +36,36 @@ def upstream_body(keys: Keys, top: str, values: Values) -> list[Directive]:
     if method == "random" and (lack := program.lacks("1.15.1")):
         keys.fail(f"{top}/method", f"random {lack}")
     found = keys.servers(top, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values()
-    servers = [line("server {}", parameters(fields.UPSTREAM_SERVER, server)) for server in found]
-    if all(server.get("backup") for server in found):  # nginx does not count these
-        servers.append(line("server {} down", NO_SERVER))
+    servers = _servers(found)
     if not found:
         return servers
     if "hash" in values:
         return [line("hash {} {}", values["hash"], ("consistent",) * values["consistent"]), *servers]
     return [line("{}", method), *servers] if method != "round_robin" else servers
+
+
+def included_servers(view: View, top: str) -> list[Row]:
+    """The servers of ``top``, such as "/upstreams/app", for an ``upstream`` block of the administrator."""
+    keys = Keys(view, fields.PLUGIN, fields.LEVELS)
+    folder, _, name = str(top).rpartition("/")
+    if folder not in fields.FOLDERS.values() or not NAME.fullmatch(name):
+        raise ValueError(f'upstream: expected "/upstreams/NAME" or "/streams/NAME", not {shown(top)}')
+    keys.refer(top, top)
+    found = keys.servers(top, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values()
+    if not found:
+        warn(f"upstream {name} has no servers; its clients are refused")
+    if view.resource.covers(top):
+        for child in (each for each in view.ls(top) if each != "servers"):
+            key = view.absolute(top if view.exists(top) and child == name else f"{top}/{child}")
+            warn(f"key {key} has no effect on the block of {name} in your own file; only servers/ID has")
+    return list(rows([*_servers(found), *(keys.extra(top) if folder == "/upstreams" else ())], depth=1))
+
+
+def _servers(found: Collection[Values]) -> list[Directive]:
+    servers = [line("server {}", parameters(fields.UPSTREAM_SERVER, server)) for server in found]
+    if all(server.get("backup") for server in found):  # nginx does not count these
+        servers.append(line("server {} down", NO_SERVER))
+    return servers
 
 
 def with_tls_defaults(keys: Keys, top: str, values: Values) -> Values:

@@ -32,9 +32,14 @@ from ..web_values import (
 PLUGIN = "nginx"
 BINARY = "/usr/sbin/nginx"
 MOST_WEIGHT = 65_535
+# The keys of the upstreams in each of nginx's contexts.
+FOLDERS = {"http": "/upstreams", "stream": "/streams"}
 LEVELS = ("/", "/upstreams/*", "/servers/*", "/servers/*/locations/*", "/streams", "/streams/*")
 
 _time = matching(re.compile(r"[1-9][0-9]{0,5}(?:ms|s|m|h|d)?"), 'a time such as "10s"')
+_any_time = matching(
+    re.compile(r"(?=.)(?:[0-9]{1,6}[yMwdhm])*(?:[0-9]{1,9}m?s|[0-9]{1,9})?"), 'a time such as "10s", or 0'
+)
 _size = matching(re.compile(r"0|[1-9][0-9]{0,9}[kKmMgG]?"), 'a size such as "10m"')
 _memory = matching(re.compile(r"[1-9][0-9]{0,2}[km]"), 'a size such as "10m", at most "999m"')
 _directory = matching(FILE, "an absolute directory")
@@ -46,6 +51,11 @@ _plain_name = matching(
     'a host name such as "example.com" or "*.example.com", or "~" and a regular expression',
 )
 _RETRY = ("error", "timeout", "invalid_header", "http_500", "http_502", "http_503", "http_504", "off")
+
+
+def _fail_timeout(value: Any) -> str:
+    """nginx also takes 0, and several units as in "1m30s"."""
+    return _any_time(str(value) if type(value) is int else value)
 
 
 def _server_name(value: str) -> str:
@@ -83,7 +93,7 @@ UPSTREAM_SERVER: Table = {
     "address": Field(address, "{}", required=True, setting="server_sockets"),
     "weight": Field(integer(1, MOST_WEIGHT), "weight={}", 1),
     "max_fails": Field(integer(0, 10_000), "max_fails={}", 1),
-    "fail_timeout": Field(_time, "fail_timeout={}", "10s"),
+    "fail_timeout": Field(_fail_timeout, "fail_timeout={}", "10s"),
     "max_conns": Field(integer(0, 1_000_000), "max_conns={}"),
     "backup": Field(boolean, "backup"),
     "down": Field(boolean, "down"),

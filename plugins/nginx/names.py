@@ -18,7 +18,7 @@ from .blocks import NO_SERVER
 MARKER = re.compile(r"^# etcd-py-agent marker ([0-9a-f]{16})$", re.MULTILINE)
 _NAMED = re.compile(rf"^    server ({resolver.NAME}):(\d+) (weight=\d+ max_fails=[^;]*);$", re.MULTILINE)
 _RESOLVED = re.compile(r"^    server \[?([0-9a-f.:]+)\]?:\d+ .*; # (\S+):\d+$", re.MULTILINE)
-_EMPTY = re.compile(rf"^upstream (\S+) {{\n    server {re.escape(NO_SERVER)} down;$", re.MULTILINE)
+_EMPTY = re.compile(rf"^upstream (\S+) {{.*\n    server {re.escape(NO_SERVER)} down;$", re.MULTILINE)
 
 
 def adapt(files: Mapping[str, bytes], previous: Mapping[str, bytes], timeout_s: float) -> Adapted:
@@ -47,7 +47,11 @@ def _with_addresses(text: str, answers: Mapping[str, resolver.Answer]) -> str:
             "\n".join(lines) or f"    server {NO_SERVER} {parameters} down; # {name}:{port} does not resolve"
         )
 
-    text = _NAMED.sub(servers, text)
+    return with_new_marker(_NAMED.sub(servers, text))
+
+
+def with_new_marker(text: str) -> str:
+    """The marker must differ if the file does."""
     if marker := MARKER.search(text):
         digest = hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()[:16]
         return text.replace(marker[1], digest)

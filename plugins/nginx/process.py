@@ -88,6 +88,15 @@ class Nginx:
             new_errors=processes.new_errors(master, self._logs(master), error),
         )
 
+    def prefix(self, master: int) -> str:
+        """The folder that the master has got with ``-p``; "" if it has none."""
+        found = self._resolved(master, ".") if _option(master, "p") else None
+        return os.path.normpath(found) if found else ""
+
+    def running_confs(self) -> list[str]:
+        """The main files of all masters on this host."""
+        return sorted({conf for pid in self._processes() if _is_master(pid) and (conf := self._conf_of(pid))})
+
     def _processes(self) -> list[int]:
         return processes.named("nginx", "openresty", os.path.basename(self.binary))
 

@@ -1,174 +1,135 @@
-"""Copies nginx's configuration with the staged files in it, for ``nginx -t``. The real one is not changed.
+"""Copies nginx's configuration with the staged files in it, for its check. The real one is not changed.
 
-A staged snippet can only be checked as part of the whole. Starting at the main file, every ``include`` is
-followed as if the staged files were at their destinations and the removed ones gone. Each file is copied,
-with its includes pointing at the copies. The paths of staged certificates are replaced too. The other entries
-of the configuration folder become symlinks, so that relative paths (certificates, password files) work. This
-needs no privileges and no mounts.
+A staged snippet can only be checked as part of the whole. Each file is copied, with its includes pointing at
+the copies. Where a directive names a staged file, such as a certificate, its key or a file of passwords, the
+copy names the staged one. The other entries of the configuration folder become symlinks, so that relative
+paths work. This needs no privileges and no mounts.
 """
 
 from __future__ import annotations
 
 import fnmatch
-import glob
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
 
 from etcd_agent import CheckError, Staged
 
-from .. import certificates
+from .. import certificates, resolver
+from . import grammar
+from .configuration import Configuration, File
 
-_TOKEN = re.compile(
-    r"""\s+|\#[^\n]*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|[{};]|(?:\\.|\$\{|[^\s{};"'#\\])+""", re.DOTALL
-)
-_WILDCARDS = frozenset("*?[")
+_VARIABLE = re.compile(r"\$\{\w+\}|\$\w+")
+_DUMPED = re.compile(r"^# configuration file (.*):$", re.MULTILINE)
+# Their argument is a path, even if it does not look like one.
+_NAMES_FILE = re.compile(r"ssl_|_file\Z")
 
 
 @dataclass(slots=True)
 class Tree:
-    """The copy: ``main`` is for ``nginx -t -c``; ``originals`` maps each copy to its real file."""
+    """The copy: ``main`` is for ``nginx -c``; ``originals`` maps each copy to its real file.
 
-    main: str = ""
+    ``to_include`` has the staged files that have no effect unless nginx includes them, with their copies.
+    """
+
+    main: str
     originals: dict[str, str] = field(default_factory=dict)
+    to_include: dict[str, str | None] = field(default_factory=dict)
 
     def translate(self, message: str) -> str:
         """nginx's message with the copies' names replaced by the real ones."""
         for copy in sorted(self.originals, key=len, reverse=True):
             message = message.replace(copy, self.originals[copy])
-        return message
+        return message.replace(os.path.dirname(self.main), os.path.dirname(self.originals[self.main]))
+
+    def unread(self, dump: str) -> list[str]:
+        """The destinations that nginx has not read, according to the output of ``nginx -T``."""
+        read = set(_DUMPED.findall(dump))
+        return [dest for dest, copy in self.to_include.items() if copy not in read]
 
 
 def copy_tree(conf: str, staged: Staged, directory: str) -> Tree:
     """Copy the configuration whose main file is ``conf`` into the empty ``directory``.
 
-    Raises CheckError if a file cannot be read or includes itself, or if a staged file other than a
-    certificate is not included from ``conf``.
+    Raises CheckError if a file cannot be read or includes itself.
     """
-    copier = _Copier(conf, staged, directory)
-    tree = copier.run()
-    for file in staged.files:
-        if _real(file.dest) not in copier.copies and not file.dest.endswith(certificates.SUFFIX):
-            raise CheckError(f"nginx would not read {file.dest}: nothing includes it, starting from {conf}")
+    contents = {file.dest: Path(file.path).read_bytes() for file in staged.files}
+    configuration = Configuration(conf, contents, staged.removed)
+    copies = {
+        real: os.path.join(directory, f"etcd-py-agent-{number}.conf" if number else os.path.basename(conf))
+        for number, real in enumerate(configuration.files)
+    }
+    tree = Tree(copies[configuration.main.real])
+    data = _DataFiles(configuration, staged, copies)
+    for real, file in configuration.files.items():
+        text = grammar.edited(file.text, [*_includes(file, copies), *data.edits(file)])
+        Path(copies[real]).write_bytes(text.encode(errors="surrogateescape"))
+        tree.originals[copies[real]] = file.path
+    tree.originals |= data.originals
+    for dest, content in contents.items():
+        if content.startswith(resolver.HEADER) or not data.is_used(dest):
+            tree.to_include[dest] = copies.get(os.path.realpath(dest))
+    _link_neighbours(configuration.folder, directory)
     return tree
 
 
-class _Copier:
-    def __init__(self, conf: str, staged: Staged, directory: str) -> None:
-        self._conf = conf
-        self._conf_dir = os.path.dirname(conf)
-        self._directory = directory
-        self._staged = {_real(file.dest): file.path for file in staged.files}
-        self._dests = {_real(file.dest): file.dest for file in staged.files}
-        self._removed = {_real(dest) for dest in staged.removed}
-        self._open: list[str] = []
-        stand_ins = certificates.stand_ins(staged)
-        self._certificates = {_real(dest): path for dest, path in stand_ins.items()}
-        self._tree = Tree(originals={path: dest for dest, path in stand_ins.items()})
-        self.copies: dict[str, str] = {}
+def _includes(file: File, copies: dict[str, str]) -> Iterator[tuple[int, int, str]]:
+    """Each ``include`` becomes includes of the copies. All lines keep their numbers."""
+    for statement, included in file.includes.items():
+        lines = " ".join(f"include {grammar.quoted(copies[each.real])};" for each in included)
+        yield (
+            statement.start,
+            statement.end,
+            lines + "\n" * file.text.count("\n", statement.start, statement.end),
+        )
 
-    def run(self) -> Tree:
-        self._tree.main = self._copy(self._conf)
-        taken = set(os.listdir(self._directory))
-        try:
-            for name in os.listdir(self._conf_dir):
-                if name not in taken:
-                    os.symlink(os.path.join(self._conf_dir, name), os.path.join(self._directory, name))
-        except OSError as error:
-            raise CheckError(f"{self._conf_dir}: cannot be copied for the check: {error.strerror}") from error
-        return self._tree
 
-    def _copy(self, path: str) -> str:
-        real = _real(path)
-        if real in self._open:
-            raise CheckError(f"{path} includes itself")
-        if real in self.copies:
-            return self.copies[real]
-        number = len(self.copies)
-        name = os.path.basename(self._conf) if number == 0 else f"etcd-py-agent-{number}.conf"
-        copy = self.copies[real] = os.path.join(self._directory, name)
-        self._tree.originals[copy] = path
-        self._open.append(real)
-        text = "".join(self._rewritten(self._read(path)))
-        if self._certificates:
-            text = _TOKEN.sub(self._with_staged_certificate, text)
-        self._open.pop()
-        with open(copy, "w", encoding="utf-8", errors="surrogateescape") as file:
-            file.write(text)
-        return copy
+class _DataFiles:
+    """The staged and removed files that are not included, and the directives that name them."""
 
-    def _with_staged_certificate(self, token: re.Match[str]) -> str:
-        word = _unquoted(token.group())
-        if not word.endswith(certificates.SUFFIX):
-            return token.group()
-        path = self._certificates.get(_real(os.path.join(self._conf_dir, word)))
-        return token.group() if path is None else f'"{path}"'
-
-    def _read(self, path: str) -> str:
-        try:
-            with open(
-                self._staged.get(_real(path), path), encoding="utf-8", errors="surrogateescape"
-            ) as file:
-                return file.read()
-        except OSError as error:
-            raise CheckError(f"{path}: cannot be read for the check: {error.strerror}") from error
-
-    def _rewritten(self, text: str) -> Iterator[str]:
-        """The text with every ``include PATTERN;`` replaced by includes of the copies, on the same line."""
-        position = 0
-        for start, end, pattern in includes(text):
-            matches = self._matches(pattern)
-            if matches is None:
-                continue  # nginx itself reports a missing file
-            yield text[position:start]
-            yield " ".join(f'include "{self._copy(match)}";' for match in matches)
-            yield "\n" * text.count("\n", start, end)
-            position = end
-        yield text[position:]
-
-    def _matches(self, pattern: str) -> list[str] | None:
-        """The files that nginx would include, in its order; None for a plain name that does not exist."""
-        pattern = os.path.join(self._conf_dir, pattern)
-        if not _WILDCARDS & set(pattern):
-            real = _real(pattern)
-            there = real in self._staged or (os.path.exists(pattern) and real not in self._removed)
-            return [pattern] if there else None
-        found = {path for path in glob.glob(pattern) if _real(path) not in self._removed}
-        known = {_real(path) for path in found}
-        found |= {
-            dest for real, dest in self._dests.items() if real not in known and _matches_glob(dest, pattern)
+    def __init__(self, configuration: Configuration, staged: Staged, included: Collection[str]) -> None:
+        self._configuration = configuration
+        self._real = cache(os.path.realpath)
+        stand_ins = certificates.stand_ins(staged, suffixes=("",))
+        self._stand_ins = {
+            self._real(dest): path for dest, path in stand_ins.items() if self._real(dest) not in included
         }
-        return sorted(found)
+        self._named: set[str] = set()
+        self._patterns: set[str] = set()  # of the files that workers open for a request
+        self.originals = {path: dest for dest, path in stand_ins.items() if self._real(dest) not in included}
+
+    def edits(self, file: File) -> Iterator[tuple[int, int, str]]:
+        for statement in file.statements if self._stand_ins else ():
+            for word in statement.words[1:] if statement.name != "include" else ():
+                is_file = _NAMES_FILE.search(statement.name) is not None
+                if "\0" in word.text or not (is_file or "/" in word.text or "." in word.text):
+                    continue
+                real = self._real(self._configuration.path(word.text))
+                if statement.name in ("root", "alias"):
+                    self._patterns |= {_VARIABLE.sub("*", real) + end for end in ("", "/*")}
+                elif real in self._stand_ins:
+                    self._named.add(real)
+                    yield word.start, word.end, grammar.quoted(self._stand_ins[real])
+                elif is_file and "$" in word.text:
+                    self._patterns.add("*" if word.text[0] == "$" else _VARIABLE.sub("*", real))
+
+    def is_used(self, dest: str) -> bool:
+        """Call ``edits`` for all files first. A certificate may be stored before a server uses it."""
+        real = self._real(dest)
+        if real not in self._stand_ins:
+            return False
+        if real in self._named or dest.endswith((certificates.SUFFIX, ".crt", ".key")):
+            return True
+        return any(fnmatch.fnmatchcase(real, pattern) for pattern in self._patterns)
 
 
-def includes(text: str) -> Iterator[tuple[int, int, str]]:
-    """Every include directive: the positions of its start and its ``;``, and its pattern without quotes."""
-    words: list[re.Match[str]] = []
-    for token in _TOKEN.finditer(text):
-        shown = token.group()
-        if shown[0].isspace() or shown[0] == "#":
-            continue
-        if shown in "{};":
-            if shown == ";" and len(words) == 2 and words[0].group() == "include":
-                yield words[0].start(), token.end(), _unquoted(words[1].group())
-            words = []
-        else:
-            words.append(token)
-
-
-def _unquoted(word: str) -> str:
-    return word[1:-1] if word[0] in "\"'" else word
-
-
-def _matches_glob(path: str, pattern: str) -> bool:
-    """glob(7): ``*`` stops at a slash and does not match a leading dot."""
-    names, wanted = path.split("/"), pattern.split("/")
-    return len(names) == len(wanted) and all(
-        fnmatch.fnmatchcase(name, want) and (not name.startswith(".") or want.startswith("."))
-        for name, want in zip(names, wanted, strict=True)
-    )
-
-
-def _real(path: str) -> str:
-    return os.path.realpath(path)
+def _link_neighbours(folder: str, directory: str) -> None:
+    taken = set(os.listdir(directory))
+    try:
+        for name in set(os.listdir(folder)) - taken:
+            os.symlink(os.path.join(folder, name), os.path.join(directory, name))
+    except OSError as error:
+        raise CheckError(f"{folder}: cannot be copied for the check: {error.strerror}") from error

@@ -24,7 +24,7 @@ def added(folder: Path, own: str, before: dict[str, str], keys: tuple[str, ...] 
     dest = f"{folder}/conf/keys.cfg"
     text, old = (rendered("haproxy", resource, each, "haproxy.cfg.j2").encode() for each in (BLOG, before))
     adapted = plugin_module("haproxy").agent_adapt(resource, {dest: text}, {dest: old})
-    result = adapted.files.get(dest, text)
+    result: bytes = adapted.files.get(dest, text)
     assert (result[: len(text)] == text) == (result == text), "the structure tells whether to reload"
     assert any("backend shop has no servers" in each for each in adapted.warnings) == (result != text)
     return result[len(text) :].decode()

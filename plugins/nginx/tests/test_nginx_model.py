@@ -284,14 +284,14 @@ OBJECTS = st.dictionaries(st.sampled_from(FIELDS), EVIL | st.integers(-5, 700) |
 @given(key=st.sampled_from(KEYS), value=EVIL | OBJECTS.map(json.dumps))
 def test_no_value_can_add_a_directive(key: str, value: str) -> None:
     """No accepted value changes the structure of the configuration."""
-    tree = nginx_module("tree")
     try:
         text = render({**BASE, f"/nginx/{key}": value})
     except RenderError:
         return
-    shape = [token.group() for token in tree._TOKEN.finditer(text) if token.group() in "{};"]
+    blocks = [each for each in nginx_module("grammar").statements(text + "end;") if each.is_block]
+    assert list(nginx_module("grammar").statements(text + "end;"))[-1].parent is None
     upstreams = list(directives(text)).count("upstream")  # a location may name a second one
-    assert upstreams <= 2 and shape.count("{") == shape.count("}") == 2 + upstreams
+    assert upstreams <= 2 and len(blocks) == 2 + upstreams
     known = """
         upstream server server_name listen location proxy_pass proxy_http_version proxy_set_header least_conn
         ip_hash random keepalive return root proxy_read_timeout proxy_connect_timeout
@@ -302,18 +302,7 @@ def test_no_value_can_add_a_directive(key: str, value: str) -> None:
 
 def directives(text: str) -> Iterator[str]:
     """The first word of every directive, as nginx reads them."""
-    tree = nginx_module("tree")
-
-    first = True
-    for token in tree._TOKEN.finditer(text):
-        shown = token.group()
-        if shown[0].isspace() or shown[0] == "#":
-            continue
-        if shown in "{};":
-            first = True
-        elif first:
-            first = False
-            yield shown
+    return (each.name for each in nginx_module("grammar").statements(text))
 
 
 def test_settings(tmp_path: Path) -> None:

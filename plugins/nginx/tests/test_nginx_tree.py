@@ -33,11 +33,10 @@ def copy(folder: Path, files: dict[str, str], staged: dict[str, str], removed: t
 
 def flat(tree: Any, path: str | None = None) -> str:
     """The configuration as nginx reads it: includes of the copies replaced by their text."""
-    includes = nginx_module("tree").includes
-
+    grammar = nginx_module("grammar")
     text = Path(path or tree.main).read_text()
-    for start, end, pattern in reversed(list(includes(text))):
-        text = text[:start] + flat(tree, pattern) + text[end:]
+    includes = (each for each in grammar.statements(text) if each.name == "include")
+    text = grammar.edited(text, ((each.start, each.end, flat(tree, each.arguments[0])) for each in includes))
     return " ".join(text.split())
 
 
@@ -94,11 +93,13 @@ def test_relative_paths_still_find_other_files(tmp_path: Path) -> None:
     assert (tmp_path / "out/cert.pem").read_text() == "pem"
 
 
-def test_a_staged_file_that_nothing_includes_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(
-        CheckError, match=r"nginx would not read .*/conf.d/x.cnf: nothing includes it, starting from"
-    ):
-        copy(tmp_path, {"nginx.conf": "include conf.d/*.conf;"}, {"conf.d/x.cnf": "x;"})
+def test_a_new_file_is_found_through_a_symlink(tmp_path: Path) -> None:
+    write_tree(tmp_path / "etc", {"available/.keep": ""})
+    (tmp_path / "etc/enabled").symlink_to("available")
+    tree = copy(
+        tmp_path, {"nginx.conf": "include enabled/[^x]*;"}, {"available/a": "a;", "available/x": "x;"}
+    )
+    assert flat(tree) == "a;"
 
 
 def test_a_file_that_includes_itself_is_refused(tmp_path: Path) -> None:

@@ -1,0 +1,327 @@
+"""Proposes how the servers of a running nginx's ``upstream`` blocks become keys. Reads its files.
+
+Each block stays where it is, with its name, its method and all its other lines. Only its ``server`` lines are
+replaced, by one ``include`` of a file that the agent writes. A block is moved whole or not at all.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from etcd_agent import Adoption, CheckError, View
+
+from ..directives import Keys, Values, converted, parameters
+from ..key_reader import NAME
+from . import fields, grammar, references
+from .blocks import NO_SERVER
+from .configuration import Configuration, Directive, File
+from .grammar import Statement
+from .process import Nginx
+
+FOLDER = "etcd-py-agent"
+_TEMPLATE = '{{% set upstream = "{}" %}}{{% include "nginx:servers.conf.j2" %}}'
+_ANY_SOCKET = {"server_sockets": "/"}
+_FLAGS = ("backup", "down")
+_SECONDS = {"y": 365 * 86400, "M": 30 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60}
+_HEAD = re.compile(r"(?:\s*#.*)*")
+_OF_A_TOOL = re.compile(
+    r"(?i)(?:do not|don't) (?:edit|modify)|managed by|ansible managed|generated (?:by|from)"
+)
+_RESOLVED = re.compile(r" # (\S+:\d+)")
+
+Edit = tuple[int, int, str]
+
+
+class _CannotMoveError(Exception):
+    """The text says why an upstream stays as it is."""
+
+
+@dataclass(slots=True)
+class _Upstream:
+    """An ``upstream`` block, and the directives in it, also those of included files."""
+
+    block: Directive
+    dest: str
+    body: list[Directive] = field(default_factory=list)
+
+    @property
+    def name(self) -> str:
+        return self.block.arguments[0]
+
+    @property
+    def key(self) -> str:
+        return f"{fields.FOLDERS[self.block.context]}/{self.name}"
+
+    @property
+    def servers(self) -> list[Directive]:
+        return [each for each in self.body if each.name == "server" and each.arguments]
+
+    @property
+    def is_hashed(self) -> bool:
+        """Whether the order of its servers decides which one a client gets."""
+        return any(each.name in ("hash", "ip_hash") for each in self.body)
+
+    def __str__(self) -> str:
+        kind = "upstream" if self.block.context == "http" else "stream upstream"
+        return f"{kind} {self.name} ({self.block.where})"
+
+
+def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
+    """Raises CheckError if the configuration cannot be read, and RenderError for a wrong existing key."""
+    given = keys.resource.settings(fields.PLUGIN) or {}
+    master = nginx.master()
+    if master is None and "conf" not in given and (others := nginx.running_confs()):
+        raise CheckError(
+            f"nginx does not run with {nginx.conf}, but with {others[0]}: name the file with --conf"
+        )
+    configuration = Configuration(nginx.conf)
+    directives = list(configuration.directives())
+    upstreams = _upstreams(configuration, directives)
+    proposal = _Proposal(configuration, keys, generated, upstreams)
+    for upstream in upstreams:
+        try:
+            proposal.add(upstream)
+        except _CannotMoveError as reason:
+            proposal.unmoved.append(f"{upstream}: {reason}")
+    settings: dict[str, Any] = _socket_setting(keys, proposal.sockets)
+    if master is not None and "prefix" not in given and (prefix := nginx.prefix(master)):
+        settings["prefix"] = prefix  # the check needs it for relative paths
+    return Adoption(
+        keys=proposal.keys,
+        watched=tuple(proposal.watched),
+        templates=proposal.templates,
+        settings=settings,
+        files={
+            file.real: grammar.edited(file.text, edits).encode(errors="surrogateescape")
+            for file, edits in proposal.edits.items()
+        },
+        writable=tuple(sorted({configuration.folder, *_log_folders(directives)})),
+        moved=tuple(proposal.moved),
+        unmoved=(*proposal.unmoved, *_direct_addresses(directives, upstreams)),
+        conflicts=tuple(proposal.conflicts),
+        warnings=tuple(_warnings(nginx, configuration, proposal.edits)) if proposal.templates else (),
+    )
+
+
+def _warnings(nginx: Nginx, configuration: Configuration, edited: Collection[File]) -> Iterator[str]:
+    state = nginx.observe(configuration.files)
+    if not state.is_running:
+        yield f"{state}: the new files are checked, but there is no reload and no test of its workers"
+    elif state.outdated:
+        yield f"nginx may not have loaded your last edit ({state.outdated}); the reload also applies that"
+    for file in edited:
+        if (head := _HEAD.match(file.text)) and _OF_A_TOOL.search(head[0]):
+            yield f"{file.path} says that a tool writes it; make the same change there, or it will be undone"
+
+
+def _upstreams(configuration: Configuration, directives: Sequence[Directive]) -> list[_Upstream]:
+    found: dict[Directive, _Upstream] = {}
+    for each in directives:
+        if each.is_upstream and each.context in fields.FOLDERS:
+            dest = configuration.path(f"{FOLDER}{fields.FOLDERS[each.context]}/{each.arguments[0]}.conf")
+            found[each] = _Upstream(each, dest)
+        elif each.blocks and each.blocks[-1] in found:
+            found[each.blocks[-1]].body.append(each)
+    return list(found.values())
+
+
+class _StoredKeys(Keys):
+    """Reads servers only to compare them, so the resource need not allow their sockets yet."""
+
+    def __init__(self, view: View) -> None:
+        super().__init__(view, fields.PLUGIN, fields.LEVELS)
+        self._settings = {**self._settings, **_ANY_SOCKET}
+
+
+class _Proposal:
+    """Collects the parts of an ``Adoption``."""
+
+    def __init__(
+        self, configuration: Configuration, view: View, generated: Collection[str], upstreams: list[_Upstream]
+    ) -> None:
+        self._configuration = configuration
+        self._view = view
+        self._stored = _StoredKeys(view)
+        self._generated = generated
+        self._uses = Counter(server.statement for each in upstreams for server in each.servers)
+        self.keys: dict[str, str] = {}
+        self.watched: list[str] = []
+        self.templates: dict[str, str] = {}
+        self.sockets: list[str] = []
+        self.edits: dict[File, list[Edit]] = {}
+        self.moved: list[str] = []
+        self.unmoved: list[str] = []
+        self.conflicts: list[str] = []
+
+    def add(self, upstream: _Upstream) -> None:
+        """Raises _CannotMoveError, and has then added nothing."""
+        own = [each for each in upstream.servers if not each.file.is_of_plugin]
+        has_include = any(
+            each.name == "include" and list(map(self._configuration.path, each.arguments)) == [upstream.dest]
+            for each in upstream.body
+        )
+        is_resumed = has_include and os.path.realpath(upstream.dest) not in self._generated
+        if not is_resumed and (has_include or len(own) < len(upstream.servers)):
+            besides = f"; the server in {own[0].where} is used besides them" if own else ""
+            raise _CannotMoveError(f"follows keys already{besides}")
+        if is_resumed:  # the command was interrupted, or the site was copied from an adopted host
+            servers = _written_servers(upstream)
+        else:
+            self._check_movable(upstream)
+            servers = [_fields(each, upstream) for each in own]
+        self._add_keys(upstream, servers)
+        self.watched.append(upstream.key)
+        self.templates[upstream.dest] = _TEMPLATE.format(upstream.key)
+        addresses = (each["address"] for each in servers)
+        self.sockets += (each.removeprefix("unix:") for each in addresses if each.startswith("unix:"))
+        for number, server in enumerate(() if is_resumed else own):
+            replacement = "" if number else f"include {grammar.quoted(upstream.dest)};"
+            self.edits.setdefault(server.file, []).append(
+                _edit(server.file.text, server.statement, replacement)
+            )
+
+    def _check_movable(self, upstream: _Upstream) -> None:
+        if not NAME.fullmatch(upstream.name):
+            raise _CannotMoveError("a key needs a name of letters, digits, '_', '.' and '-'")
+        if not upstream.servers:
+            raise _CannotMoveError("it has no server line")
+        if os.path.realpath(upstream.dest) in (*self._generated, *self._configuration.files):
+            raise _CannotMoveError(f"{upstream.dest} is in use for something else")
+        for server in upstream.servers:
+            if server.file.real in self._generated:
+                raise _CannotMoveError(f"a resource of the agent writes {server.file.path}")
+            if self._uses[server.statement] > 1:
+                raise _CannotMoveError(f"another upstream also includes the servers of {server.file.path}")
+
+    def _add_keys(self, upstream: _Upstream, servers: list[dict[str, Any]]) -> None:
+        top = f"{upstream.key}/servers"
+        stored = list(self._stored.servers(upstream.key, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values())
+        here = [converted(fields.UPSTREAM_SERVER, each, _ANY_SOCKET) for each in servers]
+        where = f"{self._view.absolute(top)}/"
+        if not stored:
+            width = len(str(len(servers)))  # the agent writes servers in the order of their IDs
+            for number, server in enumerate(servers, start=1):
+                value = server["address"] if len(server) == 1 else json.dumps(server)
+                self.keys[f"{top}/{number:0{width}}"] = value
+            self.moved.append(f"{upstream}: new keys below {where}")
+            return
+        self.moved.append(f"{upstream}: the existing keys below {where}")
+        order = list if upstream.is_hashed else sorted
+        if here and order(map(_meaning, here)) != order(map(_meaning, stored)):
+            self.conflicts.append(
+                f"{upstream} has {_listed(here)}; the keys below {where} have {_listed(stored)}"
+            )
+
+
+def _fields(server: Directive, upstream: _Upstream, written: str = "") -> dict[str, Any]:
+    """The JSON object for a ``server`` line; ``written`` replaces its address. Raises _CannotMoveError."""
+    address = written or server.arguments[0]
+    if address.startswith("unix:"):
+        address = re.sub("/+", "/", address)
+    elif not re.search(r":\d+\Z", address) and server.context == "http":
+        address += ":80"
+    found: dict[str, Any] = {"address": address}
+    for parameter in server.arguments[1:]:
+        name, equals, value = parameter.partition("=")
+        if name not in fields.UPSTREAM_SERVER or name == "address" or bool(equals) == (name in _FLAGS):
+            raise _CannotMoveError(f"keys have no field for {parameter!r} in line {server.statement.line}")
+        is_number = name != "fail_timeout" and re.fullmatch("[0-9]{1,18}", value)
+        found[name] = int(value) if is_number else value if equals else True
+    try:
+        checked = converted(fields.UPSTREAM_SERVER, found, _ANY_SOCKET)["address"]
+    except ValueError as error:
+        raise _CannotMoveError(f"line {server.statement.line}: {error}") from error
+    is_consistent = any(each.name == "hash" and "consistent" in each.arguments[1:] for each in upstream.body)
+    is_name = re.fullmatch(r"[0-9.]+:\d+|\[.*|unix:.*", checked) is None
+    if is_consistent and not written and (is_name or checked != server.arguments[0]):
+        raise _CannotMoveError(
+            f"a consistent hash depends on the text {server.arguments[0]!r}, and the agent writes IP address "
+            "and port; write these yourself, which moves clients to other servers once"
+        )
+    return found
+
+
+def _written_servers(upstream: _Upstream) -> list[dict[str, Any]]:
+    """The servers in the agent's own file, with the host names that its comments keep."""
+    found: list[dict[str, Any]] = []
+    for server in upstream.servers:
+        named = _RESOLVED.match(server.file.text, server.statement.end)
+        if server.file.is_of_plugin and server.arguments[0] != NO_SERVER:
+            each = _fields(server, upstream, named[1] if named else "")
+            found += [] if named and each in found else [each]
+    return found
+
+
+def _meaning(server: Values) -> tuple[str | int, ...]:
+    """Equal for two servers that nginx treats alike, such as with "60" and "1m"."""
+    parts = re.findall(r"(\d+)(\D?)", server["fail_timeout"])
+    seconds = sum(int(number) * _SECONDS.get(unit, 1) for number, unit in parts)
+    numbers = (int(server.get(name, 0)) for name in ("weight", "max_fails", "max_conns", *_FLAGS))
+    return (server["address"].lower(), seconds, *numbers)
+
+
+def _listed(servers: Sequence[Values]) -> str:
+    table = fields.UPSTREAM_SERVER
+    given = (
+        {name: value for name, value in each.items() if value != table[name].default} for each in servers
+    )
+    return ", ".join(repr(" ".join(parameters(table, each))) for each in given)
+
+
+def _edit(text: str, statement: Statement, replacement: str) -> Edit:
+    """Replaces a statement and keeps all comments. A line of which nothing remains is removed."""
+    start, end = statement.start, statement.end
+    line_start = text.rfind("\n", 0, start) + 1
+    line_end = text.find("\n", end) + 1 or len(text)
+    is_first = not text[line_start:start].strip(" \t")
+    gaps = zip(statement.words, [*(word.start for word in statement.words[1:]), end], strict=True)
+    comments = [each for word, until in gaps for each in re.findall(r"#.*\n", text[word.end : until])]
+    if comments:
+        indent = text[line_start:start] if is_first else ""
+        return start, end, "".join(comment + indent for comment in comments) + replacement
+    if replacement:
+        return start, end, replacement
+    if is_first and not text[end:line_end].strip(" \t\r\n"):
+        return line_start, line_end, ""
+    return start, line_end - len(text[end:line_end].lstrip(" \t")), ""
+
+
+def _socket_setting(view: View, sockets: Sequence[str]) -> dict[str, list[str]]:
+    """Keys may name exactly the adopted sockets: their folder may be /run, with sockets of other services."""
+    given = (view.resource.settings(fields.PLUGIN) or {}).get("server_sockets") or []
+    allowed = [given] if isinstance(given, str) else list(given)
+    new = [
+        path
+        for path in dict.fromkeys(sockets)
+        if not any(f"{path}/".startswith(each.rstrip("/") + "/") for each in allowed)
+    ]
+    return {"server_sockets": allowed + new} if new else {}
+
+
+def _log_folders(directives: Sequence[Directive]) -> Iterator[str]:
+    """``nginx -t`` opens each log."""
+    for each in directives:
+        path = each.arguments[0] if each.name in ("access_log", "error_log", "pid") and each.arguments else ""
+        if path.startswith("/") and not path.startswith(("/dev/", "/proc/")) and "$" not in path:
+            yield os.path.dirname(path)
+
+
+def _direct_addresses(directives: Sequence[Directive], upstreams: Sequence[_Upstream]) -> Iterator[str]:
+    """Each address to which a site passes clients without an upstream, once."""
+    seen = {(each.block.context, each.name.lower()) for each in upstreams}
+    for each in directives:
+        if each.name not in references.PASSES or not each.arguments or each.file.is_of_plugin:
+            continue
+        target = each.arguments[0]
+        host = target if "unix:" in target else references.host_of(target)
+        names = {(each.context, name.lower()) for name in (host, host.partition("$")[0])}
+        if not names & seen and not host.startswith("$"):
+            seen |= names
+            hint = "to adopt it, put its address into an upstream block"
+            yield f"{each.name} {target} ({each.where}): names no upstream; {hint}"

@@ -1,0 +1,158 @@
+"""All files of one nginx, found by following ``include`` from the main file. Reads them and changes nothing.
+
+Files can be read as they will be after an apply: with other contents, new ones added and removed ones gone.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import glob
+import os
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from etcd_agent import CheckError
+
+from .. import resolver
+from . import grammar
+from .grammar import Statement
+
+_WILDCARDS = frozenset("*?[")
+
+
+@dataclass(slots=True, eq=False)
+class File:
+    """``path`` is the name by which nginx first reads the file; ``real`` is that without symlinks.
+
+    ``includes`` has the files of each ``include``, unless it names a missing file. The text keeps every byte.
+    """
+
+    path: str
+    real: str
+    text: str
+    statements: list[Statement]
+    includes: dict[Statement, list[File]] = field(default_factory=dict)
+
+    @property
+    def is_of_plugin(self) -> bool:
+        """Whether a template of this plugin has written it."""
+        return self.text.startswith(resolver.HEADER.decode())
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Directive:
+    """A statement where nginx reads it. ``blocks`` are those around it, from the outermost, in any file."""
+
+    statement: Statement
+    file: File
+    blocks: tuple[Directive, ...]
+
+    @property
+    def name(self) -> str:
+        return self.statement.name
+
+    @property
+    def arguments(self) -> list[str]:
+        return self.statement.arguments
+
+    @property
+    def context(self) -> str:
+        """The outermost block, such as "http" or "stream"; "" outside of all."""
+        return self.blocks[0].name if self.blocks else ""
+
+    @property
+    def where(self) -> str:
+        return f"{self.file.path}:{self.statement.line}"
+
+    @property
+    def is_upstream(self) -> bool:
+        is_placed = len(self.blocks) == 1 and self.statement.is_block
+        return self.name == "upstream" and is_placed and len(self.arguments) == 1
+
+
+class Configuration:
+    """``files`` are by real path, in the order in which nginx opens them."""
+
+    def __init__(
+        self, conf: str, contents: Mapping[str, bytes] | None = None, removed: Collection[str] = ()
+    ) -> None:
+        """``contents``: future files by destination. CheckError if one is unreadable or includes itself."""
+        self.folder = os.path.dirname(conf)
+        self.files: dict[str, File] = {}
+        self._dests = {os.path.realpath(dest): dest for dest in contents or {}}
+        self._contents = {os.path.realpath(dest): each for dest, each in (contents or {}).items()}
+        self._removed = set(map(os.path.realpath, removed))
+        self.main = self._load(conf, ())
+
+    def directives(self) -> Iterator[Directive]:
+        """In nginx's order. Those of a file that is included twice come twice."""
+        return self._walk(self.main, ())
+
+    def path(self, word: str) -> str:
+        """nginx looks for included files and certificates relative to its main file."""
+        return os.path.join(self.folder, word)
+
+    def _walk(self, file: File, outer: tuple[Directive, ...]) -> Iterator[Directive]:
+        around: dict[Statement | None, tuple[Directive, ...]] = {None: outer}
+        for statement in file.statements:
+            directive = Directive(statement, file, around[statement.parent])
+            yield directive
+            if statement.is_block:
+                around[statement] = (*directive.blocks, directive)
+            for included in file.includes.get(statement, ()):
+                yield from self._walk(included, directive.blocks)
+
+    def _load(self, path: str, including: tuple[str, ...]) -> File:
+        real = os.path.realpath(path)
+        if real in including:
+            raise CheckError(f"{path} includes itself")
+        if real in self.files:
+            return self.files[real]
+        text = self._read(path, real).decode(errors="surrogateescape")
+        file = self.files[real] = File(path, real, text, list(grammar.statements(text)))
+        for statement in file.statements:
+            if statement.name == "include" and len(statement.words) == 2 and not statement.is_block:
+                matches = self._matches(self.path(statement.arguments[0]))
+                if matches is not None:
+                    file.includes[statement] = [self._load(each, (*including, real)) for each in matches]
+        return file
+
+    def _read(self, path: str, real: str) -> bytes:
+        if real in self._contents:
+            return self._contents[real]
+        try:
+            with open(path, "rb") as file:
+                return file.read()
+        except OSError as error:
+            raise CheckError(f"{path}: cannot be read for the check: {error.strerror}") from error
+
+    def _matches(self, pattern: str) -> list[str] | None:
+        """The files that nginx would include, in its order; None for a plain name that does not exist."""
+        if "\0" in pattern:
+            return None
+        if not _WILDCARDS & set(pattern):
+            real = os.path.realpath(pattern)
+            there = real in self._contents or (os.path.exists(pattern) and real not in self._removed)
+            return [pattern] if there else None
+        pattern = pattern.replace("[^", "[!")  # glob(3) knows both
+        found = {path for path in glob.glob(pattern) if os.path.realpath(path) not in self._removed}
+        known = set(map(os.path.realpath, found))
+        # The folders of the pattern and of a new file may be the same only through a symlink.
+        above, name = os.path.split(pattern)
+        folders = {os.path.realpath(each): each for each in (above, *glob.glob(above))}
+        for real in self._dests.keys() - known:
+            folder, new = os.path.split(real)
+            if folder in folders and _is_match(new, name):
+                found.add(os.path.join(folders[folder], new))
+            elif _is_match(self._dests[real], pattern):
+                found.add(self._dests[real])
+        return sorted(found, key=os.fsencode)
+
+
+def _is_match(path: str, pattern: str) -> bool:
+    """glob(7): ``*`` stops at a slash and does not match a leading dot."""
+    names, wanted = path.split("/"), pattern.split("/")
+    return len(names) == len(wanted) and all(
+        fnmatch.fnmatchcase(name, want) and (not name.startswith(".") or want.startswith("."))
+        for name, want in zip(names, wanted, strict=True)
+    )

@@ -1,0 +1,193 @@
+"""Keeps an upstream defined while any of nginx's files names it. Reads these files, and asks the resolver.
+
+An upstream whose only keys were its servers vanishes with the last of them. nginx then takes its name for
+that of a host: it refuses its whole configuration, or sends the clients to port 80 of that host. The file on
+disk records which names were upstreams.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from etcd_agent import Adapted, CheckError, Resource, View
+
+from .. import resolver, undefined
+from ..extra_lines import Extra
+from . import fields, grammar, names
+from .blocks import NO_SERVER
+from .configuration import Configuration, Directive, File
+
+PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
+# Marks a name that never had keys. It may be a host after all, so it is looked up again in each pass.
+_NO_HOST = " # neither keys nor a host"
+_UPSTREAM = re.compile(rf"^upstream (\S+) {{({_NO_HOST})?\n(?: .*\n|\n)*?}}\n", re.MULTILINE)
+_VARIABLE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
+_PATH_VARIABLES = ("uri", "request_uri", "document_uri")
+_TABLES = ("map", "geo", "split_clients")
+_MOST_VALUES = 10_000
+_UNKNOWN = "\0"
+"""Stands for a part of a name that comes from the request."""
+
+
+def host_of(target: str) -> str:
+    """The host and port in an argument of ``proxy_pass``; "unix:" for a socket."""
+    return re.sub(r"\A[\w\0]+://", "", target).partition("/")[0]
+
+
+def adapt(
+    resource: Resource, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Adapted:
+    """The hook ``agent_adapt``: completes the upstreams, and resolves the names of servers."""
+    completed = resolver.contents(dict(_completed(resource, conf, files, previous)))
+    adapted = names.adapt({**files, **completed}, previous, resource.check.timeout_s)
+    return Adapted({**completed, **adapted.files}, adapted.warnings)
+
+
+def _completed(
+    resource: Resource, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+) -> Iterator[tuple[str, str]]:
+    dests = {os.path.realpath(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
+    if not dests:
+        return
+    try:
+        configuration = Configuration(conf, files)
+    except CheckError:  # the check reports it
+        return
+    directives = list(configuration.directives())
+    for context in fields.FOLDERS:
+        inside = [each for each in directives if each.context == context]
+        whole = [
+            file
+            for each in inside
+            if len(each.blocks) == 1
+            for file in each.file.includes.get(each.statement, ())
+            if file.is_of_plugin
+        ]
+        for file in (each for each in whole if each.real in dests):
+            before = previous.get(dests[file.real], b"").decode(errors="surrogateescape")
+            text = _without_adopted(file, inside)
+            for name, comment in _missing(resource, context, inside, before, is_alone=len(whole) == 1):
+                text += _empty_upstream(resource, f"{fields.FOLDERS[context]}/{name}", comment)
+            if text != file.text:
+                yield dests[file.real], names.with_new_marker(text)
+            break
+
+
+def _without_adopted(file: File, directives: Sequence[Directive]) -> str:
+    """An own ``upstream`` block that includes its servers from keys replaces the block of these keys."""
+    adopted = {
+        each.blocks[-1].arguments[0]
+        for each in directives
+        if each.file.is_of_plugin and each.blocks[-1].is_upstream and not each.blocks[-1].file.is_of_plugin
+    }
+    return _UPSTREAM.sub(lambda block: "" if block[1] in adopted else block[0], file.text)
+
+
+def _missing(
+    resource: Resource, context: str, directives: Sequence[Directive], before: str, *, is_alone: bool
+) -> list[tuple[str, str]]:
+    """The names to define, each with a comment. ``is_alone``: no other resource may get keys for a name."""
+    uses = _Uses(directives)
+    defined = {each.arguments[0].lower() for each in directives if each.is_upstream}
+
+    def is_missing(name: str) -> bool:
+        folder = fields.FOLDERS[context]
+        return name.lower() not in defined and undefined.could_get_servers(
+            resource, fields.PLUGIN, folder, name
+        )
+
+    known = {name: comment for name, comment in _UPSTREAM.findall(before) if is_missing(name)}
+    found = {
+        name.lower(): (name, "") for name, comment in known.items() if not comment and uses.may_use(name)
+    }
+    new = [
+        name
+        for lower, name in uses.literal.items()
+        if lower not in found and (is_alone or name in known) and is_missing(name)
+    ]
+    hosts = [name for name in new if name.lower() not in uses.without_default_port]
+    answers = resolver.resolve(hosts, (), resource.check.timeout_s)
+    for name in new:
+        if name not in answers:
+            found[name.lower()] = (name, "")
+        # While DNS fails, nginx still serves with the address that it has for a real host.
+        elif answers[name].is_unknown or (answers[name].problem and name in known):
+            found[name.lower()] = (name, _NO_HOST)
+    return sorted(found.values())
+
+
+def _empty_upstream(resource: Resource, place: str, comment: str) -> str:
+    extra = Extra(View(resource, undefined.NO_KEYS), fields.PLUGIN, fields.LEVELS)
+    # The extra lines of a stream are for its server, not for its upstream.
+    lines = [f"server {NO_SERVER} down;", *(extra.at(place) if place.startswith("/upstreams/") else ())]
+    body = "".join(f"    {line}\n" for line in lines)
+    return f"\nupstream {grammar.quoted(place.rpartition('/')[2])} {{{comment}\n{body}}}\n"
+
+
+class _Uses:
+    """The names to which the directives of ``http``, or of ``stream``, pass clients. Case does not count."""
+
+    def __init__(self, directives: Sequence[Directive]) -> None:
+        self.literal: dict[str, str] = {}
+        self.without_default_port: set[str] = set()  # these cannot be hosts
+        self._values: dict[str, list[str]] = defaultdict(list)
+        self._expanded: dict[str, set[str]] = {}
+        computed: set[str] = set()
+        for each in (each for each in directives if each.arguments):
+            block, target = each.blocks[-1], each.arguments[-1]
+            if block.name in _TABLES and block.arguments:
+                self._values[block.arguments[-1][1:].lower()].append(target)
+            elif each.name == "set":
+                self._values[each.arguments[0][1:].lower()].append(target)
+            elif each.name in PASSES and "$" in target:
+                computed.add(target)
+            elif each.name in PASSES and not _is_address(name := host_of(target)):
+                self.literal.setdefault(name.lower(), name)
+                if each.name != "proxy_pass" or each.context == "stream":
+                    self.without_default_port.add(name.lower())
+        hosts = {host_of(each).lower() for target in computed for each in self._expand(target)}
+        self._computed = {each.partition(":")[0] for each in hosts}
+        # Without a resolver nginx answers 502 for a computed name that is no upstream.
+        has_resolver = any(each.name == "resolver" for each in directives)
+        self._patterns = [
+            re.compile(".*".join(map(re.escape, each.split(_UNKNOWN))))
+            for each in self._computed
+            if _UNKNOWN in each and has_resolver
+        ]
+
+    def may_use(self, name: str) -> bool:
+        name = name.lower()
+        is_named = name in self.literal or name in self._computed
+        return is_named or any(pattern.fullmatch(name) for pattern in self._patterns)
+
+    def _expand(self, text: str) -> set[str]:
+        """The texts that ``text`` can become with the values that the files give to its variables."""
+        found, position = {""}, 0
+        for variable in _VARIABLE.finditer(text):
+            values = self._values_of((variable[1] or variable[2]).lower())
+            if len(found) * len(values) > _MOST_VALUES:
+                values = {_UNKNOWN}
+            found = {head + text[position : variable.start()] + value for head in found for value in values}
+            position = variable.end()
+        return {head + text[position:] for head in found}
+
+    def _values_of(self, variable: str) -> set[str]:
+        if variable not in self._expanded:
+            self._expanded[variable] = {
+                "/" if variable in _PATH_VARIABLES else _UNKNOWN
+            }  # also ends a circle
+            if given := self._values.get(variable):
+                self._expanded[variable] = {each for value in given for each in self._expand(value)}
+        return self._expanded[variable]
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return ":" in host
+    return True
