@@ -33,11 +33,12 @@ class Settings:
 def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequence[str]) -> dict[str, Any]:
     """The fields of ``Settings``, with these defaults and places for extra lines. Raises ConfigError."""
     no_lines: dict[str, extra_lines.Lines] = {}
+    server_sockets: str | tuple[str, ...] = table.take("server_sockets", _path_or_paths, "")
     return {
         "binary": table.take("binary", tables.absolute_path, binary),
         "pid": table.take("pid", tables.absolute_path, pid),
         "sockets": table.take("sockets", OPTIONAL_PATH, ""),
-        "server_sockets": table.take("server_sockets", _path_or_paths, ""),
+        "server_sockets": server_sockets,
         "services": registered.setting(table, resource),
         "certificates": table.take("certificates", OPTIONAL_PATH, ""),
         "extra": table.take("extra", extra_lines.setting(levels), no_lines),
@@ -47,6 +48,7 @@ def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequen
     }
 
 
+@tables.accepts(type=["string", "array"], items={"type": "string"})
 def _path_or_paths(value: Any) -> str | tuple[str, ...]:
     return tuple(map(tables.absolute_path, value)) if isinstance(value, list) else OPTIONAL_PATH(value)
 

@@ -30,6 +30,21 @@ BIN = Path(sys.executable).parent
 LIMIT_S = 20.0
 COLOURS = sys.stdout.isatty()
 
+SITE = """\
+upstream app {{
+    server {address} fail_timeout=0;  # the application
+    keepalive 8;
+}}
+upstream shop {{
+    server {address};
+}}
+server {{
+    listen 127.0.0.1:{port};
+    location / {{ proxy_pass http://app; }}
+    location /shop/ {{ proxy_pass http://shop; }}
+}}
+"""
+
 
 class NotSo(Exception):
     """A check of the demo has failed."""
@@ -98,7 +113,7 @@ class Stage:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.client_port, self.peer_port, self.http_port, self.marker_port, self.site_port = free_ports(5)
+        self.client_port, self.peer_port, self.http_port, self.site_port = free_ports(4)
         self.url = f"http://127.0.0.1:{self.client_port}"
         self.processes: list[subprocess.Popen[bytes]] = []
 
@@ -193,8 +208,8 @@ def nginx_command(prefix: Path) -> list[str]:
     return [program, "-p", str(prefix), "-c", f"{prefix}/nginx.conf", *log]
 
 
-def write_configuration(stage: Stage) -> Path:
-    """Write the agent's files and a private nginx configuration; returns nginx's prefix."""
+def write_configuration(stage: Stage, backend: Backend) -> Path:
+    """Write agent.toml, and a private nginx with an ordinary site; returns nginx's prefix."""
     prefix = stage.folder / "nginx"
     for name in ("nginx/conf.d", "nginx/logs", "nginx/temp", "conf.d", "templates"):
         (stage.folder / name).mkdir(parents=True)
@@ -211,12 +226,7 @@ def write_configuration(stage: Stage) -> Path:
         f'nodes = ["{stage.url}"]\nprefix = "/demo"\nstart_grace = "500ms"\n'
         f'[wait]\nmin = "50ms"\nmax = "1s"\n[backend.retry]\nbackoff = "50ms"\nmax_backoff = "500ms"\n'
     )
-    (stage.folder / "conf.d/nginx.toml").write_text(
-        f'[resource]\nprefix = "/nginx"\nkeys = ["/upstreams", "/servers"]\n'
-        f'[[template]]\nsrc = "nginx:http.conf.j2"\ndest = "{prefix}/conf.d/etcd.conf"\n'
-        f'[plugins.nginx]\nconf = "{prefix}/nginx.conf"\nprefix = "{prefix}"\npid = "{prefix}/nginx.pid"\n'
-        f'marker = "127.0.0.1:{stage.marker_port}"\n[health]\nretries = 20\ninterval = "50ms"\n'
-    )
+    (prefix / "conf.d/web.conf").write_text(SITE.format(address=backend.address, port=stage.http_port))
     return prefix
 
 
@@ -253,7 +263,7 @@ def write_site(stage: Stage) -> Path:
     return folder / "agent.toml"
 
 
-ADDRESS = "/demo/nginx/upstreams/app/servers/a"
+ADDRESS = "/demo/nginx/upstreams/app/servers/1"
 
 
 SHOP = "/demo/nginx/upstreams/shop/servers"
@@ -272,14 +282,15 @@ def write_service(stage: Stage, port: int) -> Path:
 
 
 def registration(on: Stage, one: Backend, two: Backend) -> None:
-    """It begins and ends with backend one behind the first site."""
+    """It begins and ends with backend one behind the upstream app."""
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
-    rendered = on.folder / "nginx/conf.d/etcd.conf"
+    rendered = on.folder / "nginx/etcd-py-agent/upstreams/shop.conf"
     on.start("shop", str(BIN / "etcd-py-agent"), "--config", str(write_service(on, port)), "run")
-    on.put("/demo/nginx/servers/web/locations/shop", json.dumps({"path": "/shop/", "upstream": "shop"}))
+    with Client(on.url) as client:
+        client.delete(f"{SHOP}/1")
     wait_for(lambda: on.shop() == {"502"}, "a site without backends answers 502")
-    show("a second site has no backend yet: 502")
+    show("the only key of the shop is deleted: 502")
     with contextlib.closing(Backend("three", port)):
         took_s = wait_for(lambda: on.shop() == {"three"}, "the registered backend gets traffic")
         show("a backend starts; its agent registers it, and it gets traffic", f"{took_s * 1000:.0f} ms")
@@ -295,7 +306,34 @@ def registration(on: Stage, one: Backend, two: Backend) -> None:
     for backend, name in ((two, "two"), (one, "one")):
         on.put(ADDRESS, backend.address)
         on.wait_moved(name)
-    show("the first site still follows its keys")
+    show("the other upstream still follows its keys")
+
+
+def adoption(on: Stage, one: Backend) -> None:
+    prefix = write_configuration(on, one)
+    site = prefix / "conf.d/web.conf"
+    before = site.read_text().splitlines()
+    on.start("nginx", *nginx_command(prefix))
+    on.wait_moved("one")
+    show("nginx serves an ordinary site, with traffic to backend one")
+    command = on.agent("adopt", "nginx", "--yes", "--conf", f"{prefix}/nginx.conf")
+    adopting = on.start("adopt", *command, "--health-url", f"http://127.0.0.1:{on.http_port}/")
+    answers = [on.answer()]
+    while adopting.poll() is None:
+        time.sleep(0.01)
+        answers.append(on.answer())
+    expect(adopting.returncode == 0, f"etcd-py-agent adopt nginx ends with status {adopting.returncode}")
+    expect(set(answers) == {"one"}, f"each request is answered during adopt: {set(answers)}")
+    show("etcd-py-agent adopt nginx: checked, reloaded, no request lost", f"{len(answers)} sent")
+    changed = [pair for pair in zip(before, site.read_text().splitlines(), strict=True) if pair[0] != pair[1]]
+    expect([old.split()[0] for old, _ in changed] == ["server", "server"], "only the servers have changed")
+    show("only the server lines of the site have changed:")
+    print(f"      - {changed[0][0].strip()}\n      + {changed[0][1].strip().replace(str(prefix), '...')}")
+    with Client(on.url) as client:
+        (key,) = client.get_prefix(ADDRESS).kvs
+    expect(json.loads(key.value) == {"address": one.address, "fail_timeout": "0"}, "the server is a key")
+    show("they are keys now, with their parameters:")
+    print(f"      {ADDRESS} = {key.value.decode()}")
 
 
 def demo(on: Stage, one: Backend, two: Backend) -> None:
@@ -305,17 +343,8 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
     version = requests.get(f"{on.url}/version", timeout=2).json()
     show(f"has the API of etcd {version['etcdserver']}; etcdctl puts, curl reads /health")
 
-    title("2. A real nginx, configured from keys")
-    prefix = write_configuration(on)
-    on.put(ADDRESS, one.address)
-    on.put("/demo/nginx/servers/web/listen", f"127.0.0.1:{on.http_port}")
-    on.put("/demo/nginx/servers/web/locations/root", json.dumps({"path": "/", "upstream": "app"}))
-    done = on.run(*on.agent("once"))
-    expect(done.returncode == 0, f"etcd-py-agent once: {done.stderr or done.stdout}")
-    show("etcd-py-agent once: rendered, checked with nginx -t, written")
-    on.start("nginx", *nginx_command(prefix))
-    on.wait_moved("one")
-    show("nginx passes traffic to backend one")
+    title("2. A running nginx with its own site is adopted")
+    adoption(on, one)
     agent = on.start("agent", *on.agent("run"))
     wait_for(lambda: on.run(*on.agent("status")).returncode == 0, "the agent runs")
     show("etcd-py-agent run: follows the keys")
@@ -353,19 +382,19 @@ def demo(on: Stage, one: Backend, two: Backend) -> None:
 
     title("7. The server is killed, and comes back")
     with Client(on.url) as client, LiveConfig(client, "/demo/nginx/upstreams/") as live:
-        expect(live["app/servers/a"] == one.address, "a program reads its settings from the store")
+        expect(live["app/servers/1"] == one.address, "a program reads its settings from the store")
         server.send_signal(signal.SIGKILL)
         server.wait(10)
         answer = on.answer()
         expect(answer == "one", f"traffic goes on without the server (nginx answered: {answer})")
-        expect(live["app/servers/a"] == one.address, "a program keeps the last values")
+        expect(live["app/servers/1"] == one.address, "a program keeps the last values")
         show("SIGKILL: traffic goes on, programs keep their last values")
         on.start_server()
         show("started again on the same data", f"{wait_for(on.healthy, 'the server is back') * 1000:.0f} ms")
         on.put(ADDRESS, two.address)
         on.wait_moved("two")
         show("the agent follows again: backend two answers")
-        wait_for(lambda: live["app/servers/a"] == two.address, "the program follows again")
+        wait_for(lambda: live["app/servers/1"] == two.address, "the program follows again")
         show("a program with LiveConfig follows again, without a restart")
     expect(agent.poll() is None, "the agent is the one that was started")
 

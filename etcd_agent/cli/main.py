@@ -48,6 +48,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
+from etcd_agent.store.layers import with_readable_layers
 from etcd_common import textfiles
 from etcd_common.display import printable
 from etcd_common.display.columns import padded
@@ -57,7 +58,7 @@ __all__ = ["CHANGES", "cli", "main"]
 _SLOT_WAIT_S = 1.0
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
-    "Set up": ("init", "convert", "check-config", "roles"),
+    "Set up": ("init", "adopt", "convert", "check-config", "roles"),
     "Run": ("run", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
@@ -67,6 +68,7 @@ FAMILIES = {
 """The sections of the help."""
 MODULES = {
     "init": "init",
+    "adopt": "adopt",
     "convert": "convert",
     "check-config": "config_check",
     "roles": "roles",
@@ -95,13 +97,14 @@ def cli(context: click.Context) -> None:
     """Turns keys of an etcd-compatible store into checked, running configuration.
 
     The agent renders keys into files, checks the files, replaces the old ones and reloads the service. If
-    that fails, it restores the old files. Start with `etcd-py-agent init`.
+    that fails, it restores the old files. Start with `etcd-py-agent init`, or with `adopt` for an nginx that
+    runs already.
 
     Without a command: run. The options below may stand before the command or after it.
 
     \b
     Examples:
-      etcd-py-agent init --plugin nginx --store https://10.0.0.1:2379 --cacert ca.crt
+      etcd-py-agent adopt nginx --store https://10.0.0.1:2379 --cacert ca.crt
       etcd-py-agent explain /nginx/upstreams/app/servers/a
       etcd-py-agent put --plan /nginx/upstreams/app/servers/a=10.0.0.9:80
       etcd-py-agent status
@@ -159,6 +162,7 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     logs.set_up(config.log_level, config.log_format)
     status = 0
     with state_lock(config.state_dir), store_of(config) as store:
+        config = with_readable_layers(config, store)
         resources = selected(config, names)
         own = replace(config, resources=tuple(resources))  # the group must not wait for the others
         gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None

@@ -127,8 +127,8 @@ def test_purge_keeps_only_the_data_and_the_files_of_the_administrator(site: dict
     left = host.shell("find /etc /usr /var/lib /run -path '*etcd-py*' ! -type d ! -path '*/tls/*'").split()
     assert {path for path in left if not path.startswith("/var/lib/etcd-py/")} == {
         "/etc/etcd-py-agent/conf.d/nginx.toml",
-        "/etc/systemd/system/etcd-py-agent.service.d/nginx.conf",
-        "/etc/nginx/conf.d/etcd-py-agent.conf",
+        "/etc/systemd/system/etcd-py-agent.service.d/nginx-adopted.conf",
+        "/etc/nginx/etcd-py-agent/upstreams/app.conf",
     }
     assert any(path.endswith("state.db") for path in left)
     assert "etcd-py" not in host.shell("dpkg-statoverride --list")

@@ -1,0 +1,111 @@
+"""The files as they were before each ``adopt``, in ``STATE_DIR/adopted/RESOURCE/NUMBER``, for ``--undo``.
+
+A backup is complete before the first file is changed. The old files are plain copies below ``files/``, so
+that a person can use them too.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass
+
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.errors import FilesError, GuardError
+
+_INDEX = "index.json"
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """``resource`` is the new text of the file ``source``.
+
+    The three mappings have the SHA-256 of what ``adopt`` wrote, by path: for the administrator's files of the
+    service, for the agent's settings, and for the files that follow keys.
+    """
+
+    folder: str
+    source: str
+    resource: str
+    service_files: Mapping[str, str]
+    settings_files: Mapping[str, str]
+    rendered_files: Mapping[str, str]
+
+    def save(self) -> None:
+        """Copy the files as they are now. Raises FilesError."""
+        files = FileSystem()
+        files.remove_directory(self.folder)
+        files.make_directory(self.folder)
+        for path in (*self.service_files, *self.settings_files):
+            if (content := _content(path)) is not None:
+                files.make_directory(os.path.dirname(self._copy(path)))
+                files.write_private(self._copy(path), content)
+        files.write_private(f"{self.folder}/{_INDEX}", json.dumps(asdict(self), indent=1).encode())
+
+    def remove(self) -> None:
+        FileSystem().remove_directory(self.folder)
+
+    def originals(self, written: Mapping[str, str]) -> dict[str, bytes | None]:
+        """The old contents of those files that differ from them; None for a file that did not exist.
+
+        Raises GuardError if one was edited since, because that edit would be lost.
+        """
+        found = {}
+        for path, digest in written.items():
+            now, original = _content(path), _content(self._copy(path))
+            if now in (original, None):
+                continue
+            if not _has_digest(now, digest):
+                raise GuardError(
+                    f"{path} was edited after adopt, and --undo would lose that; nothing was changed. "
+                    f"Take the edit back, or go back by hand: the old files are below {self.folder}/files"
+                )
+            found[path] = original
+        return found
+
+    def outdated(self) -> list[str]:
+        """The files that have followed a change of their keys since."""
+        contents = ((path, _content(path), digest) for path, digest in self.rendered_files.items())
+        return [path for path, now, digest in contents if now is not None and not _has_digest(now, digest)]
+
+    def _copy(self, path: str) -> str:
+        return f"{self.folder}/files{path}"
+
+
+def digests(contents: Mapping[str, bytes]) -> dict[str, str]:
+    return {path: hashlib.sha256(content).hexdigest() for path, content in contents.items()}
+
+
+def folder_of(state_dir: str) -> str:
+    return f"{state_dir}/adopted"
+
+
+def next_folder(state_dir: str, name: str) -> str:
+    return f"{folder_of(state_dir)}/{name}/{max(_numbers(state_dir, name), default=0) + 1}"
+
+
+def latest(state_dir: str, name: str) -> Backup | None:
+    """The backup of the resource's last adoption. Raises FilesError."""
+    for number in sorted(_numbers(state_dir, name), reverse=True):
+        folder = f"{folder_of(state_dir)}/{name}/{number}"
+        if (index := _content(f"{folder}/{_INDEX}")) is not None:
+            try:
+                return Backup(**{**json.loads(index), "folder": folder})
+            except (ValueError, TypeError) as error:
+                raise FilesError(f"{folder}/{_INDEX} is damaged: {error}") from error
+    return None
+
+
+def _numbers(state_dir: str, name: str) -> Iterable[int]:
+    return map(int, filter(str.isdecimal, FileSystem().names(f"{folder_of(state_dir)}/{name}")))
+
+
+def _content(path: str) -> bytes | None:
+    state = FileSystem().read(path)
+    return None if state is None else state.content
+
+
+def _has_digest(content: bytes | None, digest: str) -> bool:
+    return hashlib.sha256(content or b"").hexdigest() == digest

@@ -1,0 +1,226 @@
+"""``etcd-py-agent adopt nginx`` with a real store and real nginx, whose sites are an administrator's own."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from etcd_agent.cli import agent_setup
+from etcd_agent.config import agent_file
+from etcd_client import Client, Unavailable, changeset
+from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
+from tests.plugin_support import AgentProcess, ended, wait_for
+from tests.servers import free_ports, start_server
+from tests.unit.agent.command import run
+from tests.unit.agent.support import write_tree
+from tests.web_site import LOAD_STREAM
+
+pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")
+KEY = "/demo/nginx/upstreams/shop/servers/1"
+
+
+class Host:
+    """An nginx as Debian lays it out, with a site that was saved on Windows, and a proxy for TCP."""
+
+    def __init__(self, folder: Path, store_url: str, address: str) -> None:
+        self.etc = folder / "nginx"
+        self.port, self.tcp_port = free_ports(2)
+        temporary = " ".join(f"{name}_temp_path {folder}/temp;" for name in TEMPORARY)
+        write_tree(
+            self.etc,
+            {
+                "nginx.conf": f"{LOAD_STREAM}daemon off; pid {folder}/pid; error_log {folder}/log;\n"
+                f"events {{}}\nhttp {{ access_log off; {temporary} include conf.d/*; include enabled/*; }}\n"
+                f"stream {{ upstream shop {{ server {address} max_fails=3; }}\n"
+                f"server {{ listen 127.0.0.1:{self.tcp_port}; proxy_pass shop; }} }}\n",
+                "enabled/.keep": "",
+                "available/shop": "",
+            },
+        )
+        self.site = self.etc / "available/shop"
+        self.site.write_bytes(
+            b"# Caf\xe9\r\nupstream shop {\r\n\tserver %b fail_timeout=0; # main\r\n\tkeepalive 4;\r\n}\r\n"
+            b"server { listen 127.0.0.1:%d; location / { proxy_pass http://shop; } }"
+            % (address.encode(), self.port)
+        )
+        self.site.chmod(0o640)
+        (self.etc / "enabled/shop").symlink_to("../available/shop")
+        self.agent = AgentProcess(folder)
+        self.agent.write(store_url, {})
+        self.process = subprocess.Popen(
+            [NGINX, "-p", ".", "-c", "nginx/nginx.conf"], cwd=folder, stdin=subprocess.DEVNULL
+        )
+
+    def command(self, *arguments: str, answers: str = "") -> tuple[int, str]:
+        status, *output = run("--config", f"{self.agent.folder}/etc/agent.toml", *arguments, answers=answers)
+        return status, "".join(output)
+
+    def adopt(self, *options: str, answers: str = "") -> tuple[int, str]:
+        return self.command("adopt", "nginx", "--conf", f"{self.etc}/nginx.conf", *options, answers=answers)
+
+    def files(self) -> dict[Path, object]:
+        """Everything of nginx, and the agent's settings."""
+        paths = (*self.etc.rglob("*"), *(self.agent.folder / "etc").rglob("*.toml"))
+        return {path: (path.lstat().st_mode, path.is_file() and path.read_bytes()) for path in paths}
+
+    def wait_for(self, http: str, tcp: str = "one") -> None:
+        def answer(port: int) -> str:
+            try:
+                return ask(port)
+            except (OSError, ValueError) as error:
+                return "502" if " 502 " in str(error) else "closed"
+
+        wait_for(lambda: (answer(self.port), answer(self.tcp_port)) == (http, tcp), self.agent.tail)
+
+
+@pytest.fixture(scope="module")
+def backends(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Backends]:
+    started = Backends(tmp_path_factory.mktemp("backends"), ("one", "two"))
+    yield started
+    started.close()
+
+
+@pytest.fixture(scope="module")
+def store_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with start_server("etcd-py", tmp_path_factory.mktemp("store")) as store:
+        yield store.url
+
+
+@pytest.fixture
+def client(store_url: str) -> Iterator[Client]:
+    with Client(store_url, timeout_s=30.0) as connected:
+        yield connected
+        connected.delete_prefix("/")
+
+
+@pytest.fixture
+def new_host(
+    tmp_path: Path, store_url: str, backends: Backends, client: Client
+) -> Iterator[Callable[..., Host]]:
+    with ExitStack() as stack:
+
+        def start(name: str, backend: str = "one") -> Host:
+            host = Host(tmp_path / name, store_url, backends.address(backend))
+            stack.callback(ended, [host.process])
+            stack.callback(host.agent.close)
+            host.wait_for(backend, backend)
+            return host
+
+        yield start
+
+
+def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, backends: Backends) -> None:
+    host = new_host("a")
+    before, site = host.files(), host.site.read_bytes()
+    host.agent.start()
+    wait_for(lambda: host.command("status")[0] == 0, host.agent.tail)
+    with HttpLoad(host.port, threads=1) as http, HttpLoad(host.tcp_port, threads=1) as tcp:
+        status, said = host.adopt(answers="y\n")
+        assert status == 0 and "adopt nginx --undo" in said, said
+        line = f"server {backends.address('one')} fail_timeout=0;".encode()
+        servers = host.etc / "etcd-py-agent/upstreams/shop.conf"
+        assert host.site.read_bytes() == site.replace(line, f"include {servers};".encode())
+        assert "fail_timeout=0;" in servers.read_text() and (host.etc / "enabled/shop").is_symlink()
+        client.put(KEY, backends.address("two"))
+        host.wait_for("two")
+    assert (http.errors, tcp.errors) == ([], [])
+
+    client.delete(KEY)
+    client.put(KEY.replace("upstreams", "streams"), backends.address("two"))
+    host.wait_for("502", "two")
+    host.agent.wait_status("nginx", warnings=("upstream shop has no servers; its clients are refused",))
+
+    adopted = host.files()
+    status, said = host.adopt()
+    assert (status, host.files()) == (0, adopted) and "nothing to adopt" in said
+    (host.etc / "enabled/blog").write_text("upstream blog { server 127.0.0.1:9; }")
+    assert host.adopt("--yes")[0] == 0
+    client.put("/demo/nginx/upstreams/blog/servers/1", "127.0.0.1:10")
+    wait_for(lambda: "127.0.0.1:10 " in servers.with_name("blog.conf").read_text(), host.agent.tail)
+
+    assert host.command("adopt", "nginx", "--undo", "--yes")[0] == 0
+    (host.etc / "enabled/blog").unlink()
+    wait_for(lambda: host.files() == adopted, "the second adoption is undone")
+    host.site.write_bytes(host.site.read_bytes() + b"# mine")
+    status, said = host.command("adopt", "nginx", "--undo", "--yes")
+    assert status == 3 and f"{host.site} was edited after adopt" in said
+    host.site.write_bytes(host.site.read_bytes().removesuffix(b"# mine"))
+    status, said = host.command("adopt", "nginx", "--undo", "--yes")
+    assert status == 0 and "have changed since" in said, said
+    host.wait_for("one")
+    assert host.files() == before
+
+
+def test_further_hosts_use_the_keys_unless_they_differ(new_host, client: Client) -> None:
+    assert new_host("a").adopt("--yes")[0] == 0
+    keys = client.get_prefix("/").kvs
+    status, said = new_host("b").adopt("--yes")
+    assert status == 0 and "the existing keys below /demo/nginx/upstreams/shop/servers/" in said
+    other = new_host("c", "two")
+    before = other.files()
+    status, said = other.adopt("--yes")
+    assert (status, other.files()) == (3, before) and "the existing keys differ" in said
+    assert other.adopt("--yes", "--use-keys")[0] == 0
+    other.wait_for("one")
+    assert client.get_prefix("/").kvs == keys
+
+
+def test_nothing_remains_of_a_refusal_or_a_failure(
+    new_host, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host = new_host("a")
+    resource = host.agent.folder / "etc/conf.d/nginx.toml"
+    resource.parent.mkdir(exist_ok=True)
+    resource.write_text(
+        '[resource]\nprefix = "/nginx"\nkeys = ["/"]\n[health]\nretries = 0\n[plugins.nginx]\n'
+        f'[[template]]\nsrc = "nginx:http.conf.j2"\ndest = "{host.etc}/conf.d/keys.conf"\n'
+    )
+    (host.etc / "conf.d").mkdir()
+    before = host.files()
+
+    def fails(expected: int, text: str, *options: str, answers: str = "") -> None:
+        status, said = host.adopt(*options, answers=answers)
+        assert status == expected and text in said, said
+        assert host.files() == before and not client.get_prefix("/").kvs
+        host.wait_for("one")
+
+    def lost(*_: object, **__: object) -> None:
+        raise Unavailable("no leader")
+
+    fails(6, f"+\tinclude {host.etc}/etcd-py-agent/upstreams/shop.conf; # main", "--dry-run")
+    fails(1, "Nothing was changed", answers="n\n")
+    fails(1, "pass --yes")
+    fails(3, "nginx -t", "--yes", "--set", "binary=/bin/false")
+    fails(5, "unhealthy", "--yes", "--health-url", f"http://127.0.0.1:{free_ports(1)[0]}/")
+    with monkeypatch.context() as patch:
+        patch.setattr(changeset, "write", lost)
+        fails(4, "no leader; all files are as before", "--yes")
+    assert "nothing to undo" in host.command("adopt", "nginx", "--undo")[1]
+
+    # The resource that `init` writes would define the same upstream from these keys.
+    assert host.adopt("--yes")[0] == 0
+    assert host.command("once")[0] == 0
+    assert "upstream" not in (host.etc / "conf.d/keys.conf").read_text()
+
+
+def test_a_host_without_settings_gets_them_and_a_drop_in(
+    new_host, store_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host = new_host("a")
+    folder = host.agent.folder
+    monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{folder}/new/agent.toml")
+    monkeypatch.setattr(agent_file, "_state_dir", lambda _: f"{folder}/state")
+    monkeypatch.setattr(agent_setup, "_UNITS", f"{folder}/units")
+    options = ("--store", store_url, "--conf", f"{host.etc}/nginx.conf")
+    assert run("adopt", "nginx", *options, "--dry-run")[0] == 6 and not (folder / "new").exists()
+    status, said, _ = run("adopt", "nginx", *options, "--yes")
+    assert status == 0 and "systemctl restart etcd-py-agent" in said
+    drop_in = (folder / "units/etcd-py-agent.service.d/nginx-adopted.conf").read_text()
+    assert f'ReadWritePaths="-{folder}"\nReadWritePaths="-{host.etc}"\n' in drop_in
+    assert f'prefix = "{folder}"' in (folder / "new/conf.d/nginx.toml").read_text()
+    assert run("plan")[0] == 0
