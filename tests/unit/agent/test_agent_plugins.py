@@ -350,7 +350,8 @@ def test_every_hook_has_a_test_here_and_a_line_in_the_guide() -> None:
         assert f"### `{hook}({', '.join(arguments)})`" in guide, hook
         docstring = getattr(AgentSpecs, hook).__doc__
         assert any(
-            f"*{policy}.*" in docstring for policy in ("Collection", "Veto", "Provider", "Notification")
+            f"*{policy}.*" in docstring
+            for policy in ("Collection", "Veto", "Provider", "Observation", "Notification")
         )
 
 
