@@ -46,6 +46,16 @@ tests:
             exp_annotations: {summary: "Agent bad has rolled a change back."}
   - interval: 1m
     input_series:
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="not_running"}', values: 1x30}
+      - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="not_running"}', values: 0x23 1x7}
+    alert_rule_test:
+      - alertname: EtcdPyServiceNotRunning
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "Agent bad has written files for a service that is not running."}
+  - interval: 1m
+    input_series:
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="bad", state="waiting_slot"}', values: 1x70}
       - {series: 'etcd_agent_resources{job="etcd-py-agent", instance="good", state="waiting_slot"}', values: 0x30 1x40}
     alert_rule_test:

@@ -25,6 +25,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} has rolled a change back."
+      - alert: EtcdPyServiceNotRunning
+        expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="not_running"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agent {{ $labels.instance }} has written files for a service that is not running."
       - alert: EtcdPyResourceStuck
         expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state=~"pending|waiting_slot|applying"}) > 0
         for: 1h
