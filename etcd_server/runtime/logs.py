@@ -114,7 +114,10 @@ def _handler(output: str, rotation: LogRotation | None) -> logging.Handler:
             return RotatedFile(output, rotation)
         return WatchedFileHandler(output, encoding="utf-8")
     except OSError as error:
-        raise ConfigError(f"--log-outputs: cannot open {output}: {error.strerror}") from error
+        # Imported here, so that --help does not load SQLite.
+        from etcd_server.storage.directory.ownership import explained
+
+        raise ConfigError(f"--log-outputs: cannot open {output}: {explained(error, output)}") from error
 
 
 def _level(record: logging.LogRecord) -> str:
