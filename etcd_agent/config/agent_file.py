@@ -277,6 +277,7 @@ def _plugins(table: Table, confdir: str) -> tuple[PluginsConfig, dict[str, dict[
         dir=table.take("dir", tables.absolute_path, f"{confdir}/plugins.d"),
         disable=table.take("disable", tables.strings, ()),
         strict=table.take("strict", tables.boolean, False),
+        tolerates_broken=table.raw.get("strict") is False,
     )
     settings = table.table("config")
     named = {name: dict(settings.table(name).raw) for name in settings.keys()}  # noqa: SIM118 (Table is no dict)
