@@ -173,8 +173,8 @@ def test_following_starts_again_when_the_permission_is_granted(server: SecureEtc
         client.put("/app/z", "1")
         assert isinstance(next(follow), WatchBatch)
         ask(server, "/v3/auth/user/revoke", {"name": name, "role": "app"}, **as_root)
-        assert follow._watch is not None and follow._watch._stream is not None
-        follow._watch._stream.response.abort()
+        assert follow._watch is not None and follow._watch._watch._stream is not None
+        follow._watch._watch._stream.response.abort()
         with pytest.raises(PermissionDenied):
             for _ in follow:
                 continue

@@ -113,4 +113,8 @@ def test_a_running_member_imports_no_module_of_the_package_for_the_first_time():
                 each for one in functions for each in ast.walk(one) if isinstance(each, ast.ImportFrom)
             )
             late |= {each.module for each in imports if each.module.startswith("etcd_")}
-    assert late == {"etcd_server.transport.metrics.exposition"}, "assembly.py imports this one at the start"
+    loaded_by_the_start = {
+        "etcd_server.transport.metrics.exposition",
+        "etcd_server.storage.directory.ownership",
+    }
+    assert late == loaded_by_the_start
