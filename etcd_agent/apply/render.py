@@ -3,7 +3,6 @@
 Undefined names, missing keys and keys that are not watched are errors. There is no autoescaping; blocks are
 trimmed and the last newline is kept. The same snapshot always renders to the same bytes (see ``sandbox.py``).
 The exception is a resource with an interval, whose templates may read DNS, files and the clock.
-Bytes that are not UTF-8, such as those of a keystore, pass through a template as surrogate escapes.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
+from etcd_agent.templates import binary
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
-from etcd_client.types import to_bytes
 from etcd_common import textfiles
 
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
@@ -221,11 +220,11 @@ class Renderer:
         uid, gid = owner_ids(template)
         for item in _items(template, view):
             variables = {**context, "labels": dict(self._labels), **({} if item is None else {"item": item})}
-            with omissions.collected() as warnings:
+            with omissions.collected() as warnings, binary.noticed() as rendering:
                 text = self._run(template.src, partial(compiled.render, variables))
             if " at 0x" in text:
                 _refuse_addresses(template.src, text, view)
-            content = _encoded(template.src, text)
+            content = _encoded(template.src, text, "surrogateescape" if rendering.has_bytes else "strict")
             if len(content) > MAX_FILE_BYTES:
                 raise RenderError(
                     f"{template.src}: renders to {len(content)} bytes; at most {MAX_FILE_BYTES}"
@@ -238,7 +237,7 @@ class Renderer:
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
         pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
         dest: str = self._run(template.dest, lambda: pattern.render(variables))
-        _encoded(template.dest, dest)  # a key, and so a file name, may contain any byte
+        _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
         name = posixpath.basename(dest)
         inside = posixpath.dirname(dest) == posixpath.dirname(template.dest)
         if (
@@ -303,9 +302,9 @@ def _refuse_addresses(src: str, text: str, view: View) -> None:
             raise RenderError(f"{src}: line {line} of the output holds an object, not its text")
 
 
-def _encoded(src: str, text: str) -> bytes:
+def _encoded(src: str, text: str, errors: str) -> bytes:
     try:
-        return to_bytes(text)
+        return text.encode("utf-8", errors)
     except UnicodeEncodeError as error:
         line = text.count("\n", 0, error.start) + 1
         raise RenderError(

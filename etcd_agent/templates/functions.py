@@ -16,7 +16,7 @@ from jinja2.filters import FILTERS as JINJA_FILTERS
 
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import View
-from etcd_agent.templates import addresses, consul, go_format, outside, regex, strings, structures
+from etcd_agent.templates import addresses, binary, consul, go_format, outside, regex, strings, structures
 
 Function = Callable[..., Any]
 
@@ -97,7 +97,7 @@ def functions_of(view: View) -> dict[str, Function]:
     """The functions that depend on the resource: those that read keys, and those that need an interval."""
     return {
         **{name: getattr(view, name) for name in ("exists", "get", "gets", "getv", "getvs", "ls", "lsdir")},
-        "getBytes": lambda key: view.get_bytes(key).decode("utf-8", "surrogateescape"),
+        "getBytes": lambda key: binary.as_text(view.get_bytes(key)),
         **{name: partial(function, view) for name, function in consul.READERS.items()},
         **(_REFUSED if view.resource.interval_s is None else outside.FUNCTIONS),
     }

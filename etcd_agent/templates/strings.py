@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from etcd_agent.errors import RenderError
+from etcd_agent.templates import binary
 from etcd_agent.templates.go_format import sprint
 from etcd_client.types import to_bytes
 
@@ -39,7 +40,7 @@ def _base64_decode(text: str, alphabet: bytes = b"+/") -> str:
         content = base64.b64decode(re.sub("[\r\n]", "", text), alphabet, validate=True)
     except ValueError as error:
         raise RenderError("base64Decode: not base64") from error
-    return content.decode("utf-8", "surrogateescape")
+    return binary.as_text(content)
 
 
 def _parse_bool(text: str) -> bool:

@@ -57,6 +57,7 @@ def test_a_hash_is_that_of_the_bytes(tmp_path):
         ('getv("/app/raw")', "getBytes reads a binary value"),
         ('getBytes("/app/none")', "does not exist"),
         ('getBytes("/other")', "not watched"),
+        (r"""json('{"a": "\\udcff"}').a""", "cannot be written as UTF-8"),
         (f"toJson([{DECODED}])", "use base64Encode"),
         (f"toYaml([{DECODED}])", "use base64Encode"),
     ],
