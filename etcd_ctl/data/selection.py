@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from etcd_client import internal_keys
-from etcd_client.admin.permissions import Span, readable
+from etcd_client.admin.permissions import OPEN_END, Span, readable
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import Compacted, PermissionDenied
 from etcd_client.ops import prefix_of
-from etcd_client.types import RangeResult, to_bytes
+from etcd_client.types import RangeResult, prefix_range_end, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
@@ -76,7 +76,7 @@ class Selection:
             if not spans:
                 raise
             echo(f"Only what {name} may read: {', '.join(map(str, spans))}", err=True)
-        return internal_keys.without(spans, self.left_out)
+        return without(spans, self.left_out)
 
     def tell_left_out(self, client: Client, verb: str) -> None:
         """Name the internal prefixes that have keys. verb: what the command would do to them."""
@@ -115,3 +115,19 @@ def with_selection(command: Callable[..., None]) -> Callable[..., None]:
         command(*arguments, selection=selection, **options)
 
     return _INCLUDE(_INTERNAL_PREFIX(run))
+
+
+def without(spans: Iterable[Span], prefixes: Iterable[bytes]) -> list[Span]:
+    """What remains of the spans without the keys below these prefixes."""
+    found = list(spans)
+    for prefix in prefixes:
+        found = [part for span in found for part in _around(span, prefix, prefix_range_end(prefix))]
+    return found
+
+
+def _around(span: Span, start: bytes, end: bytes) -> list[Span]:
+    if end <= span.key or (span.end is not None and span.end <= start):
+        return [span]
+    before = [Span(span.key, start)] if span.key < start else []
+    after = [Span(end, span.end or OPEN_END)] if span.end is None or end < span.end else []
+    return before + after

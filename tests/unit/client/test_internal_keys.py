@@ -7,8 +7,9 @@ import pytest
 from etcd_agent.config.agent_file import load
 from etcd_client import internal_keys
 from etcd_client.admin.permissions import Span
-from etcd_client.internal_keys import PREFIXES, left_out, without
+from etcd_client.internal_keys import PREFIXES, left_out
 from etcd_client.ops import prefix_of
+from etcd_ctl.data.selection import without
 from etcd_server.services.rpc.history import SECRETS
 
 
