@@ -84,7 +84,7 @@ def create(archive: str, keep_days: int | None, limit_s: int) -> None:
             raise click.ClickException(f"{made.path}: {made.damage or made.dispute}; nothing was removed")
         echo(f"{made.path}: revision {made.base.revision}, {folder.shown(made.base.time_ms)}")
         if keep_days is not None:
-            removed = inspection.expire(int(time.time() * 1000) - keep_days * DAY_MS)
+            removed = inspection.prune(keep_days * DAY_MS, int(time.time() * 1000))
             echo(f"{len(removed)} old files removed")
 
 
@@ -123,6 +123,7 @@ def verify(archive: str, allow_gaps: bool) -> None:
         found = check(archive)
     for each in found.ranges:
         echo(f"complete from {shown(each.begin_ms)} (revision {each.revision}) until {shown(each.end_ms)}")
+    _warn(found.notes)
     if found.problems or not found.has_latest or (found.losses and not allow_gaps):
         raise click.ClickException("; ".join([*found.problems, *(found.losses or ["no state is lost"])]))
     _warn(found.losses)
