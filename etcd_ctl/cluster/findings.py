@@ -97,6 +97,12 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             fix = f"df -h /var/lib/etcd-py  # on {name}; free some space, and it accepts writes again"
             yield Finding(CRITICAL, "space", f"the disk of {name} is full: it refuses writes", fix)
         elif errors := errors_of(status):
+            if any("lost committed writes" in error for error in errors):
+                inspect = (
+                    f"etcd-pyctl snapshot save kept.db --endpoints {shlex.quote(each.url)}"
+                    f"  # before you replace anything: only {name} has these writes; see docs/recovery.md"
+                )
+                level = CRITICAL
             yield Finding(level, "member", f"{name} reports: {'; '.join(errors)}", inspect)
         elif cluster.has_lost_quorum and (is_minority or not status["leader"]):
             continue

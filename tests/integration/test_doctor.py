@@ -93,6 +93,23 @@ def test_a_member_hangs_in_an_idle_cluster(cluster: Patient, role: str, fault: s
     assert cluster.report["survives_failures"] == 1
 
 
+def test_a_member_lags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(findings, "_LAG_ENTRIES", 5)
+    with Patient(tmp_path) as cluster:
+        cluster.start()
+        behind = cluster.followers()[0]
+        # With these its main loop goes on answering, and it does not call its disk stalled within the test.
+        in_a_thread = "from etcd_server.runtime.log_writer import LogWriter; LogWriter.is_quick = False"
+        cluster.restart(behind, "--election-timeout", "50000", patch=in_a_thread)
+        cluster.back_up()
+        with cluster.fault(behind, "hanging"), cluster.client() as client:
+            for _ in range(10):
+                client.put("/key", "value")
+            cluster.expect("critical lag", "warning access", options=IMPATIENT)
+            assert cluster.finding("lag")["text"].startswith(behind.folder.name)
+        cluster.expect("warning access")
+
+
 def test_a_disk_is_full_and_another_is_slow(cluster: Patient) -> None:
     full, slow = cluster.followers()
     with cluster.fault(full, "full"):
