@@ -33,7 +33,7 @@ def text_of(form: str, engine: str, options: dict[str, Any], driver: str = "", *
     return rendered("database", resource_of("database", {"driver": driver}), keys, f"{form}.j2")
 
 
-def django_entry(engine: str, options: dict[str, Any], **more: Any) -> dict[str, Any]:
+def django_entry(engine: str, options: dict[str, Any], **more: Any) -> Any:
     return ast.literal_eval(text_of("django.py", engine, options, **more).partition("=")[2].strip())["app"]
 
 
@@ -112,7 +112,7 @@ def test_an_own_init_command_does_not_replace_the_check_for_tls() -> None:
 
 
 def test_jdbc_and_npgsql_verify_where_libpq_does() -> None:
-    def url(**options: str) -> str:
+    def url(**options: str) -> Any:
         return yaml.safe_load(text_of("spring.yaml", "postgres", options))["spring.datasource.url"]
 
     assert url(sslmode="require", sslrootcert="a").endswith("?sslmode=verify-ca&sslrootcert=a")
@@ -147,7 +147,7 @@ def test_redis_and_mongodb_never_drop_tls() -> None:
 
 
 def test_spring_has_the_properties_of_each_engine_and_no_placeholder_of_a_password() -> None:
-    def read(engine: str, options: dict[str, Any]) -> dict[str, str]:
+    def read(engine: str, options: dict[str, Any]) -> Any:
         return yaml.safe_load(text_of("spring.yaml", engine, options, password="${a}"))
 
     password = "$${etcd-py.nothing:}{a}"
