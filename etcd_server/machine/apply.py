@@ -138,6 +138,10 @@ class Machine:
         """Whether the author of any change was recorded."""
         return self._store.writer.last_author is not None
 
+    def time_of(self, revision: int) -> int:
+        """The Unix time of a revision that is not compacted, in seconds; 0 if it was not recorded."""
+        return self._keys.changes.author_of(revision)[0]
+
     def is_committed(self, revision: int) -> bool:
         """Whether the last commit has this main revision, and no applied compaction has ended it."""
         return max(1, self._store.compacted_revision) <= revision <= self._committed_revision

@@ -12,9 +12,8 @@ import logging
 import os
 import random
 import sys
-import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import NoReturn
 
 from etcd_server.api.proto import rpc_pb2
@@ -47,6 +46,7 @@ from etcd_server.startup.audit import open_audit
 from etcd_server.startup.identify import identify
 from etcd_server.startup.metrics import build_collector, observe
 from etcd_server.startup.root_password import request_reset
+from etcd_server.startup.times import open_times
 from etcd_server.startup.token_keys import signed_tokens
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
@@ -413,21 +413,6 @@ def build_maintenance(
         measured.checkpoint.observe,
         note,
     )
-
-
-def open_times(
-    directory: DataDirectory, engine: Engine, stack: ExitStack
-) -> tuple[RevisionTimes, Callable[[], None]]:
-    """The times of revisions, and the function that records which revision the store has now."""
-    times = RevisionTimes(directory.times_path)
-    stack.callback(times.close)
-
-    def note() -> None:
-        if engine.is_ready:
-            with suppress(StorageError):  # It only leaves a gap in the record.
-                times.note(engine.machine.revision, time.time_ns() // 1_000_000)
-
-    return times, note
 
 
 def build_front(

@@ -5,6 +5,9 @@ recorded about once a second, if it has changed; before it, the time until which
 two neighbours with the same revision mean that nothing changed between them. Neighbours that are far apart
 and have different revisions are a gap: the member was stopped, or had no leader.
 
+If the clock is set back, the records with later times are removed. If a step of the clock undoes the one
+before it, the records from before both are restored, and the time between them is a gap.
+
 The file is not synced: after a power failure the last records can be missing, which is a gap as well.
 """
 
@@ -27,6 +30,7 @@ ACCURACY_MS = 10_000
 MOST_RECORDS = 1_000_000
 """Then the older half is removed. They are enough for at least five days of uninterrupted writing."""
 RECORD_BYTES = 16
+_LEAST_STEP_MS = 2000
 _WRITE = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
 
 
@@ -93,12 +97,18 @@ class RevisionTimes:
         self._recorded_ms = 0
         self._last = (0, 0)
         """When the revision was looked at last, and the revision."""
+        self._offset_ms: int | None = None
+        """Of the date from the monotonic clock."""
+        self._before_step: tuple[int, Records] | None = None
+        """The offset and the records before the latest step of the clock."""
 
-    def note(self, revision: int, time_ms: int) -> None:
+    def note(self, revision: int, time_ms: int, monotonic_ms: int | None = None) -> None:
         """The store has this revision now. Call it about once a second while the member is up to date.
 
-        Raises DiskFull, DiskFailed: the next call tries again.
+        monotonic_ms: shows steps of the clock. Raises DiskFull, DiskFailed: the next call tries again.
         """
+        if monotonic_ms is not None:
+            self._follow_clock(time_ms - monotonic_ms)
         last_ms, known = self._last
         new: list[int] = []
         if self._descriptor < 0 or time_ms < last_ms or self._count >= MOST_RECORDS:
@@ -112,6 +122,18 @@ class RevisionTimes:
             self._append(array("Q", new).tobytes())
             self._recorded_ms = time_ms
         self._last = time_ms, max(revision, known)
+
+    def _follow_clock(self, offset_ms: int) -> None:
+        former_ms = self._offset_ms
+        if former_ms is not None and abs(offset_ms - former_ms) > _LEAST_STEP_MS:
+            if self._before_step is not None and abs(offset_ms - self._before_step[0]) <= _LEAST_STEP_MS:
+                self.close()
+                with failures_of(self._path):
+                    self._replace(self._before_step[1], 0, len(self._before_step[1].times_ms))
+                self._before_step, self._last = None, (0, 0)
+            else:
+                self._before_step = former_ms, self.read()
+        self._offset_ms = offset_ms
 
     def read(self) -> Records:
         """The records, and the present revision. Raises DiskFailed."""

@@ -42,6 +42,7 @@ from etcd_server.services.access.logins import Logins
 from etcd_server.services.access.tokens import SignedTokens
 from etcd_server.services.member.applier import Applier
 from etcd_server.services.member.apply_delay import ApplyDelay
+from etcd_server.services.member.auto_compaction import AutoCompaction
 from etcd_server.services.member.background import BackgroundWork
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.handover import Handover
@@ -90,6 +91,7 @@ SERVICES: tuple[type[Service], ...] = (
     Corruption,
     Probes,
     Handover,
+    AutoCompaction,
     Auth,
     Watch,
     Lock,
@@ -418,7 +420,6 @@ class Engine:
         led = state.is_leader and (leader_id != state.leader_id or term != state.header.term)
         if led:
             self._set_leadership(is_leader=False)
-            self._leader_duties.reset()
         state.header.set_term(term)
         if not leader_id:
             state.leaderless_since_s = state.turn.now

@@ -1,4 +1,4 @@
-"""The leader's own proposals: the cluster version and automatic compactions.
+"""The leader's own proposals: the cluster version.
 
 The cluster version is the lowest version of all members, so that no member uses a feature that another lacks.
 It rises, or falls to the target of a downgrade (etcd: server/etcdserver/version/monitor.go). A downgrade ends
@@ -8,10 +8,9 @@ VERSION_EXCHANGE_S, the cluster version is LOWEST_CLUSTER_VERSION until it does.
 
 from __future__ import annotations
 
-from etcd_server.api.proto import command_pb2, rpc_pb2
-from etcd_server.services.member.compactor import Compactor
+from etcd_server.api.proto import command_pb2
 from etcd_server.services.turn.peers import Version, parse_version
-from etcd_server.services.turn.proposals import CLUSTER_VERSION, COMPACTION
+from etcd_server.services.turn.proposals import CLUSTER_VERSION
 from etcd_server.services.turn.state import MemberState
 
 LOWEST_CLUSTER_VERSION: Version = (3, 0, 0)
@@ -25,22 +24,14 @@ class LeaderDuties:
     def __init__(self, state: MemberState) -> None:
         self._state = state
         settings = state.settings
-        self._compactor = Compactor(settings.auto_compaction_mode, settings.auto_compaction_retention)
         self._own_version = parse_version(settings.cluster_version) or LOWEST_CLUSTER_VERSION
         self._is_proposed = False
-
-    def reset(self) -> None:
-        """This member is no longer the leader."""
-        self._compactor.reset()
 
     def propose(self) -> None:
         """Propose what is due; called at each tick."""
         state, machine = self._state, self._state.machine
         if machine.applied_term == state.header.term and not self._is_proposed:
             self._update_cluster_version()
-        revision = self._compactor.due(machine.revision, state.turn.now)
-        if revision and revision > machine.compacted_revision:
-            state.propose_as_leader(COMPACTION, rpc_pb2.CompactionRequest(revision=revision), None)
 
     def _update_cluster_version(self) -> None:
         state, machine = self._state, self._state.machine

@@ -1,10 +1,12 @@
 """Automatic compaction (etcd: server/etcdserver/api/v3compactor/periodic_test.go, revision_test.go)."""
 
 import itertools
+from pathlib import Path
 
 import pytest
 
-from etcd_server.services.member.compactor import Compactor
+from etcd_server.services.member.compactor import Age, Compactor
+from etcd_server.storage import revision_ages
 
 
 def run(
@@ -54,11 +56,28 @@ def test_revision_keeps_the_last_n() -> None:
     assert compactions == [(600, 400), (900, 400)]
 
 
-def test_a_replaced_leader_discards_its_samples() -> None:
-    compactor = Compactor("periodic", 600.0)
-    run(compactor, 590)
-    compactor.reset()
-    assert compactor.due(10_000, 601.0) == 0
+@pytest.mark.parametrize(("mode", "expected"), [("periodic", 1), ("revision", 101)])
+def test_a_new_leader_compacts_what_it_has_seen_as_a_follower(mode: str, expected: int) -> None:
+    compactor = Compactor(mode, 600.0)
+    for second in range(601):
+        compactor.observe(second + 1, float(second))
+    assert compactor.due(701, 601.0) == expected
+
+
+def test_the_ages_add_up_over_restarts(tmp_path: Path) -> None:
+    """Each process runs for 100 s, and its monotonic clock begins anew."""
+    path, compactions = str(tmp_path / "ages"), []
+    for start in range(0, 1500, 100):
+        compactor = Compactor("periodic", 600.0)
+        compactor.restore(Age(*each) for each in revision_ages.read(path) or ())
+        for second in range(101):
+            if due := compactor.due(1 + start + second, float(second)):
+                compactions.append(start + second - (due - 1))
+        revision_ages.write(path, compactor.ages())
+    assert len(compactions) >= 8 and all(600 <= age_s <= 660 for age_s in compactions)
+    assert len(revision_ages.read(path)) < 20
+    Path(path).write_bytes(Path(path).read_bytes().replace(b"]]", b"0]]"))
+    assert revision_ages.read(path) is None
 
 
 @pytest.mark.parametrize("mode", ["periodic", "revision"])

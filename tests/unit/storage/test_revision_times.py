@@ -104,3 +104,14 @@ def test_a_full_disk_gets_no_second_copy(path: str, monkeypatch: pytest.MonkeyPa
     times.note(17, ms(12))
     assert times.read().revision_at(ms(12)) == 17
     times.close()
+
+
+@pytest.mark.parametrize("error_s", [86_400, -86_400, 30, -30])
+def test_a_clock_that_was_wrong_for_a_while_leaves_a_gap(path: str, error_s: int) -> None:
+    times = RevisionTimes(path)
+    for second in range(200):
+        times.note(second + 1, ms(second + error_s * (50 <= second < 150)), monotonic_ms=second * 1000)
+    found = times.read()
+    assert (found.revision_at(ms(40)), found.revision_at(ms(160))) == (41, 161)
+    with pytest.raises(TimeUnknown):
+        found.revision_at(ms(100))
