@@ -7,7 +7,7 @@ import pytest
 
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.machine.v2.events import SECOND_NS
-from etcd_server.services.rpc.v2.keys import KEYS, WATCH
+from etcd_server.services.rpc.v2.keys import JUMP_GRACE_S, KEYS, WATCH
 from tests.cluster import Cluster, ClusterMember
 
 TTL_S = 100
@@ -87,3 +87,19 @@ def test_a_clock_that_is_set_back_delays_the_expiry(cluster: Cluster) -> None:
     cluster.leader.date_error_s = -50
     assert nodes_after(cluster, 50) == {1}
     assert nodes_after(cluster, 1) == {0}
+
+
+def test_a_clock_of_the_leader_that_is_ahead_for_a_moment_removes_nothing(cluster: Cluster) -> None:
+    cluster.pass_time(1)
+    cluster.leader.date_error_s = 86_400
+    assert nodes_after(cluster, 0) == {1}
+    cluster.leader.date_error_s = 0
+    assert nodes_after(cluster, TTL_S - 1) == {1}
+    assert nodes_after(cluster, 1) == {0}
+
+
+def test_a_jump_of_the_clock_counts_if_it_lasts(cluster: Cluster) -> None:
+    cluster.pass_time(1)
+    assert nodes_after(cluster, 86_400) == {1}
+    cluster.pass_time(JUMP_GRACE_S)
+    assert nodes_after(cluster, 0) == {0}

@@ -8,7 +8,9 @@ A watch gets the events of the machine in order, each once. It reads those that 
 events: at its beginning, after its client has read too slowly, if a turn has sent much to others, and if the
 state was replaced by that of another member.
 
-The time of expiry of a node is replicated. The leader proposes to remove what has expired by its clock.
+The time of expiry of a node is replicated. The leader proposes to remove what has expired by its clock. If
+that clock jumps ahead, the leader goes on by the time before the jump for a while: the jump may be a mistake,
+and otherwise clients need time to refresh their nodes.
 
 Sources: etcd 3.4 etcdserver/v2_server.go, etcdserver/api/v2http/client.go (handleKeyWatch),
 etcdserver/api/v2store/watcher_hub.go.
@@ -18,6 +20,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from dataclasses import dataclass
+from math import inf
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import bytes_field, integer_field
@@ -44,6 +47,8 @@ MAX_DEPTH = 128
 MAX_SENT_BYTES = 8 << 20
 """Of the events that one turn sends; the next turns send the others."""
 CHECK_INTERVAL_S = 0.5
+LEAST_JUMP_S = 120.0
+JUMP_GRACE_S = 60.0
 MAX_EXPIRED = 500
 """Nodes removed by one proposal, without those below them."""
 
@@ -84,6 +89,9 @@ class V2Keys(Service):
         self._checked_stamp = -1
         self._checked_users: V2Users | None = None
         self._checked_s = 0.0
+        self._offset_s = self._offset_before_jump_s = inf
+        """Of the date from the monotonic clock, while this member is the leader."""
+        self._jumped_s = -inf
         self._is_expiring = False
 
     # --- reads and changes --------------------------------------------------------------------------------
@@ -142,14 +150,28 @@ class V2Keys(Service):
         if self._watchers and store.index != self._seen_index:
             self._follow_auth()
             self._follow(store.take_events())  # A snapshot has replaced the state.
+        ignored_s = self._ignored_jump_s()
         if not (state.is_leader and store.nodes) or turn.now - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = turn.now
-        now_ns = int(turn.unix_time_s * SECOND_NS)
+        now_ns = int((turn.unix_time_s - ignored_s) * SECOND_NS)
         if not self._is_expiring and 0 < store.next_expiry_ns <= now_ns:
             self._is_expiring = True
             request = V2Request(method=V2Request.EXPIRE, time_ns=now_ns, limit=MAX_EXPIRED)
             state.propose_as_leader(V2, request, self._expired)
+
+    def _ignored_jump_s(self) -> float:
+        """How far the leader's clock has jumped ahead within the last JUMP_GRACE_S."""
+        turn = self._state.turn
+        offset_s = turn.unix_time_s - turn.now if self._state.is_leader and turn.unix_time_s else inf
+        is_in_grace = turn.now - self._jumped_s < JUMP_GRACE_S
+        if self._offset_s + LEAST_JUMP_S < offset_s < inf and not is_in_grace:
+            self._offset_before_jump_s, self._jumped_s, is_in_grace = self._offset_s, turn.now, True
+        self._offset_s = offset_s
+        if is_in_grace and self._offset_before_jump_s + LEAST_JUMP_S < offset_s < inf:
+            return offset_s - self._offset_before_jump_s
+        self._jumped_s = -inf
+        return 0.0
 
     def _expired(self, outcome: Outcome) -> None:
         self._is_expiring = False
