@@ -2,14 +2,15 @@
 
 Invariant: the result is the state that was asked for, from the newest base copy that can be used. If entries
 are lost on the way, it is an error; an earlier state is returned only on request, and says that it is one.
+If the member's clock leaves open which state belongs to a time, the error offers revisions.
 """
 
 from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import NoReturn
 
@@ -20,11 +21,13 @@ from etcd_server.machine.changes import Change
 from etcd_server.storage.archive.files import BaseFile
 from etcd_server.storage.archive.folder import Base, NotInArchive, shown
 from etcd_server.storage.archive.segments import TIME_ONLY, Record
+from etcd_server.storage.archive.timeline import Position, Timeline
 
 __all__ = ["Range", "Rebuilt", "apply_entry", "check", "inspecting", "last_change", "ranges", "rebuild"]
 
 _LATENESS_MS = 2000
 """An entry can be archived with a time that is so much later than that of a base copy which has it."""
+_MOST_OFFERS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,14 +108,58 @@ class _Search:
         self._path = path
         self._allow_earlier = allow_earlier
         self._is_earlier = False
+        self._last_index: int | None = None
+        """The search ends with this entry instead of at a time."""
 
     def rebuild(self, revision: int | None, time_ms: int | None) -> Rebuilt:
+        if time_ms is None or (position := self._position(time_ms)) is None:
+            return self._rebuild(revision, time_ms)
+        self._last_index = position.index
+        return replace(self._rebuild(revision, None), time_ms=position.time_ms)
+
+    def _position(self, time_ms: int) -> Position | None:
+        """The entry of a time if the clock was ever stepped; None if the times can be taken as they are."""
+        timeline = Timeline(self._survey)
+        found = timeline.positions(time_ms) if timeline.has_steps else []
+        steps = [step for step in timeline.steps if step.covers(time_ms)]
+        for doubt in timeline.doubts:
+            if doubt.begin_ms <= time_ms < doubt.end_ms:
+                # After an upgrade, the server has set the archive's time back and has recorded the true one.
+                corrections = [step.index for step in steps if step.index >= doubt.last_index]
+                found = [each for each in found if corrections and each.index >= corrections[0]]
+                if not found:
+                    self._offer(str(doubt), [doubt.index, timeline.last_proposed(doubt, time_ms)])
+        if not timeline.has_steps:
+            return None
+        if len(found) > 1 or (steps and not found):
+            indexes = [each.index for each in found] or [step.index for step in steps]
+            self._offer(", and ".join(map(str, steps or timeline.steps[-1:])), indexes)
+        if not found:
+            self._refuse("no state from then: it begins later, or has a gap there")
+        if not found[0].is_exact:
+            if not self._allow_earlier:
+                text = f"no state from then: it ends, or has a gap, after {shown(found[0].time_ms)}"
+                self._refuse(text, "--allow-earlier accepts that end")
+            self._is_earlier = True
+        return found[0]
+
+    def _offer(self, reason: str, indexes: Sequence[int]) -> NoReturn:
+        """Refuse a time, and name the revisions after these entries."""
+        revisions = set()
+        for index in sorted(set(indexes))[-_MOST_OFFERS:]:
+            self._last_index = index
+            with suppress(NotInArchive):
+                revisions.add(self._rebuild(None, None).revision)
+        offers = " or ".join(f"--to-revision {revision}" for revision in sorted(revisions))
+        self._refuse(f"the state of that time is not known: {reason}", f"use {offers or '--to-revision'}")
+
+    def _rebuild(self, revision: int | None, time_ms: int | None) -> Rebuilt:
         # An older base copy needs the same entries and more, so it gets no further.
         base = next(self._bases(revision, time_ms))
         with closing(Replay(base, self._path)) as replay:
             is_end = not self._run(replay, revision, time_ms)
             if is_end and not self._has_reached(replay, revision, time_ms):
-                is_latest = revision is None and time_ms is None
+                is_latest = revision is None and time_ms is None and self._last_index is None
                 self._miss(
                     "the latest state cannot be restored" if is_latest else "no state from then", replay
                 )
@@ -120,6 +167,8 @@ class _Search:
             return Rebuilt(replay.machine.revision, replay.time_ms, is_end, self._is_earlier, problems)
 
     def last_change(self, key: bytes, time_ms: int | None) -> int:
+        if time_ms is not None and (position := self._position(time_ms)) is not None:
+            self._last_index, time_ms = position.index, None
         revisions: list[int] = []
 
         def note(changes: Sequence[Change]) -> None:
@@ -152,8 +201,10 @@ class _Search:
         """The usable base copies that are not later, the newest first; NotInArchive if there is none."""
 
         def fits(base: Base) -> bool:
-            return (revision is None or base.revision <= revision) and (
-                time_ms is None or base.time_ms <= time_ms
+            return (
+                (revision is None or base.revision <= revision)
+                and (time_ms is None or base.time_ms <= time_ms)
+                and (self._last_index is None or base.index <= self._last_index)
             )
 
         known = self._survey.known_bases
@@ -199,7 +250,10 @@ class _Search:
         def records() -> Iterator[Record]:
             least_index = 0 if time_ms is None else self._least_index(time_ms)
             for _, record in self._survey.records(replay.machine.applied_index):
-                if time_ms is not None and record.time_ms > time_ms and record.after_index >= least_index:
+                is_later = (
+                    time_ms is not None and record.time_ms > time_ms and record.after_index >= least_index
+                )
+                if is_later or (self._last_index is not None and record.index > self._last_index):
                     later.append(record)
                     return
                 yield record
@@ -209,7 +263,9 @@ class _Search:
     def _has_reached(self, replay: Replay, revision: int | None, time_ms: int | None) -> bool:
         """Whether the state at the end of the entries is the wanted one."""
         index = replay.machine.applied_index
-        is_latest = self._inspection.is_latest(index)
+        is_latest = (
+            self._inspection.is_latest(index) if self._last_index is None else index == self._last_index
+        )
         if time_ms is None or replay.machine.revision == revision:
             return is_latest if revision is None else replay.machine.revision == revision
         if replay.time_ms < time_ms or index < self._least_index(time_ms):

@@ -21,6 +21,7 @@ from etcd_server.machine.apply import Machine
 from etcd_server.storage.archive.files import BaseFile, SegmentFile
 from etcd_server.storage.archive.folder import Base, expire, shown
 from etcd_server.storage.archive.survey import Survey
+from etcd_server.storage.archive.timeline import Timeline
 from etcd_server.storage.directory.files import abandon
 from etcd_server.storage.encryption import open_file
 from etcd_server.storage.errors import StorageError, translated
@@ -29,6 +30,7 @@ from etcd_server.storage.schema import last_of, main_revision
 File = BaseFile | SegmentFile
 _PREDECESSORS = 2
 """A base copy is compared with so many earlier ones: if the nearest is foreign, the next one shows that."""
+_TIMER_SLACK_MS = 12 * 3600 * 1000
 _REVISIONS = "SELECT revision, kv FROM revisions WHERE revision <= ? ORDER BY revision"
 _WITHOUT_REVISIONS = ("SELECT * FROM leases ORDER BY id", "SELECT * FROM v2_nodes ORDER BY parent, name")
 
@@ -43,12 +45,16 @@ class Range(NamedTuple):
 
 @dataclass(slots=True)
 class Findings:
-    """problems: of files. losses: the states that cannot be restored. has_latest: the latest one can."""
+    """problems: of files. losses: the states that cannot be restored. has_latest: the latest one can.
+
+    notes: about the member's clock.
+    """
 
     ranges: list[Range] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     losses: list[str] = field(default_factory=list)
     has_latest: bool = False
+    notes: list[str] = field(default_factory=list)
 
 
 class _Verdict(NamedTuple):
@@ -105,6 +111,15 @@ class Inspection:
         reasons = ((file.path, (file.is_read and file.damage) or file.dispute) for file in files)
         return [*self.survey.problems, *(f"{path}: {reason}" for path, reason in reasons if reason)]
 
+    def prune(self, keep_ms: int, now_ms: int) -> list[str]:
+        """After a new base copy: remove what only older states than `keep_ms` need; returns the paths."""
+        timeline = Timeline(self.survey)
+        for previous in self.survey.known_bases[-2:-1]:
+            # The machine was off for that long, or has started with a wrong date. The next run can tell.
+            if now_ms - timeline.corrected_ms(previous) > keep_ms + _TIMER_SLACK_MS:
+                now_ms = timeline.corrected_ms(previous)
+        return self.expire(now_ms - keep_ms)
+
     def expire(self, before_ms: int) -> list[str]:
         """Remove what only states from before this time need; returns the paths."""
         survey = self.survey
@@ -117,12 +132,14 @@ class Inspection:
             disputed += [file.last_index for file in survey.segments if file.dispute]
             return all(index < base.index for index in disputed)
 
-        return expire(survey.folder, before_ms, is_enough)
+        return expire(survey.folder, before_ms, is_enough, Timeline(survey).corrected_ms)
 
     def read_all(self) -> Findings:
         """Check every file."""
         survey, found = self.survey, Findings()
         self._compare_all()
+        timeline = Timeline(survey)
+        found.notes = [*map(str, timeline.doubts), *map(str, timeline.steps)]
         usable = [file.base for file in survey.bases if self.is_usable(file)]
         empty = [file for file in survey.segments if not (file.damage or file.runs or file.is_newest)]
         found.problems = self.problems()
@@ -140,7 +157,12 @@ class Inspection:
             within = [base for base in usable if base.index <= index]
             usable = usable[len(within) :]
             end_ms = max([first.time_ms, *(each.time_ms for each in lasts)])
-            found.ranges.append(Range(first.time_ms, end_ms, first.revision))
+            begin_ms = first.time_ms
+            if timeline.has_steps and lasts:
+                end_ms = lasts[-1].time_ms
+                begin_ms = begin_ms if begin_ms <= end_ms else min(end_ms, timeline.corrected_ms(first))
+            known_ms = [each.begin_ms for each in timeline.doubts if each.begin_ms < end_ms <= each.end_ms]
+            found.ranges.append(Range(begin_ms, max(begin_ms, min([end_ms, *known_ms])), first.revision))
             found.has_latest = not usable and self.is_latest(index)
             if not found.has_latest:
                 following = usable[0] if usable else None

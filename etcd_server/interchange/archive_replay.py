@@ -18,7 +18,7 @@ from etcd_server.machine.changes import Change
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.raft.messages import Entry, EntryKind
 from etcd_server.storage.archive.folder import Base
-from etcd_server.storage.archive.segments import TIME_ONLY, Record
+from etcd_server.storage.archive.segments import LEAST_STEP_MS, TIME_ONLY, Record
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of
 from etcd_server.storage.errors import DamagedFile
@@ -60,7 +60,12 @@ class Replay:
         uncommitted: list[Record] = []
         has_later = False
         for record in records:
-            self.time_ms, self.last = max(self.time_ms, record.time_ms), record
+            # A base copy can be a little later than the next records, unless the clock was set back.
+            is_set_back = record.time_ms < (self.last.time_ms if self.last else 0) or (
+                record.kind != TIME_ONLY and record.time_ms < self.time_ms - LEAST_STEP_MS
+            )
+            self.time_ms = record.time_ms if is_set_back else max(self.time_ms, record.time_ms)
+            self.last = record
             if record.kind == TIME_ONLY:
                 continue
             uncommitted.append(record)

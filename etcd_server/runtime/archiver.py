@@ -15,6 +15,7 @@ import os
 import threading
 import time
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -23,8 +24,9 @@ from etcd_server.runtime.snapshots.worker import SnapshotWorker
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.claim import Claim
-from etcd_server.storage.archive.segments import Record
+from etcd_server.storage.archive.segments import LEAST_STEP_MS, Record
 from etcd_server.storage.archive.source import LogReader
+from etcd_server.storage.archive.timeline import Step
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshot import SnapshotFile
@@ -41,6 +43,7 @@ RETRY_S = 5.0
 REMINDER_S = 600.0
 READ_BYTES = 4 * 1024 * 1024
 MOST_TIMES = 36_000
+MOST_STEPS = 1000
 
 
 class Times:
@@ -51,6 +54,28 @@ class Times:
         self._known = [(last_index, time_ms)]
         self.start_index = last_index
         self.committed_index = 0
+        self.steps: deque[Step] = deque(maxlen=MOST_STEPS)
+        """Those of the clock that are not in the archive yet."""
+        self.now_ms = 0
+        """The time of the last `read_clock`; every step before it is in `steps`, or was."""
+        self._offsets_ms: tuple[float, float] | None = None
+
+    def read_clock(self, committed_index: int) -> None:
+        """As `note`, with the present time. Notices if the clock was stepped since the last call."""
+        # The thread can be interrupted between the clocks, so their offset is only known to be in a range.
+        before_ms, now_ms, after_ms = (
+            time.monotonic() * 1000,
+            time.time_ns() // 1_000_000,
+            time.monotonic() * 1000,
+        )
+        low_ms, high_ms = now_ms - after_ms, now_ms - before_ms
+        if self._offsets_ms is not None:
+            step_ms = round(max(low_ms - self._offsets_ms[1], 0) + min(high_ms - self._offsets_ms[0], 0))
+            if abs(step_ms) > LEAST_STEP_MS:
+                self.steps.append(Step(self.committed_index, now_ms - step_ms, now_ms))
+                log.warning("the clock was stepped", extra={"by": f"{step_ms / 1000:+.0f}s"})
+        self._offsets_ms, self.now_ms = (low_ms, high_ms), now_ms
+        self.note(committed_index, now_ms)
 
     def note(self, committed_index: int, time_ms: int) -> None:
         """The entries up to this index were committed before `time_ms`."""
@@ -98,7 +123,7 @@ class Archiver:
         self._appender: Appender | None = None
         self._gap_index = 0
         """Of the last entry that is missing in the archive."""
-        self._is_copying = False
+        self._is_copying = self._has_copy_failed = False
         self._copy: tuple[SnapshotFile, int] | None = None
         """A finished copy and its time. It becomes a base copy when the archive has all its entries."""
         self._retry_s = 0.0
@@ -122,6 +147,7 @@ class Archiver:
             archive_complete_s=self._complete_ms / 1000,
             archive_gaps=self._gaps,
             archive_failures=self._failures,
+            archive_failing=int(self._failed_since_s is not None or self._has_copy_failed),
         )
 
     def _run(self) -> None:
@@ -132,7 +158,7 @@ class Archiver:
             is_stopping = self._stopping.wait(CLOCK_INTERVAL_S)
             # The clock is read last: an entry is never archived with a time before its commit.
             applied_index = self._applied_index()
-            self._times.note(applied_index, time.time_ns() // 1_000_000)
+            self._times.read_clock(applied_index)
             now_s = time.monotonic()
             if not is_caught_up and applied_index >= self._times.start_index:
                 # Write at once: if the server is killed again, the time of its former entries is lost.
@@ -206,26 +232,46 @@ class Archiver:
 
     def _write(self, appender: Appender, is_last: bool) -> None:
         """Archive the committed entries. Raises StorageError."""
-        assert self._source is not None, "opened"
-        committed_index = self._times.committed_index
-        while appender.last_index < committed_index:
-            entries = self._source.entries(appender.last_index + 1, committed_index + 1, READ_BYTES)
-            if not entries:
-                self._skip(appender, self._source.first_index() - 1)
-                continue
-            found, time_ms = [], appender.last_ms
-            for entry in entries:
-                time_ms = max(time_ms, self._times.of(entry.index))
-                found.append(Record(entry.index, entry.term, time_ms, entry.kind.value, entry.data))
-            appender.append(found)
-            self._times.forget(appender.last_index)
-        now_ms = time.time_ns() // 1_000_000
+        times = self._times
+        while times.steps:
+            step = times.steps[0]
+            self._write_entries(appender, step.index)
+            if appender.is_set_back(step.before_ms):  # also while the server was stopped
+                appender.note_step(appender.last_ms, step.before_ms)
+            appender.note_step(step.before_ms, step.after_ms)
+            times.steps.popleft()
+        self._write_entries(appender, times.committed_index)
         is_current = appender.last_index == self._applied_index() and self._has_leader()
-        if is_current and (is_last or now_ms - appender.last_ms >= IDLE_INTERVAL_S * 1000):
-            appender.note_time(now_ms)
+        is_due = times.now_ms - appender.last_ms >= IDLE_INTERVAL_S * 1000 or appender.is_set_back(
+            times.now_ms
+        )
+        if is_current and (is_last or is_due):
+            appender.note_time(times.now_ms)
         if is_last:
             appender.end_segment()
         self._complete_ms = appender.last_ms
+
+    def _write_entries(self, appender: Appender, last_index: int) -> None:
+        """Raises StorageError."""
+        assert self._source is not None, "opened"
+        times = self._times
+        while appender.last_index < last_index:
+            first_index = appender.last_index + 1
+            # Those from before the start have only an estimate of their time, which shows no step.
+            is_estimated = first_index <= times.start_index
+            end_index = min(last_index, times.start_index) if is_estimated else last_index
+            entries = self._source.entries(first_index, end_index + 1, READ_BYTES)
+            if not entries:
+                self._skip(appender, self._source.first_index() - 1)
+                continue
+            if not is_estimated and appender.is_set_back(times.of(first_index)):
+                appender.note_step(appender.last_ms, times.of(first_index))
+            found, time_ms = [], appender.last_ms
+            for entry in entries:
+                time_ms = max(time_ms, times.of(entry.index))
+                found.append(Record(entry.index, entry.term, time_ms, entry.kind.value, entry.data))
+            appender.append(found)
+            times.forget(appender.last_index)
 
     def _skip(self, appender: Appender, last_missing_index: int) -> None:
         """The log does not have the next entries any more: continue after them, with a new base copy."""
@@ -262,8 +308,10 @@ class Archiver:
                 raise copy
             sync_file(copy.path)  # Here, because the thread of the archive has to note the times meanwhile.
             self._copy = copy, int(time_s * 1000) + 1
+            self._has_copy_failed = False
         except StorageError as error:
             self._failures += 1
+            self._has_copy_failed = True
             self._copy_at_s = time.monotonic() + RETRY_S
             log.warning("cannot add a base copy to the archive", extra={"error": str(error)})
             self._is_copying = False

@@ -19,7 +19,7 @@ from etcd_server.storage.archive import manifest
 from etcd_server.storage.archive.claim import Claim
 from etcd_server.storage.archive.folder import Base
 from etcd_server.storage.archive.manifest import Manifest, Row
-from etcd_server.storage.archive.segments import TIME_ONLY, Label, Record, Writer, scan
+from etcd_server.storage.archive.segments import LEAST_STEP_MS, TIME_ONLY, Label, Record, Writer, scan
 from etcd_server.storage.archive.survey import Survey
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM
 from etcd_server.storage.errors import DamagedFile, StorageError
@@ -72,7 +72,12 @@ class Appender:
         self.last_index = log.first_index() - 1 if is_empty else survey.last_index
         self.last_term = max((record.term for record in last), default=0)
         listed = survey.manifest.rows.values() if survey.manifest else ()
-        self.last_ms = max([0, *(record.time_ms for record in last), *(row.last_ms for row in listed)])
+        # Not the greatest time: the clock may have been set back since then.
+        ends = [
+            *((each.index, each.time_ms) for each in last),
+            *((row.last_index, row.last_ms) for row in listed),
+        ]
+        self.last_ms = max([record.time_ms for record in last] or [max(ends, default=(0, 0))[1]])
         if survey.unknown_end:
             self.last_index = max(self.last_index, log.last_index())
         self.base = survey.bases[-1].base if survey.bases else None
@@ -100,7 +105,22 @@ class Appender:
 
     def note_time(self, time_ms: int) -> None:
         """Write that nothing after `last_index` was committed at this time. Raises StorageError."""
-        self.append([Record(self.last_index, self.last_term, max(time_ms, self.last_ms), TIME_ONLY, b"")])
+        if self.is_set_back(time_ms):
+            self.note_step(self.last_ms, time_ms)
+        else:
+            self.append([Record(self.last_index, self.last_term, max(time_ms, self.last_ms), TIME_ONLY, b"")])
+
+    def is_set_back(self, time_ms: int) -> bool:
+        """Whether a record can have this time only after `note_step`."""
+        return time_ms < self.last_ms - LEAST_STEP_MS
+
+    def note_step(self, before_ms: int, after_ms: int) -> None:
+        """Write that the clock was set from one time to another. Raises StorageError."""
+        self.check()
+        self.end_segment()
+        before_ms, self.last_ms = max(before_ms, self.last_ms), after_ms
+        self._begin_segment(step_ms=after_ms - before_ms)
+        self.note_time(after_ms)
 
     def skip(self, last_missing_index: int) -> None:
         """Continue behind entries that are not available. Raises StorageError."""
@@ -130,9 +150,10 @@ class Appender:
         if writer is not None:
             writer.close()
 
-    def _begin_segment(self) -> Writer:
+    def _begin_segment(self, step_ms: int | None = None) -> Writer:
+        """step_ms: by how much the clock was set to `last_ms`."""
         path = archive.segment_path(self._folder, self.last_index + 1)
-        name, self._segment_id = os.path.basename(path), secrets.token_hex(_ID_BYTES)
+        name, begin_ms = os.path.basename(path), self.last_ms
         if OPERATING_SYSTEM.exists(path):
             found = scan(path)
             with manifest.removing(self._folder, [name]):
@@ -140,11 +161,18 @@ class Appender:
                     OPERATING_SYSTEM.rename(path, f"{path}.other")  # Not of this archive; `verify` names it.
                 else:
                     OPERATING_SYSTEM.remove(path)
+                    # It had no entries, so its step and the new one are one.
+                    head = found.runs[0].first if found.runs else None
+                    if head and (former := Label.of(head)) and former.clock_before_ms is not None:
+                        begin_ms = min(begin_ms, head.time_ms) if step_ms is None else begin_ms
+                        step_ms = (step_ms or 0) + head.time_ms - former.clock_before_ms
+        before_ms = None if step_ms is None else max(0, begin_ms - step_ms)
+        self._segment_id = Label.new_segment_id(secrets.token_hex(_ID_BYTES), before_ms)
         with self._editing() as rows:
             rows[name] = Row(self._segment_id, is_optional=True)
         self._writer = Writer(path)
         label = Label(self._archive_id, self._segment_id).to_bytes()
-        self._writer.append([Record(self.last_index, self.last_term, self.last_ms, TIME_ONLY, label)])
+        self._writer.append([Record(self.last_index, self.last_term, begin_ms, TIME_ONLY, label)])
         OPERATING_SYSTEM.sync_directory(self._folder)
         return self._writer
 

@@ -64,18 +64,22 @@ class BaseFile:
 
 @dataclass(eq=False)
 class SegmentFile:
-    """A segment. first_index: by its first record, or by its name if that cannot be read.
+    """A segment. head: its first record, if that can be read. first_index: by that, or by its name.
 
     is_newest: the archive has no later one. dispute: as for `BaseFile`.
     """
 
     path: str
     first_index: int
-    label: Label | None
+    head: Record | None
     row: Row
     is_newest: bool = False
     dispute: str = ""
     _failure: str = ""
+
+    @property
+    def label(self) -> Label | None:
+        return Label.of(self.head)
 
     @property
     def is_proven(self) -> bool:

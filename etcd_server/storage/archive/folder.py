@@ -139,7 +139,10 @@ def last_entry(folder: str) -> tuple[Record | None, int]:
 
 
 def expire(
-    folder: str, before_ms: int, is_usable: Callable[[Base], bool] = lambda base: not problem_of(base)
+    folder: str,
+    before_ms: int,
+    is_usable: Callable[[Base], bool] = lambda base: not problem_of(base),
+    time_of: Callable[[Base], int] = lambda base: base.time_ms,
 ) -> list[str]:
     """Remove what is only needed to restore states from before this time; returns the paths.
 
@@ -150,10 +153,10 @@ def expire(
     rows = {} if listed is None else listed.rows
     paths = [f"{folder}/{name}" for name in (names(folder) if listed is None else rows)]
     copies = sorted(filter(None, map(base_at, paths)))
-    needed = next((each for each in reversed(copies) if each.time_ms <= before_ms and is_usable(each)), None)
+    needed = next((each for each in reversed(copies) if time_of(each) <= before_ms and is_usable(each)), None)
     if needed is None:
         return []
-    removed = [each.path for each in copies if each < needed and each.time_ms <= before_ms]
+    removed = [each.path for each in copies if each < needed and time_of(each) <= before_ms]
     for each, following in pairwise(sorted(filter(None, map(segment_at, paths)))):
         if following.first_index <= needed.index + 1 and not _has_entry_after(each.path, needed.index):
             removed.append(each.path)

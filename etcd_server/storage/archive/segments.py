@@ -23,6 +23,9 @@ from etcd_server.storage.directory.filesystem import failures_of
 MAGIC = b"etcdpyA1"
 TIME_ONLY = 255
 """Kind of a record without an entry: at its time, nothing after `index` was committed."""
+LEAST_STEP_MS = 1000
+"""A smaller step of the clock is not recorded."""
+_RECORDS_STEPS = " steps"
 _HEAD = Struct("<IIQQQB")
 _UNCHECKED_BYTES = 8
 _POSSIBLE_HEAD = re.compile(rb"(?=.{14}\0\0.{6}\0\0(?!\0{6}).{6}\0\0[\0-\2\xff])", re.DOTALL)
@@ -34,7 +37,8 @@ _SECTOR_BYTES = 512
 class Record:
     """An entry of the raft log. kind: of `EntryKind`, or TIME_ONLY.
 
-    time_ms: the Unix time at which the entry was known to be committed, in milliseconds. It never decreases.
+    time_ms: the Unix time at which the entry was known to be committed, in milliseconds. Within a segment it
+    never decreases (`timeline.py`).
     """
 
     index: int
@@ -55,10 +59,28 @@ class Record:
 
 
 class Label(NamedTuple):
-    """The data of a first record of the kind TIME_ONLY: random IDs of the archive and of this segment."""
+    """The data of a first record of the kind TIME_ONLY: random IDs of the archive and of this segment.
+
+    What a label says about the clock is the end of the segment's ID, so earlier versions can read it.
+    """
 
     archive_id: str
     segment_id: str
+
+    @staticmethod
+    def new_segment_id(random: str, clock_before_ms: int | None) -> str:
+        return random + _RECORDS_STEPS + ("" if clock_before_ms is None else f" {clock_before_ms}")
+
+    @property
+    def records_steps(self) -> bool:
+        """Whether the server that wrote the segment began a new one at each step of its clock."""
+        return _RECORDS_STEPS in self.segment_id
+
+    @property
+    def clock_before_ms(self) -> int | None:
+        """If the segment begins with a step of the clock, the time before it."""
+        number = self.segment_id.partition(f"{_RECORDS_STEPS} ")[2]
+        return int(number) if number.isdecimal() else None
 
     @classmethod
     def of(cls, record: Record | None) -> Label | None:

@@ -156,7 +156,7 @@ class Survey:
             return
         if path != (proper := archive.segment_path(self.folder, first_index)):
             self.problems.append(f"{path}: it is a copy of {os.path.basename(proper)}, or was renamed")
-        self.segments.append(SegmentFile(path, first_index, label, row or Row()))
+        self.segments.append(SegmentFile(path, first_index, head, row or Row()))
 
     def _find_end(self) -> None:
         self.segments.sort(key=lambda file: file.first_index)
@@ -202,7 +202,8 @@ class Survey:
                 if agree and earlier.first_index != later.first_index:
                     self.problems.append(f"{later.path}: it repeats entries of {earlier.path}")
             else:
-                agree = last.time_ms <= first.time_ms and last.term <= first.term
+                is_stepped = later.label is not None and later.label.clock_before_ms is not None
+                agree = (is_stepped or last.time_ms <= first.time_ms) and last.term <= first.term
             for file, other in () if agree else ((earlier, later), (later, earlier)):
                 if not file.is_proven:
                     file.dispute = f"it and {os.path.basename(other.path)} are not of one history"

@@ -152,3 +152,9 @@ class ArchiveMetrics:
     archive_failures: Annotated[
         int, Counter("etcdpy_archive_failures_total", "Failed attempts to write to the archive.")
     ]
+    archive_failing: Annotated[
+        int,
+        Gauge(
+            "etcdpy_archive_failing", "1 if the last attempt to write the archive or a base copy has failed."
+        ),
+    ] = 0
