@@ -27,7 +27,7 @@ def open_archive(
 ) -> Callable[[], ArchiveMetrics]:
     """Start the thread that writes to `--archive-dir`; `stack` ends it. Returns its metrics."""
     if not config.archive_dir:
-        nothing = ArchiveMetrics(archive_complete_s=0, archive_gaps=0, archive_failures=0)
+        nothing = ArchiveMetrics(archive_complete_s=0, archive_gaps=0, archive_failures=0, archive_failing=0)
         return lambda: nothing
     machine, state = engine.machine, engine.state
     archiver = Archiver(

@@ -34,6 +34,7 @@ from tests import metrics_of_etcd as etcd
 
 ETCD_PY = [
     "etcdpy_archive_complete_until_seconds",
+    "etcdpy_archive_failing",
     "etcdpy_archive_failures_total",
     "etcdpy_archive_gaps_total",
     "etcdpy_audit_dropped_total",

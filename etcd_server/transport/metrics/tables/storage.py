@@ -157,4 +157,4 @@ class ArchiveMetrics:
         Gauge(
             "etcdpy_archive_failing", "1 if the last attempt to write the archive or a base copy has failed."
         ),
-    ] = 0
+    ]
