@@ -161,7 +161,9 @@ class Inspection:
             if timeline.has_steps and lasts:
                 end_ms = lasts[-1].time_ms
                 begin_ms = begin_ms if begin_ms <= end_ms else min(end_ms, timeline.corrected_ms(first))
-            known_ms = [each.begin_ms for each in timeline.doubts if each.begin_ms < end_ms <= each.end_ms]
+            corrected_index = max((step.index for step in timeline.steps), default=-1)
+            doubts = (each for each in timeline.doubts if each.last_index > corrected_index)
+            known_ms = [each.begin_ms for each in doubts if each.begin_ms < end_ms <= each.end_ms]
             found.ranges.append(Range(begin_ms, max(begin_ms, min([end_ms, *known_ms])), first.revision))
             found.has_latest = not usable and self.is_latest(index)
             if not found.has_latest:

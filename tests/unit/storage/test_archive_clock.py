@@ -163,6 +163,7 @@ def test_an_archive_of_an_earlier_version(error_ms: int, has_own_times: bool, tm
     member.appender.note_time(member.now_ms + 1)
     later_ms = member.work(3)
     assert answer(member, later_ms) == member.revision_at(later_ms)
+    assert check(str(member.archive)).ranges[0].end_ms == member.now_ms
 
 
 @pytest.mark.parametrize("seed", range(4))
