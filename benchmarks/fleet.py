@@ -32,11 +32,13 @@ from benchmarks.servers import BenchError, Binary, Server, places
 from etcd_agent.config.agent_file import load
 from etcd_agent.errors import AgentError
 from etcd_agent.fleet.gate import FleetGate
-from etcd_agent.fleet.last_good import entries_of, revisions_of
+from etcd_agent.fleet.last_good import entries_of
 from etcd_agent.fleet.records import Paths, Progress, Result
 from etcd_agent.fleet.records import load as load_record
 from etcd_agent.fleet.report import StoreReporter
-from etcd_agent.model.results import APPLIED, PassOutcome, ResourceStatus, Snapshot, Standing, State
+from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.model.gate import ApplyKind, ApplyStep, HostFiles
+from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, ResourceStatus, Snapshot, State
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
@@ -58,38 +60,49 @@ _PATHS = Paths("/_agents/rollout", "web")
 
 
 class Host:
-    """Asks for a turn whenever its keys are not those of ``latest``."""
+    """Its file has the revisions of its keys, and is kept in memory, like its record of them."""
 
     def __init__(self, config: AgentConfig, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]) -> None:
         client = connect(config)
         self._resource, self._pool, self._latest = config.resources[0], pool, latest
-        self._gate = FleetGate(config, client, lambda name: self.wake())
+        self._gate = FleetGate(config, client, lambda name: self.wake(), lambda name: self)
         self._reporter = StoreReporter(config, client)
-        self._standing = Standing()
+        self._files, self._record = HostFiles(), b""
         self._lock = threading.Lock()
 
     def wake(self) -> None:
         self._pool.submit(self._pass)
 
+    def read(self) -> bytes:
+        return self._record
+
+    def write(self, content: bytes) -> None:
+        self._record = content
+
     def _pass(self) -> None:
-        gate, resource = self._gate, self._resource
         with self._lock:
-            snapshot = self._latest()
-            keys = revisions_of(snapshot.entries)
-            if keys == self._standing.keys:
-                return
-            try:
-                gate.observe(resource, snapshot, self._standing)
-                must_wait = gate.detour(resource) is None and gate.acquire(resource, snapshot.revision)
-            except AgentError:
+            result = self._gate.reconcile(self._resource, self._latest(), lambda: self._files, self._apply)
+            if isinstance(result, AgentError):
                 threading.Timer(1.0, self.wake).start()
                 return
-            if not must_wait:
-                self._standing = Standing(keys, snapshot.revision)
-                gate.observe(resource, snapshot, self._standing)
-                gate.release(resource, PassOutcome(APPLIED, snapshot.revision))
-            state = State.WAITING_SLOT if must_wait else State.APPLIED
-            self._reporter.changed(ResourceStatus(resource.name, state, self._standing.revision, time.time()))
+            state = State.WAITING_SLOT if result.kind == WAITING else State.APPLIED
+            self._reporter.changed(
+                ResourceStatus(self._resource.name, state, self._files.revision, time.time())
+            )
+
+    def _apply(self, step: ApplyStep) -> PassOutcome | AgentError:
+        keys = revisions_of(step.snapshot.entries) if step.snapshot else self._files.keys
+        self._gate.rendered(self._resource, repr(keys))
+        if step.snapshot is None or keys == self._files.keys:
+            return PassOutcome(UNCHANGED, self._files.revision)
+        revision = step.snapshot.revision
+        try:
+            if step.kind is not ApplyKind.FIRST_FILES and self._gate.acquire(self._resource, revision):
+                return PassOutcome(WAITING, revision)
+        except AgentError as error:
+            return error
+        self._files = HostFiles(repr(keys), keys, revision)
+        return PassOutcome(APPLIED, revision)
 
 
 def _serve(path: str, numbers: range) -> None:
@@ -185,7 +198,7 @@ def _figures(server: Server, client: Client, path: Path, size: int) -> Iterator[
 
     def are_back() -> bool:
         is_watched = _total(server.url, "etcd_debugging_mvcc_watcher_total") >= size
-        return is_watched and count(_PATHS.key("member", "")) == count(_PATHS.order("")) == size
+        return is_watched and count(_PATHS.key("member", "")) == count(_PATHS.assignment("")) == size
 
     server.stop()
     server.start()

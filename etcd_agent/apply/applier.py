@@ -11,9 +11,9 @@ import os
 import re
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import lru_cache, partial
 
 from etcd_agent.apply.audit import Audit, changes
 from etcd_agent.apply.executor import Executor
@@ -31,10 +31,12 @@ from etcd_agent.errors import (
     FilesError,
     HealthError,
     ReloadError,
+    RenderError,
     printable,
     unexpected,
 )
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles
 from etcd_agent.model.results import (
     DRIFTED,
     HELD,
@@ -45,11 +47,9 @@ from etcd_agent.model.results import (
     WRITTEN,
     Entry,
     Event,
-    Gate,
     PassOutcome,
     RenderedFile,
     Snapshot,
-    Standing,
 )
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Rollout, minimal_ranges
 from etcd_agent.store import apis, schema
@@ -58,16 +58,19 @@ from etcd_agent.store.keyspace import in_subtree
 logger = logging.getLogger(__name__)
 
 _Result = PassOutcome | AgentError
+_Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
+"""By ``Resource.sources``."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Options:
-    """As in ``ResourceApplier.run``, and ``Detour``."""
+    """As in ``ResourceApplier.run``, and ``ApplyStep``. ``rendered`` gets the hash of the planned files."""
 
     noop: bool = False
     defer: bool = False
     force: bool = False
-    goes_back: bool = False
+    skips_guards: bool = False
+    rendered: Callable[[str], None] = lambda files_hash: None
 
 
 def _is(result: _Result, *kinds: str) -> bool:
@@ -107,18 +110,23 @@ class ResourceApplier:
             top for resource in config.resources if resource.sensitive for top in resource.ranges
         )
         self._seen: dict[str, Snapshot] = {}
-        self._renderer = Renderer(
+        new_renderer = partial(
+            Renderer,
             config.template_dir,
             plugin_templates=plugins.templates(),
             host_id=config.host_id,
             labels=config.labels,
             error_on_missing_key=config.safety.error_on_missing_key,
         )
+        self._renderers: _Renderers = lru_cache(1 + 2 * len(config.resources))(
+            lambda sources: new_renderer(sources=dict(sources) or None)
+        )
+        self._renderer = self._renderers(())
         for resource in config.resources:
             plugins.check_settings(resource)
         plugins.require_vetoes()
         self._isolated = (
-            None if limits is None else Isolated(partial(_render, self._renderer, plugins), limits)
+            None if limits is None else Isolated(partial(_render, self._renderers, plugins), limits)
         )
 
     def accept(self, cluster_id: int) -> None:
@@ -144,7 +152,7 @@ class ResourceApplier:
         """The files rendered from the keys. Raises SchemaError or RenderError, one line."""
         with concealed(self._secrets(resource, snapshot)):
             if self._isolated is None:
-                return _render(self._renderer, self._plugins, resource, snapshot)
+                return _render(self._renderers, self._plugins, resource, snapshot)
             files: tuple[RenderedFile, ...] = self._isolated(resource, snapshot)
             return files
 
@@ -219,53 +227,43 @@ class ResourceApplier:
     def _in_group(
         self, gate: Gate, resource: Resource, snapshot: Snapshot | None, options: _Options
     ) -> _Result:
-        """The present keys may have to wait for their turn. What must not wait with them is applied first."""
-        self._observe(gate, resource, snapshot)
-        aside = None
-        if snapshot is not None and not options.force:
-            aside, is_over = self._detour(gate, resource, snapshot, options)
-            if is_over and aside is not None:
-                return aside
-        result = self._tried(resource, snapshot, options)
-        self._observe(gate, resource, snapshot)
-        if not _is(result, WAITING):
-            gate.release(resource, result)
-        if snapshot is not None and resource.rollout.urgent and _is(result, ROLLED_BACK):
-            self._detour(gate, resource, snapshot, options)  # the restored files may lack urgent keys
-        if aside is None or not _is(result, WAITING, HELD):
-            return result
-        assert isinstance(result, PassOutcome)
-        if isinstance(aside, AgentError) or aside.kind in (ROLLED_BACK, HELD):
-            return aside
-        return replace(result, reloaded=aside.reloaded, hash=aside.hash)
+        """The gate chooses what to apply. It gets the templates' texts, to keep those in force."""
+        with contextlib.suppress(RenderError):  # rendering reports it
+            resource = replace(resource, sources=tuple(sorted(self._renderer.sources(resource).items())))
+        observe, apply = partial(self._files_of, resource, snapshot), partial(self._step, gate, options.defer)
+        return gate.reconcile(resource, snapshot, observe, apply, force=options.force)
 
-    def _detour(
-        self, gate: Gate, resource: Resource, snapshot: Snapshot, options: _Options
-    ) -> tuple[_Result | None, bool]:
-        """The result of the detour if there is one, and whether the pass ends with it."""
-        try:
-            detour = gate.detour(resource)
-        except AgentError as error:
-            return error, False
-        if detour is None:
-            return None, False
-        own = resource if detour.is_gated else replace(resource, rollout=Rollout())
-        defer = options.defer and not detour.goes_back
-        result = self._tried(own, detour.snapshot, _Options(defer=defer, goes_back=detour.goes_back))
-        self._observe(gate, resource, snapshot)
-        if (detour.is_final or detour.uses_slot) and not _is(result, WAITING):
-            gate.release(resource, result)
-        if detour.is_gated and resource.rollout.urgent and _is(result, ROLLED_BACK):
-            self._detour(gate, resource, snapshot, options)  # as after the rollback of the present keys
-        return result, detour.is_final or _is(result, WRITTEN, WAITING)
+    def _step(self, gate: Gate, defer: bool, step: ApplyStep) -> _Result:
+        resource, kind = step.resource, step.kind
+        is_idle = (
+            kind is ApplyKind.REPAIR and step.snapshot and not step.is_present and not resource.interval_s
+        )
+        if is_idle and (manifest := self.manifest(resource)).phase is Phase.IDLE and self.intact(resource):
+            return PassOutcome(UNCHANGED, manifest.current.revision, hash=manifest.current.hash)
+        options = _Options(
+            defer=defer and kind not in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE),
+            force=step.force,
+            skips_guards=step.skips_guards,
+            rendered=partial(gate.rendered, resource),
+        )
+        if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
+            resource = replace(resource, rollout=Rollout())  # the executor then asks for no slot
+        return self._tried(resource, step.snapshot, options)
 
-    def _observe(self, gate: Gate, resource: Resource, snapshot: Snapshot | None) -> None:
+    def _files_of(self, resource: Resource, snapshot: Snapshot | None) -> HostFiles:
         manifest = self._executor.manifest(resource)
-        current, target, bad = manifest.current, manifest.target, manifest.bad
-        is_held = bool(bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision)
-        keys = current.keys if current.hash else None
-        unfinished = target.keys if target else None
-        gate.observe(resource, snapshot, Standing(keys, current.revision, unfinished, is_held))
+        current, bad = manifest.current, manifest.bad
+        is_repaired = resource.drift == "repair" and manifest.target is None
+        return HostFiles(
+            current.hash,
+            current.keys,
+            current.revision,
+            is_unfinished=manifest.target is not None,
+            is_missing=is_repaired and not all(map(os.path.lexists, current.files)),
+            is_held_by_hand=bool(
+                bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision
+            ),
+        )
 
     def _tried(self, resource: Resource, snapshot: Snapshot | None, options: _Options) -> _Result:
         """One apply: its result, or the error that ended it. Plugins and the audit log are told."""
@@ -424,7 +422,8 @@ class ResourceApplier:
             defer = False  # there is no running service to spare, and none must start with untested files
         if settled is not None and settled.kind == WAITING:
             return settled
-        plan = self.plan(resource, snapshot, force=force or options.goes_back)
+        plan = self.plan(resource, snapshot, force=force or options.skips_guards)
+        options.rendered(plan.target.hash)
         if not plan.actions and owed is not None:
             raise owed
         outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
@@ -451,7 +450,8 @@ class ResourceApplier:
         """
         defer, force = options.defer, options.force
         try:
-            plan = self.plan(resource, snapshot, force=force or options.goes_back)
+            plan = self.plan(resource, snapshot, force=force or options.skips_guards)
+            options.rendered(plan.target.hash)
             outcome = self._executor.apply(resource, plan, snapshot, defer=defer, force=force)
             if outcome.kind != HELD:
                 return _reported(plan, outcome)
@@ -550,10 +550,10 @@ def _goes_back(snapshot: Snapshot, before: Content) -> bool:
 
 
 def _render(
-    renderer: Renderer, plugins: PluginSet, resource: Resource, snapshot: Snapshot
+    renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot
 ) -> tuple[RenderedFile, ...]:
     schema.check(snapshot)
-    return renderer.render(resource, snapshot, plugins.functions(resource))
+    return renderers(resource.sources).render(resource, snapshot, plugins.functions(resource))
 
 
 def _revisions(snapshot: Snapshot) -> dict[str, int]:

@@ -39,6 +39,7 @@ from etcd_agent.disk.ownership import Owners
 from etcd_agent.errors import AgentError, BusyError, FilesError, HealthError, NoEffectError, ReloadError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import After, Before, Verdict, judge
+from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import (
     APPLIED,
     HELD,
@@ -49,7 +50,6 @@ from etcd_agent.model.results import (
     WRITTEN,
     Applied,
     FileState,
-    Gate,
     PassOutcome,
     Problem,
     Snapshot,

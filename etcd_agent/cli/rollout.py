@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
+from shlex import quote
 from typing import Any
 
 import click
@@ -26,22 +28,20 @@ from etcd_agent.cli.person import as_person, author, client_of
 from etcd_agent.cli.support import CHANGES
 from etcd_agent.cli.terminal import counted, echo, is_interactive, json_option, progress
 from etcd_agent.config.toml_table import duration
-from etcd_agent.errors import ConfigError
-from etcd_agent.fleet import control
+from etcd_agent.errors import ConfigError, GuardError
+from etcd_agent.fleet import control, status
 from etcd_agent.fleet.group import Group
-from etcd_agent.fleet.records import By, Failure, Paths, Phase, Progress, Step
+from etcd_agent.fleet.records import MOST_NAMES, By, Failure, Paths, Phase, Progress
+from etcd_agent.fleet.subtrees import subtree_of
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import AgentConfig, Rollout
-from etcd_client import Client
+from etcd_client import Client, PermissionDenied, changelog, changeset
 from etcd_common.display.streams import Styled, joined, styled
 
 _POLL_S = 0.5
-_PATIENCE_S = {control.UNCOORDINATED: 20.0, control.UNREPORTED: Rollout().deadline_s}
-"""``--wait`` does not take these reasons for the result at once: elections and reports take a moment."""
-_BEHIND_S = 20.0
-"""So long it waits for a host that lacks the keys of an ended rollout, unless that host awaits its slot."""
 _COLOURS = {Phase.DONE: "green", Phase.BLOCKED: "red", Phase.HALTED: "red", Phase.PAUSED: "yellow"}
 _SHOWN_KEYS = 20
+_SHOWN_DOUBTS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class GroupView:
 
     @property
     def failures(self) -> list[Failure]:
-        return [each for _, book in sorted(self.group.books.items()) for each in book.failures.values()]
+        return [each for _, state in sorted(self.group.resources.items()) for each in state.failures.values()]
 
     @property
     def trouble(self) -> tuple[Phase, str] | None:
@@ -73,18 +73,8 @@ class GroupView:
         return None
 
     @property
-    def is_everywhere(self) -> bool:
-        """Whether all living hosts have the keys. One that cannot follow the store may have no position."""
-        if any(each.state != Phase.DONE or each.failed for each in self.rollouts):
-            return False
-        reports = (
-            host.resources.get(name, {})
-            for host in self.hosts
-            if host.about is not None
-            for name in self.group.books
-        )
-        is_unknown = any(report.get("state") == State.UNKNOWN for report in reports)
-        return not is_unknown and not control.has_stragglers(self.group)
+    def reports(self) -> status.Reports:
+        return {host.name: host.resources for host in self.hosts}
 
     def _long_waiting(self) -> str:
         """Agents of 0.1.0 record no rollouts."""
@@ -97,12 +87,14 @@ class GroupView:
         return ""
 
 
-def view_of(group: Group, hosts: Iterable[Host], now: float, unreported: Iterable[str] = ()) -> GroupView:
+def view_of(
+    group: Group, hosts: Iterable[Host], now: float, stored: status.StoredKeys | None = None
+) -> GroupView:
     own = [host for host in hosts if (host.about or {}).get("group") == group.paths.group]
-    return GroupView(group, control.rollouts_of(group, set(unreported)), own, now)
+    return GroupView(group, status.rollouts_of(group, stored), own, now)
 
 
-def group_lines(view: GroupView) -> Iterator[str]:
+def group_lines(view: GroupView) -> Iterator[str | Styled]:
     """``rollout status`` for a person."""
     yield f"group    {view.group.paths.group}: {summary(view.hosts)}"
     if trouble := view.trouble:
@@ -119,28 +111,56 @@ def group_lines(view: GroupView) -> Iterator[str]:
             f"rolled back: {failure.host}: {failure.resource} of revision {failure.revision}, "
             f"{age(view.now - failure.at)} ago: {failure.error}"
         )
+    for warning in status.warnings_of(view.group, view.reports):
+        yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
     for each in view.rollouts:
         yield ""
-        yield from _rollout_lines(each, view.now)
+        yield from _rollout_lines(each, view)
 
 
-def _rollout_lines(one: Progress, now: float) -> Iterator[str | Styled]:
+def _rollout_lines(one: Progress, view: GroupView) -> Iterator[str | Styled]:
+    now = view.now
     state = styled(one.state.upper(), fg=_COLOURS.get(one.state))  # type: ignore[call-overload]
     yield joined(
         "", [f"rollout  {one.resource} #{one.number}: ", state, f": {one.reason}" if one.reason else ""]
     )
     if one.started:
         when = f"started {age(now - one.started)} ago" if one.is_open else f"ended {age(now - one.ended)} ago"
-        yield f"hosts    {one.done} of {one.hosts} have changed to revision {one.revision}; {when}"
-    for title, names in (("keys", one.keys), ("waits for", one.waiting), ("failed", one.failed)):
-        if names:
+        to = f" to revision {one.revision}" if one.keys else ""
+        yield f"hosts    {one.done} of {one.hosts} have changed{to}; {when}"
+    exposed = [
+        f"{host} (not alive)" if host in one.dead else host for host in sorted({*one.exposed, *one.dead})
+    ]
+    lists = {
+        "author": [one.author], "note": [one.note], "keys": _changed(one),
+        "exposed": exposed if one.is_open else [], "waits for": one.waiting, "failed": one.failed,
+    }  # fmt: skip
+    for title, names in lists.items():
+        if any(names):
             yield f"{title:<8} {', '.join(names)}"
+    for version, hosts in status.versions_of(view.group, one.resource).items():
+        more = f" and {len(hosts) - MOST_NAMES} more" if len(hosts) > MOST_NAMES else ""
+        yield f"version  {version}: {', '.join(hosts[:MOST_NAMES])}{more}"
     if one.next:
         yield f"next     {one.next}"
 
 
+def _changed(one: Progress) -> list[str]:
+    return [*one.keys, *(["(templates or resource file)"] if one.templates else [])]
+
+
 def _document(one: Progress) -> dict[str, Any]:
-    internal = ("followers", "mark", "copies", "targets")
+    internal = (
+        "followers",
+        "mark",
+        "copies",
+        "targets",
+        "revisions",
+        "ended_revision",
+        "undo_revision",
+        "inherited",
+        "known_hosts",
+    )
     return {name: value for name, value in asdict(one).items() if name not in internal}
 
 
@@ -157,7 +177,10 @@ def group_document(view: GroupView) -> dict[str, Any]:
             for index, slot in sorted(group.slots.items())
         },
         "failures": [asdict(failure) for failure in view.failures],
-        "rollouts": [_document(each) for each in view.rollouts],
+        "rollouts": [
+            _document(each) | {"versions": status.versions_of(group, each.resource)} for each in view.rollouts
+        ],
+        "warnings": list(status.warnings_of(group, view.reports)),
         "hosts": fleet_document(view.hosts)["hosts"],
     }
 
@@ -188,14 +211,31 @@ def _paths(config: AgentConfig, group: str | None) -> Paths:
     return Paths(config.rollout.prefix, name)
 
 
+def _require_known(client: Client, config: AgentConfig, paths: Paths, *, is_refused: bool = False) -> None:
+    """Point out a group that no host has ever joined. A host may halt its own before its first start."""
+    if any(
+        client.get_prefix(paths.key(kind, ""), count_only=True).count for kind in ("member", "state", "good")
+    ):
+        return
+    groups = set()
+    with suppress(PermissionDenied):  # agents of 0.1.0 show only in their reports
+        groups = {(host.about or {}).get("group") for host in read_hosts(client, config.report.prefix)}
+    if paths.group not in groups:
+        known = ", ".join(sorted(str(each) for each in groups if each)) or "none"
+        message = f"no host has ever joined group {paths.group}; living hosts are in: {known}"
+        if is_refused and paths.group != config.rollout.group:
+            raise ConfigError(message)
+        echo(f"warning: {message}", err=True)
+
+
 def _read_group(client: Client, paths: Paths, resource: str | None) -> Group:
     group = control.read_group(client, paths)
     if resource is not None:
-        if resource not in group.books:
-            known = ", ".join(sorted(group.books)) or "none"
+        if resource not in group.resources:
+            known = ", ".join(sorted(group.resources)) or "none"
             raise ConfigError(f"group {paths.group} has no resource {resource!r}; known: {known}")
-        for name in group.books.keys() - {resource}:
-            del group.books[name]
+        for name in group.resources.keys() - {resource}:
+            del group.resources[name]
     return group
 
 
@@ -219,7 +259,8 @@ def rollout_status(
     """Show the state of each rollout, its reason, and what to do next.
 
     --watch adds a table of the group's hosts; with --json each change is one line. Exit status 0: done, in
-    progress or paused; 6: blocked or halted; 4: no store. With --wait, 0 only if all hosts have the keys.
+    progress or paused; 6: blocked or halted; 4: no store. With --wait, 0 only if a host lives,
+    and each living host has applied what the store held when the command began.
 
     \b
     Examples:
@@ -234,50 +275,55 @@ def rollout_status(
     except ValueError as error:
         raise click.UsageError(f"--timeout: {error}") from None
     with client_of(config) as client:
-        if wait:
-            _wait(client, paths, resource, limit_s)
+        _require_known(client, config, paths, is_refused=wait)
+
+        def look(stored: status.StoredKeys | None) -> tuple[GroupView, status.StoredKeys]:
+            stored = stored or status.StoredKeys(client, paths.halt)
+            stored.read(found := _read_group(client, paths, resource))
+            return view_of(found, read_hosts(client, config.report.prefix), time.time(), stored), stored
+
         for _ in redraws(client, [paths.top, f"{config.report.prefix}/"], as_json) if watch else [None]:
-            found = _read_group(client, paths, resource)
-            hosts = read_hosts(client, config.report.prefix)
-            view = view_of(found, hosts, time.time(), control.unreported(client, found))
+            view, doubts = wait_for_hosts(look, limit_s) if wait else (look(None)[0], [])
             if as_json:
                 click.echo(json.dumps(group_document(view), indent=None if watch else 1))
             elif watch and view.hosts:
                 echo(*group_lines(view), "", *table(list(rows(view.hosts, view.now))))
             else:
                 echo(*group_lines(view))
-    sys.exit(CHANGES if view.trouble or (wait and not view.is_everywhere) else 0)
+    for doubt in doubts[:_SHOWN_DOUBTS]:
+        echo(f"not applied everywhere: {doubt.reason}", err=True)
+    sys.exit(CHANGES if view.trouble or doubts else 0)
 
 
-def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) -> None:
-    began_s = moved_s = time.monotonic()
-    since_s: dict[str, float] = {}
-    has_waited = False
+def wait_for_hosts(
+    look: Callable[[status.StoredKeys | None], tuple[GroupView, status.StoredKeys]], limit_s: float
+) -> tuple[GroupView, list[status.Doubt]]:
+    """Until there is no doubt that the hosts have the keys, or none that can pass by itself."""
+    began_s, stored, was_calm = time.monotonic(), None, False
+    since_s: dict[status.Doubt, float] = {}
     with progress("waiting for the rollout"):
-        while (now_s := time.monotonic()) - began_s < limit_s:
-            group = _read_group(client, paths, resource)
-            if not group.books:
-                raise ConfigError(
-                    f"no agent of 0.2.0 or later has joined group {paths.group}: nothing to wait for"
-                )
-            rollouts = control.rollouts_of(group, control.unreported(client, group))
-            since_s = {each.reason: since_s.get(each.reason, now_s) for each in rollouts}
-            is_going = any(
-                now_s - since_s[each.reason] < _PATIENCE_S[each.reason]
-                if each.reason in _PATIENCE_S
-                else each.state == Phase.IN_PROGRESS
-                for each in rollouts
-            )
-            steps = control.steps_behind(group)
-            if not steps or (Step.READY in steps and group.has_coordinator):
-                moved_s = now_s
-            if steps & {Step.PENDING, Step.READY} and now_s - moved_s < _BEHIND_S:
-                is_going = True
-            # A request or a change that this user may not read takes a moment to show.
-            if not is_going and has_waited:
-                return
-            has_waited = True
+        while True:
+            now_s = time.monotonic()
+            view, stored = look(stored)
+            if not view.group.resources:
+                group = view.group.paths.group
+                raise ConfigError(f"no agent of 0.2.0 or later has joined group {group}: nothing to wait for")
+            doubts = list(status.doubts(view.group, stored, view.reports))
+            since_s = {each: since_s.get(each, now_s) for each in doubts}
+            is_calm = all(now_s - since_s[each] >= each.patience_s for each in doubts)
+            # A request, or a change that this user may not read, takes a moment to show.
+            if (is_calm and was_calm) or (now_s - began_s >= limit_s and (doubts or was_calm)):
+                break
+            was_calm = is_calm
             time.sleep(max(_POLL_S, 2 * (time.monotonic() - now_s)))
+    if stored.unreadable and not doubts:
+        tops = sorted(subtree_of(each).top for each in stored.unreadable)
+        echo(
+            f"this user may not read {counted(len(tops), 'subtree')} such as {tops[0]}; "
+            "their hosts report no change",
+            err=True,
+        )
+    return view, doubts
 
 
 @rollout.command("history")
@@ -286,14 +332,29 @@ def _wait(client: Client, paths: Paths, resource: str | None, limit_s: float) ->
 @json_option
 @as_person
 def rollout_history(config: AgentConfig, group: str | None, resource: str | None, as_json: bool) -> None:
-    """List the rollouts with start, end, result and keys."""
+    """List the rollouts with start, end, result, keys, author and the hosts that were exposed."""
     with client_of(config) as client:
-        found = control.history(client, _paths(config, group))
+        _require_known(client, config, paths := _paths(config, group))
+        found = control.history(client, paths)
     found = [each for each in found if resource in (None, each.resource)]
     if as_json:
         click.echo(json.dumps({"rollouts": [_document(each) for each in found]}, indent=1))
         return
-    cells = [("RESOURCE", "NUMBER", "START", "END", "RESULT", "HOSTS", "REVISION", "KEYS")]
+    cells = [
+        (
+            "RESOURCE",
+            "NUMBER",
+            "START",
+            "END",
+            "RESULT",
+            "HOSTS",
+            "REVISION",
+            "KEYS",
+            "AUTHOR",
+            "NOTE",
+            "EXPOSED",
+        )
+    ]
     cells += [
         (
             each.resource,
@@ -303,7 +364,10 @@ def rollout_history(config: AgentConfig, group: str | None, resource: str | None
             each.result or each.state,
             f"{each.done}/{each.hosts}",
             str(each.revision),
-            ", ".join(each.keys),
+            ", ".join(_changed(each)),
+            each.author,
+            each.note,
+            ", ".join(each.exposed),
         )
         for each in found
     ]
@@ -325,6 +389,7 @@ def rollout_halt(config: AgentConfig, group: str | None, reason: str) -> None:
     """
     paths = _paths(config, group)
     with client_of(config) as client, progress("writing to the store"):
+        _require_known(client, config, paths, is_refused=True)
         control.halt_group(client, paths, by=author(config), reason=reason, now=time.time())
     echo(f"group {paths.group} is halted")
 
@@ -336,6 +401,7 @@ def rollout_resume(config: AgentConfig, group: str | None) -> None:
     """End a halt or an undo. Hosts that rolled back still wait for a new value."""
     paths = _paths(config, group)
     with client_of(config) as client, progress("writing to the store"):
+        _require_known(client, config, paths)
         halted = control.resume_group(client, paths)
     echo(f"group {paths.group} goes on" if halted else f"group {paths.group} was not halted")
 
@@ -343,70 +409,87 @@ def rollout_resume(config: AgentConfig, group: str | None) -> None:
 @rollout.command("promote")
 @_group
 @_resource
+@click.option("--all", "to_all", is_flag=True, help="skip all further stages and pauses, for an emergency")
 @as_person
-def rollout_promote(config: AgentConfig, group: str | None, resource: str | None) -> None:
-    """Let a paused or blocked rollout go on with its next stage."""
+def rollout_promote(config: AgentConfig, group: str | None, resource: str | None, to_all: bool) -> None:
+    """Let a paused or blocked rollout go on with its next stage.
+
+    With --all, the hosts still change max_concurrent at a time, with checks, health test and bake time.
+    """
     paths = _paths(config, group)
     with client_of(config) as client:
-        books = _read_group(client, paths, resource).books.values()
-        stopped = [each.progress for each in books if each.progress.state in (Phase.PAUSED, Phase.BLOCKED)]
-        if not stopped:
-            raise ConfigError(f"no rollout of group {paths.group} is paused or blocked")
-        for each in stopped:
-            control.request(client, paths, "promote", each, author(config))
-            echo(f"rollout {each.resource} #{each.number} goes on")
+        _require_known(client, config, paths, is_refused=True)
+        promoted = control.promote(
+            client, _read_group(client, paths, resource), by=author(config), to_all=to_all
+        )
+    if not promoted:
+        raise ConfigError(f"no rollout of group {paths.group} is {'in progress, ' * to_all}paused or blocked")
+    for each in promoted:
+        echo(f"rollout {each.resource} #{each.number} goes on" + " to all hosts" * to_all)
 
 
 @rollout.command("undo")
 @_group
 @_resource
+@click.option(
+    "--to", type=click.IntRange(1), metavar="N", help="go back to the state after rollout N of the history"
+)
 @click.option("--keys/--no-keys", default=None, help="put the last good keys back; by default it asks")
 @as_person
-def rollout_undo(config: AgentConfig, group: str | None, resource: str | None, keys: bool | None) -> None:
-    """Return all hosts to the last good state.
+def rollout_undo(
+    config: AgentConfig, group: str | None, resource: str | None, to: int | None, keys: bool | None
+) -> None:
+    """Return all hosts to the last good state, without stages or bake time.
 
-    Undoes the open rollouts, or else the latest completed one. The hosts stay there until a key changes, or
-    until `rollout resume`.
+    Undoes the open rollouts, or else the latest completed one, in each resource that the change touched. The
+    hosts stay there until the undone keys or templates change, or until `rollout resume`.
 
     \b
     Examples:
       etcd-py-agent rollout undo web --keys && etcd-py-agent rollout status web --wait
+      etcd-py-agent rollout undo web --resource nginx --to 11
     """
     paths = _paths(config, group)
     with client_of(config) as client:
-        books = [
-            each
-            for each in _read_group(client, paths, resource).books.values()
-            if control.good_versions(each)
-        ]
-        if not books:
-            raise ConfigError(f"group {paths.group} has no rollout with a last good state before it")
-        books = [each for each in books if each.progress.is_open] or [
-            max(books, key=lambda each: each.progress.ended)
-        ]
-        for book in books:
-            control.request(client, paths, "undo", book.progress, author(config))
-            echo(f"rollout {book.progress.resource} #{book.progress.number} is being undone")
-        if keys or (keys is None and is_interactive()):
-            changes = {}
-            for book in books:
-                changes.update(
-                    control.keys_to_put_back(client, paths, book.progress, control.good_versions(book))
-                )
-            if _put_back(client, changes, is_sure=bool(keys)):
-                return
+        _require_known(client, config, paths, is_refused=True)
+        found = _read_group(client, paths, None if to else resource)
+        targets = control.plan_undo(client, found, to, resource)
+        control.request_undo(client, found, targets, by=author(config))
+        for name, number in targets.items():
+            later = "" if number + 1 >= found.resources[name].progress.number else " and what followed it"
+            echo(f"rollout {name} #{number + 1}{later} is being undone")
+        is_wanted = keys or (keys is None and is_interactive())
+        if is_wanted and _put_back(client, found, targets, is_sure=bool(keys)):
+            return
     echo(f"the keys are still the new ones: etcd-py-agent rollout undo {paths.group} --keys puts them back")
 
 
-def _put_back(client: Client, changes: dict[str, tuple[int, bytes | None]], *, is_sure: bool) -> bool:
-    for key, (revision, value) in list(changes.items())[:_SHOWN_KEYS]:
-        echo(f"{'-' if value is None else '~' if revision else '+'} {key}")
-    if len(changes) > _SHOWN_KEYS:
-        echo(f"and {len(changes) - _SHOWN_KEYS} more")
+def _put_back(client: Client, group: Group, targets: dict[str, int], *, is_sure: bool) -> bool:
+    planned = (each for pair in targets.items() for each in control.keys_to_put_back(client, group, *pair))
+    changes = list({each.key: each for each in planned}.values())
+    note = "undo of " + ", ".join(f"rollout {name} #{number + 1}" for name, number in targets.items())
     if not changes:
         echo("no key without a lease differs from the last good state")
-    elif is_sure or click.confirm(f"Put {counted(len(changes), 'key')} back?", err=True):
-        echo(f"{counted(len(changes), 'key')} put back at revision {control.put_back(client, changes)}")
-    else:
-        return False
+        return True
+    try:
+        changeset.check(client, changes)
+        echo(*map(str, changes[:_SHOWN_KEYS]))
+        if len(changes) > _SHOWN_KEYS:
+            echo(f"and {len(changes) - _SHOWN_KEYS} more")
+        if not is_sure and not click.confirm(f"Put {counted(len(changes), 'key')} back?", err=True):
+            return False
+        revision = changeset.write(client, changes, note=note if changelog.records_authors(client) else "")
+    except changeset.KeysChanged as error:
+        raise GuardError(
+            f"{error}; the hosts go back, but no key was written. Run the command again"
+        ) from error
+    except changeset.TooLarge as error:
+        versions = (
+            each for pair in targets.items() for each in control.undone_subtrees(group, *pair).items()
+        )
+        commands = sorted(
+            {f"etcd-pyctl revert {quote(top + '/')} --to {good.revision}" for top, good in versions}
+        )
+        raise GuardError(f"{error}. The hosts go back; for the keys: {'; '.join(commands[:3])}") from error
+    echo(f"{counted(len(changes), 'key')} put back at revision {revision}")
     return True

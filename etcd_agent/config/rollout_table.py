@@ -57,6 +57,7 @@ def _shared(table: Table, default: Rollout) -> Rollout:
         waves=table.take("waves", _waves, default.waves),
         deadline_s=table.take("deadline", converters.positive_duration, default.deadline_s),
         on_failure=table.take("on_failure", tables.choice("halt", "undo"), default.on_failure),
+        pause_templates=table.take("pause_templates", tables.boolean, default.pause_templates),
     )
     if isinstance(limit, Wave):
         rollout = replace(rollout, max_concurrent=1, concurrent_percent=limit.hosts)

@@ -18,7 +18,8 @@ from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.errors import AgentError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import Gate, PassOutcome, Snapshot
+from etcd_agent.model.gate import Gate
+from etcd_agent.model.results import PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 
 logger = logging.getLogger(__name__)
@@ -143,5 +144,5 @@ def limit_s(resource: Resource) -> float:
     check_s = resource.check.timeout_s * max(1, len(resource.templates))
     health_s = (1 + health.retries) * (2 * health.timeout_s + health.interval_s)
     bake_s = resource.rollout.longest_bake_s + health_s if resource.rollout.group else 0.0
-    applies = 3 if resource.rollout.group else 1  # with a detour before and after it
+    applies = 4 if resource.rollout.group else 1  # also urgent keys and the last good state
     return 2 * applies * (check_s + resource.reload.timeout_s + health_s + 2 * health.timeout_s) + bake_s

@@ -1,94 +1,32 @@
-"""What people do with a rollout group: read its state and history, halt, resume, promote, undo.
+"""What people do with a rollout group: read its history, halt, resume, promote, undo.
 
-Every function raises EtcdError.
+Every function with a client raises EtcdError.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import math
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from functools import partial
 
-from etcd_agent.errors import GuardError
-from etcd_agent.fleet.group import RESTORED, Book, Group
-from etcd_agent.fleet.last_good import Versions, entries_of, read_all, reads_of, revisions_of
+from etcd_agent.errors import ConfigError, GuardError
+from etcd_agent.fleet.acceptance import UNDO_DEPTH
+from etcd_agent.fleet.census import Census
+from etcd_agent.fleet.group import Group
+from etcd_agent.fleet.last_good import LastGoodStore, read_all
 from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Version, dump, load
-from etcd_agent.fleet.rules import undoable
-from etcd_agent.fleet.subjects import Subject
-from etcd_client import Client, PermissionDenied, RangeResult, compare, ops
-
-UNREPORTED = "the keys have changed, and no host has reported that yet"
-UNCOORDINATED = "no agent coordinates the group"
-_NESTED = 60
-"""etcd takes 128 operations in a transaction, and as many in each nested one as are left of these."""
+from etcd_agent.fleet.subtrees import differing, subtree_of
+from etcd_agent.fleet.undo import versions_after_undo
+from etcd_agent.fleet.versions import KeysAt, revisions_of, values_of, with_urgent
+from etcd_agent.model.results import Entry
+from etcd_client import Client, PermissionDenied, RangeResult, ops
+from etcd_client.changeset import KeyChange
+from etcd_client.types import to_bytes
 
 
 def read_group(client: Client, paths: Paths) -> Group:
     return Group(paths, client.range(*paths.shared).kvs)
-
-
-def rollouts_of(group: Group, unreported: Collection[str] = ()) -> list[Progress]:
-    """The latest rollout of each resource, corrected by what its record cannot know. Pure.
-
-    console/src/model/rollouts.ts makes the same corrections.
-    """
-    found = []
-    for resource, book in sorted(group.books.items()):
-        progress = book.progress
-        if resource in unreported and (progress.state, progress.is_open) != (Phase.IN_PROGRESS, True):
-            progress = Progress(resource, progress.number + 1, reason=UNREPORTED)
-        if progress.is_open and progress.state == Phase.IN_PROGRESS and not group.has_coordinator:
-            progress = replace(
-                progress, state=Phase.BLOCKED, reason=UNCOORDINATED, next="etcd-py-agent fleet"
-            )
-        if progress.number:
-            found.append(progress)
-    return found
-
-
-def has_stragglers(group: Group) -> bool:
-    """Whether a living host lacks the keys. Unlike a rollout's record, this needs no coordinator. Pure."""
-    positions = (each for book in group.books.values() for each in book.positions.values())
-    return any(each.lacks_keys or each.error == RESTORED for each in positions)
-
-
-def steps_behind(group: Group) -> set[str]:
-    """The steps of the hosts that may get keys outside a rollout: they are new or were away, or the store was
-    restored. Pure."""
-    books = (book for book in group.books.values() if not book.progress.is_open and not book.failures)
-    positions = (each for book in books for each in book.positions.values())
-    return set() if group.halt else {each.step for each in positions if each.lacks_keys}
-
-
-def unreported(client: Client, group: Group) -> set[str]:
-    """The resources whose keys are newer than the group's records, as far as the user may read them.
-
-    Without it, a status right after a put would be that of the rollout before.
-    """
-    found = set()
-    for resource, book in group.books.items():
-        names = _recorded_names(book)
-        subjects = [Subject.of_id(each) for each in names]
-        reads = [read for each in subjects for read in _naming_reads(each)]
-        with suppress(PermissionDenied):
-            parts = read_all(client, reads)
-            for index, (subject, name) in enumerate(zip(subjects, names.values(), strict=True)):
-                revisions = revisions_of(entries_of(parts[2 * index : 2 * index + 2]))
-                if subject.name(revisions) != name and (not subject.trigger or subject.trigger in revisions):
-                    found.add(resource)
-    return found
-
-
-def _naming_reads(subject: Subject) -> list[ops.Operation]:
-    return reads_of(Subject(subject.trigger or subject.top), keys_only=True)
-
-
-def _recorded_names(book: Book) -> dict[str, str]:
-    """Of the subjects that living hosts follow in v3."""
-    versions = {subject: good.version for subject, good in book.goods.items()}
-    versions.update(book.progress.targets if book.progress.is_open else {})
-    followed = {each for position in book.positions.values() if not position.is_v2 for each in position.parts}
-    return {subject: version.name for subject, version in versions.items() if subject in followed}
 
 
 def history(client: Client, paths: Paths) -> list[Progress]:
@@ -115,60 +53,137 @@ def resume_group(client: Client, paths: Paths) -> bool:
     return bool((isinstance(halt, RangeResult) and halt.kvs) or getattr(failures, "deleted", 0) or undone)
 
 
-def request(client: Client, paths: Paths, kind: str, progress: Progress, by: str) -> None:
-    """``kind``: "promote" or "undo". It applies only to this rollout, at this stage."""
-    client.put(paths.key(kind, progress.resource), dump(Request(progress.number, progress.stage, by)))
-
-
-def good_versions(book: Book) -> dict[str, Version]:
-    """What an undo of the latest rollout returns to, by subject. Pure."""
-    progress = book.progress
-    if progress.is_open:
-        return {each: book.goods[each].version for each in progress.targets if each in book.goods}
-    if progress.result != Result.COMPLETED:
-        return {}
-    return {subject: good.before for subject, good in undoable(book.goods, progress).items()}
-
-
-def keys_to_put_back(
-    client: Client, paths: Paths, progress: Progress, versions: Mapping[str, Version]
-) -> dict[str, tuple[int, bytes | None]]:
-    """The keys that differ from these versions: their present revisions, and their values there (None: none).
-
-    Keys with a lease belong to their owners, and are left out. Raises GuardError if the values are gone.
-    """
-    found: dict[str, tuple[int, bytes | None]] = {}
-    for name, version in versions.items():
-        subject = Subject.of_id(name)
-        good = Versions(client, paths, progress.resource, progress.copies).values(subject, version)
-        if good is None:
-            raise GuardError(
-                f"{subject.top}: the history is compacted, and this user finds no copy of the keys"
-            )
-        present = subject.select(entries_of(read_all(client, reads_of(subject))))
-        for key in sorted({*good, *present}):
-            old, new = good.get(key), present.get(key)
-            if not any(each.leased for each in (old, new) if each) and (old and old.value) != (
-                new and new.value
-            ):
-                found[key] = (new.mod_revision if new else 0, old.value if old else None)
-        if found and subject.trigger in good:  # without a put of it the hosts would not follow
-            trigger = present.get(subject.trigger)
-            found[subject.trigger] = (trigger.mod_revision if trigger else 0, good[subject.trigger].value)
+def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Progress]:
+    """Let the paused and blocked rollouts go on; with ``to_all``, also those in progress. Returns them."""
+    states = (Phase.PAUSED, Phase.BLOCKED, *([Phase.IN_PROGRESS] if to_all else []))
+    latest = (each.progress for each in group.resources.values())
+    found = [each for each in latest if each.is_open and each.state in states and not each.is_undone]
+    for each in found:
+        client.put(
+            group.paths.key("promote", each.resource), dump(Request(each.number, each.stage, by, to_all))
+        )
     return found
 
 
-def put_back(client: Client, keys: Mapping[str, tuple[int, bytes | None]]) -> int:
-    """Write them at one revision, and return it. Raises GuardError if one has changed since it was read."""
-    if len(keys) > _NESTED * _NESTED:
-        raise GuardError(
-            f"{len(keys)} keys differ: expected at most {_NESTED * _NESTED}; use etcd-pyctl apply"
+def plan_undo(
+    client: Client, group: Group, to: int | None = None, resource: str | None = None
+) -> dict[str, int]:
+    """By resource, the rollout that an undo goes back to. Raises ConfigError if there is none.
+
+    It covers the open rollouts, or else the latest completed one, or those after ``to``; and the rollouts of
+    other resources that had one of their changes. Without ``to``, ``resource`` excludes those.
+    """
+    name, states = group.paths.group, {name: each for name, each in group.resources.items() if each.last_good}
+    known = [each for each in history(client, group.paths) if each.resource in states]
+    undoable = [
+        each
+        for each in known
+        if each.is_open
+        or any(
+            each.number in (one.rollout for one in good[:-1])
+            for good in states[each.resource].last_good.values()
         )
-    items = [(key.encode(errors="surrogateescape"), *rest) for key, rest in keys.items()]
-    checks = [compare.mod_revision(key) == revision for key, revision, _ in items]
-    writes = [ops.delete(key) if value is None else ops.put(key, value) for key, _, value in items]
-    nested = [ops.txn(success=writes[first : first + _NESTED]) for first in range(0, len(writes), _NESTED)]
-    done = client.txn(checks[:_NESTED], nested)
-    if not done.succeeded:
-        raise GuardError("a key was written meanwhile; nothing was written now")
-    return done.revision
+    ]
+    own = [each for each in undoable if resource in (None, each.resource)]
+    if to is not None:
+        if resource is None and len(states) > 1:
+            raise ConfigError(
+                f"--to needs --resource, because each counts its own rollouts: {', '.join(states)}"
+            )
+        numbers = [
+            each.number
+            for each in known
+            if resource in (None, each.resource)
+            and each.result == Result.COMPLETED
+            and _can_reach(group, each)
+        ]
+        if to not in numbers:
+            possible = ", ".join(map(str, numbers)) or "(none)"
+            raise ConfigError(f"--to {to}: expected one of the completed rollouts {possible}")
+        chosen = [each for each in own if each.number > to]
+    elif not (chosen := [each for each in own if each.is_open]):
+        chosen = sorted(own, key=lambda each: each.revision)[-1:]
+        undone = [
+            each for each in known if resource in (None, each.resource) and each.result == Result.UNDONE
+        ]
+        if any(each.undo_revision > one.revision for each in undone for one in chosen):
+            raise ConfigError(
+                f"the latest rollout of group {name} is undone already; undo --to N goes further back"
+            )
+    if not chosen:
+        raise ConfigError(f"group {name} has no rollout with a last good state before it")
+    targets: dict[str, int] = {}
+    for each in own if to is None else undoable:
+        if any(_is_same_change(each, one) for one in chosen):
+            targets[each.resource] = min(each.number - 1, targets.get(each.resource, each.number))
+    return targets
+
+
+def _is_same_change(one: Progress, other: Progress) -> bool:
+    """Of the same write to the store, or of templates that were deployed together."""
+    if one.resource == other.resource:
+        return one is other
+    ends = min(math.inf if each.is_open else each.ended_revision for each in (one, other))
+    is_deployment = one.templates and other.templates and max(one.revision, other.revision) <= ends
+    return bool(is_deployment or {one.revision, *one.revisions} & {other.revision, *other.revisions})
+
+
+def _can_reach(group: Group, rollout: Progress) -> bool:
+    known = group.resources[rollout.resource].last_good.values()
+    return all(len(each) <= UNDO_DEPTH or each[-1].rollout <= rollout.number for each in known)
+
+
+def request_undo(client: Client, group: Group, targets: Mapping[str, int], *, by: str) -> None:
+    requests = {
+        name: Request(group.resources[name].progress.number, by=by, to=to) for name, to in targets.items()
+    }
+    read_all(client, [ops.put(group.paths.key("undo", name), dump(each)) for name, each in requests.items()])
+
+
+def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
+    """By top, the versions after rollout ``to`` that are not the latest ones."""
+    latest = Census(group, resource).latest.items()
+    known = group.resources[resource].last_good
+    found = {}
+    for key, each in latest:
+        if (top := subtree_of(key).top) in known:
+            good = versions_after_undo(known[top], to)[0]
+            if (good.name, good.urgent) != (each.name, each.urgent):
+                found[top] = good
+    return found
+
+
+def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
+    """What makes the keys those of rollout ``to``. Raises GuardError if the values are gone.
+
+    Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves.
+    """
+    goods = undone_subtrees(group, resource, to)
+    store = LastGoodStore(client, group.paths, resource, group.resources[resource].progress.copies)
+    revision = client.range(group.paths.halt).revision
+    present, old = store.history(goods, revision) or {}, dict[str, Entry]()
+    for top in sorted(goods):
+        if (found := store.values(goods[top], present)) is None:
+            raise GuardError(f"{top}: the history is compacted, and this user finds no copy of the keys")
+        old.update(found)
+    subtrees = [subtree_of(each.subtree) for each in goods.values()]
+    patterns = tuple(sorted(pattern for each in subtrees for pattern in each.urgent))
+    first = KeysAt(min((each.revision for each in goods.values()), default=0), old)
+    good = with_urgent(
+        first, revisions_of(old), KeysAt(revision, present), patterns, partial(store.history, goods)
+    )
+    keys = [
+        key
+        for key in differing(values_of(good), values_of(present))
+        if not any(key in each and each[key].leased for each in (good, present))
+    ]
+    # Without a put of its trigger the hosts would not follow.
+    keys += {each.trigger for each in subtrees if keys and each.trigger in good} - {*keys}
+    return [
+        KeyChange(
+            to_bytes(key),
+            good[key].value if key in good else None,
+            present[key].mod_revision if key in present else 0,
+        )
+        for key in keys
+    ]

@@ -1,7 +1,7 @@
-"""The one agent of a group that applies the rules: it follows the group's keys, and writes the orders.
+"""The one agent of a group that applies the rules: it follows the group's keys, and writes the grants.
 
-Each write is conditional on its key ``coordinator``, and the orders have that key's lease. So a coordinator
-that has lost its place changes nothing, and every host learns that the place is free from its own order.
+Each write is conditional on its key ``coordinator``, and the assignments have that key's lease. So a
+coordinator that has lost its place changes nothing, and each host learns of that from its own assignment.
 """
 
 from __future__ import annotations
@@ -13,14 +13,29 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from etcd_agent.fleet import orders, rules
+from etcd_agent.fleet import grants, rules
+from etcd_agent.fleet.decision import Context, Write
 from etcd_agent.fleet.group import Group
-from etcd_agent.fleet.records import Member, Order, Paths, Progress, dump
+from etcd_agent.fleet.records import PROTOCOL, Assignment, Member, Paths, Progress, dump, load
 from etcd_agent.fleet.report import host_key, parse
-from etcd_agent.fleet.rules import Write
-from etcd_agent.fleet.stages import Outsider
+from etcd_agent.fleet.stages import AbsentCanary
+from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig
-from etcd_client import Client, EtcdError, EventKind, Lease, PermissionDenied, WatchBatch, compare, ops
+from etcd_client import (
+    Client,
+    EtcdError,
+    EventKind,
+    Lease,
+    NotFound,
+    PermissionDenied,
+    WatchBatch,
+    changelog,
+    compare,
+    ops,
+)
+from etcd_client.admin.permissions import Span
+from etcd_client.lag import LagCheck
+from etcd_client.types import to_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -46,22 +61,29 @@ class Coordinator:
         self.group = Group(self._paths, listed.kvs)
         self.revision = listed.revision
         self._written = term
-        self._orders: dict[str, Order] = {}
+        self._assignments: dict[str, Assignment] = {}
         self._active: set[str] = set()
         self._canaries: set[str] = set()
-        self._outsiders: dict[str, Outsider] = {}
+        self._absent: dict[str, AbsentCanary] = {}
         self._reports_at = float("-inf")
+        self._progressed: dict[str, tuple[object, float]] = {}
 
     @classmethod
     def campaign(cls, client: Client, config: AgentConfig) -> Coordinator | None:
-        """Become the coordinator if the group has none."""
+        """Become the coordinator if the group has none, or one of 0.2.0."""
         key = Paths(config.rollout.prefix, config.rollout.group).coordinator
-        if client.get(key) is not None:
+        present = client.get(key)
+        if present is not None and load(Member, present.value).protocol:
             return None
         lease = client.lease(max(1, round(min(TTL_S, config.rollout.lease_ttl_s, config.report.ttl_s))))
         try:
-            put = ops.put(key, dump(Member(config.host_id)), lease=lease.lease_id)
+            if present is not None:
+                client.txn([compare.lease(key) == present.lease], [ops.delete(key)])
+            put = ops.put(key, dump(Member(config.host_id, protocol=PROTOCOL)), lease=lease.lease_id)
             done = client.txn([compare.missing(key)], [put])
+            if present is not None and present.lease:  # its grants end with it
+                with suppress(NotFound):
+                    client.existing_lease(present.lease).revoke()
             if done.succeeded:
                 return cls(client, config, lease, done.revision)
         except EtcdError:
@@ -76,44 +98,66 @@ class Coordinator:
             self.group.take(event.kv, is_deleted=event.kind is EventKind.DELETE)
         self.revision = batch.revision
 
-    def step(self, now: float) -> bool:
-        """Apply the rules, unless its own last write is still to be seen. Returns whether all is done."""
+    def step(self, now: float, wall: float) -> bool:
+        """Apply the rules, unless its own last write is still to be seen. Returns whether all is done.
+
+        ``now`` is monotonic. ``wall``, in seconds since the epoch, is only recorded.
+        """
         group = self.group
         if self.revision < self._written:
             return False
         if not group.has_coordinator:
             raise Deposed("its key was deleted")
         if self._canaries and not 0 <= now - self._reports_at < _REPORTS_S:
-            self._outsiders, self._reports_at = {host: self._outsider(host) for host in self._canaries}, now
-        granted = orders.granted(self._orders)
-        rulings = {
-            name: rules.rule(group, name, granted.get(name, {}), self._outsiders, now)
-            for name in sorted((self._active | group.changed) & group.books.keys())
-        }
+            self._absent, self._reports_at = {host: self._absent_canary(host) for host in self._canaries}, now
+        granted = grants.granted(self._assignments)
+        decisions = {}
+        for name in sorted((self._active | group.changed) & group.resources.keys()):
+            stalled_s, out = self._stalled_s(name, now), granted.get(name, {})
+            context = Context(round(wall, 3), stalled_s, out, self._absent, self._author)
+            decisions[name] = rules.decide(group, name, context)
         group.changed.clear()
-        self._active = {name for name, each in rulings.items() if each.is_open or each.wishes or each.waits}
-        self._canaries = {host for ruling in rulings.values() for host in ruling.canaries}
+        self._active = {name for name, each in decisions.items() if each.progress.is_open or each.grants}
+        self._canaries = {host for decision in decisions.values() for host in decision.canaries}
         if not self._canaries:
-            self._outsiders, self._reports_at = {}, float("-inf")
-        writes = {write.key: write for ruling in rulings.values() for write in ruling.writes}
-        wanted = orders.orders_of(group, rulings, self._orders)
-        operations = [*map(self._operation, writes.values()), *self._changes(wanted)]
+            self._absent, self._reports_at = {}, float("-inf")
+        writes = {key: write for decision in decisions.values() for key, write in decision.writes.items()}
+        wanted = grants.assignments_of(group, decisions, self._assignments)
+        operations = [*map(self._operation, writes, writes.values()), *self._changes(wanted)]
         self._commit(operations)
-        self._orders = wanted
+        self._assignments = wanted
         return not operations
 
-    def _operation(self, write: Write) -> ops.Operation:
-        done = ops.delete(write.key) if write.value is None else ops.put(write.key, write.value)
+    def _stalled_s(self, resource: str, now: float) -> float:
+        progress = self.group.resources[resource].progress
+        mark, since = self._progressed.get(resource, (None, now))
+        if mark != (progress.number, progress.mark):
+            self._progressed[resource] = (progress.number, progress.mark), (since := now)
+        return now - since
+
+    def _author(self, top: str, revision: int) -> tuple[str, str]:
+        """The user and the note of a change, if the store records them and this host may read its keys."""
+        spans, client = [Span(*map(to_bytes, subtree_range(top)))], self._client
+        with suppress(EtcdError):
+            if changelog.records_authors(client):
+                for each in changelog.log(
+                    client, spans, min_revision=revision, max_revision=revision, keys_only=True
+                ):
+                    return each.user, each.note
+        return "", ""
+
+    def _operation(self, key: str, write: Write) -> ops.Operation:
+        done = ops.delete(key) if write.value is None else ops.put(key, write.value)
         if not write.is_guarded:
             return done
-        return ops.txn([compare.mod_revision(write.key) == self.group.revisions.get(write.key, 0)], [done])
+        return ops.txn([compare.mod_revision(key) == self.group.revisions.get(key, 0)], [done])
 
-    def _changes(self, wanted: Mapping[str, Order]) -> Iterable[ops.Operation]:
-        for member in self._orders.keys() - wanted.keys():
-            yield ops.delete(self._paths.order(member))
-        for member, order in wanted.items():
-            if order != self._orders.get(member):
-                yield ops.put(self._paths.order(member), dump(order), lease=self.lease.lease_id)
+    def _changes(self, wanted: Mapping[str, Assignment]) -> Iterable[ops.Operation]:
+        for member in self._assignments.keys() - wanted.keys():
+            yield ops.delete(self._paths.assignment(member))
+        for member, assignment in wanted.items():
+            if assignment != self._assignments.get(member):
+                yield ops.put(self._paths.assignment(member), dump(assignment), lease=self.lease.lease_id)
 
     def _commit(self, operations: Sequence[ops.Operation]) -> None:
         """Each transaction also puts the own key, so that the watch shows when it has been seen."""
@@ -126,14 +170,14 @@ class Coordinator:
                 raise Deposed("its lease has expired")
             self._written = done.revision
 
-    def _outsider(self, host: str) -> Outsider:
+    def _absent_canary(self, host: str) -> AbsentCanary:
         key = host_key(self._config.report.prefix, host)
         is_alive, reports = None, {}
         with suppress(PermissionDenied):  # the role is from 0.1.0
             found = self._client.get_prefix(f"{key}/").kvs
             reports = {kv.key.decode(errors="replace").rpartition("/")[2]: parse(kv.value) for kv in found}
             is_alive = self._client.get(key) is not None
-        return Outsider(is_alive, reports)
+        return AbsentCanary(is_alive, reports)
 
 
 class CoordinatorThread(threading.Thread):
@@ -147,7 +191,7 @@ class CoordinatorThread(threading.Thread):
         self._ends_at = float("inf")
         self._last_revision = 0
         start = coordinator.revision + 1
-        self._watch = client.watch(*coordinator.group.paths.shared, start_revision=start)
+        self._watch = LagCheck(client, *coordinator.group.paths.shared).watch(start)
         threading.Thread(target=self._follow, name="group", daemon=True).start()
         self.start()
 
@@ -172,9 +216,9 @@ class CoordinatorThread(threading.Thread):
         try:
             while time.monotonic() < self._ends_at:
                 began_s = time.thread_time()
-                is_settled = coordinator.step(self._clock())
-                books = coordinator.group.books.values()
-                self.rollouts = tuple(book.progress for book in books if book.progress.number)
+                is_settled = coordinator.step(time.monotonic(), self._clock())
+                states = coordinator.group.resources.values()
+                self.rollouts = tuple(each.progress for each in states if each.progress.number)
                 is_ending = self._ends_at < float("inf")
                 if is_settled and is_ending and coordinator.revision >= self._last_revision:
                     break

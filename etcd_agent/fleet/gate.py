@@ -1,24 +1,29 @@
 """The fleet's permission to change this host: ``Membership`` with its threads, for the passes of an agent.
 
-One thread follows the host's order. Another one renews the leases, repeats writes that have failed, and
-stands for coordinator while the host has no order. Both start with the first pass.
+One thread follows the host's assignment. Another one renews the leases, repeats writes that have failed, and
+stands for coordinator while the host has none. Both start with the first pass.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 import random
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
-from etcd_agent.errors import AgentError, ConfigError, StoreError
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.errors import ConfigError, StoreError
 from etcd_agent.fleet.coordinator import Coordinator, CoordinatorThread
 from etcd_agent.fleet.member import Membership
-from etcd_agent.fleet.records import Progress
+from etcd_agent.fleet.records import HostState, Progress
 from etcd_agent.fleet.report import check_prefixes
-from etcd_agent.model.results import Detour, PassOutcome, Snapshot, Standing
+from etcd_agent.fleet.versions import StateFile
+from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import with_remedy
@@ -27,7 +32,7 @@ from etcd_client import Client, Closed, EtcdError, EventKind, Follow, KeyValue, 
 logger = logging.getLogger(__name__)
 
 ANSWER_S = 0.5
-"""A pass waits so long for its turn, which saves a second rendering if a slot is free."""
+"""A pass waits so long for its grant, which saves a second rendering if a slot is free."""
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 _CAMPAIGN_S = 3.0
 _NEVER = float("inf")
@@ -47,13 +52,39 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
     return FleetGate(config, client, wake)
 
 
+class _VersionFile:
+    def __init__(self, state_dir: str, resource: str) -> None:
+        self._files, self._path = FileSystem(), f"{state_dir}/resources/{resource}/version.json"
+
+    def read(self) -> bytes:
+        found = self._files.read(self._path)
+        return found.content if found else b""
+
+    def write(self, content: bytes) -> None:
+        self._files.make_directory(os.path.dirname(self._path))
+        self._files.write_private(self._path, content)
+
+
 class FleetGate:
     """Implements ``Gate``. One lock serialises all requests, so a host never takes two slots."""
 
-    def __init__(self, config: AgentConfig, client: Client, wake: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        client: Client,
+        wake: Callable[[str], None],
+        state_file: Callable[[str], StateFile] | None = None,
+    ) -> None:
+        """``state_file``: by resource, instead of the one in the state directory."""
         self._config, self._client = config, client
         self._member = Membership(
-            config, client, wake, session=random.getrandbits(48) + 1, clock=time.monotonic, wall=time.time
+            config,
+            client,
+            wake,
+            state_file or partial(_VersionFile, config.state_dir),
+            session=random.getrandbits(48) + 1,
+            clock=time.monotonic,
+            wall=time.time,
         )
         self._lock = threading.Condition()
         self._news = threading.Event()
@@ -67,53 +98,70 @@ class FleetGate:
         """The latest rollout of each resource, if this agent is the coordinator. From any thread."""
         return self._coordinator.rollouts if self._coordinator else ()
 
-    def observe(self, resource: Resource, snapshot: Snapshot | None, standing: Standing) -> None:
-        with self._lock:
-            self._member.tracks[resource.name].observe(resource, snapshot, standing)
-            if self._follow is None and snapshot is not None and not self._member.is_closed:
-                self._follow = Follow(self._client, self._member.paths.order(self._member.id))
-                for target, name in ((self._follow_order, "order"), (self._run, "rollout")):
-                    threading.Thread(target=target, name=name, daemon=True).start()
+    def reconcile(
+        self,
+        resource: Resource,
+        snapshot: Snapshot | None,
+        observe: Callable[[], HostFiles],
+        apply: Callable[[ApplyStep], PassResult],
+        *,
+        force: bool = False,
+    ) -> PassResult:
+        member, has_keys = self._member, snapshot is not None
+        try:
+            with self._lock:
+                steps = member.begin_pass(resource, has_keys=has_keys).steps(
+                    resource, snapshot, observe, force
+                )
+                step = next(steps)
+            while True:
+                result = apply(step)
+                with self._lock:
+                    step = steps.send(result)
+        except StopIteration as end:
+            outcome: PassResult = end.value
+        with self._lock, suppress(EtcdError):  # the thread repeats it
+            if has_keys or self._follow is not None:
+                self._start()
+                member.end_pass(resource.name, has_keys=has_keys)
+        self._news.set()
+        return outcome
 
-    def detour(self, resource: Resource) -> Detour | None:
+    def _start(self) -> None:
+        if self._follow is None and not self._member.is_closed:
+            self._follow = Follow(self._client, self._member.paths.assignment(self._member.id))
+            for target, name in ((self._follow_assignment, "assignment"), (self._run, "rollout")):
+                threading.Thread(target=target, name=name, daemon=True).start()
+
+    def rendered(self, resource: Resource, files_hash: str) -> None:
         with self._lock:
-            try:
-                return self._member.detour(resource.name)
-            except EtcdError as error:
-                raise StoreError(f"rollout: {with_remedy(error)}") from error
-            finally:
-                self._news.set()
+            self._member.tracked[resource.name].reconciler.rendered(files_hash)
 
     def acquire(self, resource: Resource, revision: int) -> str | None:
         member, name = self._member, resource.name
         with self._lock:
-            track = member.tracks[name]
-            track.is_asking = True
+            one = member.tracked[name]
+            if one.reconciler.records.status.state == HostState.STARTING:
+                return "the keys have not arrived yet"
+            one.is_asking = True
             try:
+                self._start()
                 member.ask(name)
-                self._lock.wait_for(lambda: track.use or member.turn(name), ANSWER_S)
+                self._lock.wait_for(lambda: one.reconciler.records.active or one.reconciler.answer, ANSWER_S)
                 return member.claim(name, revision)
             except EtcdError as error:
                 raise StoreError(f"rollout: {with_remedy(error)}") from error
             finally:
-                track.is_asking = False
+                one.is_asking = False
                 self._news.set()
 
     def bake(self, resource: Resource, baked_s: float) -> float | None:
-        return self._member.tracks[resource.name].bake(baked_s)
+        return self._member.bake(resource.name, baked_s)
 
     def notice(self, resource: Resource) -> None:
         """A key of the resource has changed. It never waits."""
-        if resource.rollout.urgent and (track := self._member.tracks.get(resource.name)):
-            track.is_interrupted = True
-
-    def release(self, resource: Resource, outcome: PassOutcome | AgentError) -> None:
-        if resource.name in self._member.tracks:
-            with self._lock, suppress(EtcdError):  # the thread repeats it
-                self._member.release(resource.name, outcome)
-                if self._follow is not None:
-                    self._member.flush()
-            self._news.set()
+        self._member.notice(resource.name)
+        self._news.set()
 
     def close(self) -> None:
         with self._lock:
@@ -125,15 +173,16 @@ class FleetGate:
             self._member.leave()
         self._news.set()
 
-    def _follow_order(self) -> None:
+    def _follow_assignment(self) -> None:
         assert self._follow is not None
-        key = self._member.paths.order(self._member.id).encode()
         failures = 0
         replacements = self._follow.replacements
         while not self._member.is_closed:
             try:
                 for item in self._follow:
                     failures = 0
+                    # The id of a clone gets a suffix, so its assignment is below the same prefix.
+                    key = self._member.paths.assignment(self._member.id).encode()
                     if isinstance(item, Listing):
                         if self._follow.replacements != replacements:
                             replacements = self._follow.replacements
@@ -150,11 +199,11 @@ class FleetGate:
     def _take(self, kv: KeyValue | None) -> None:
         with self._lock:
             member = self._member
-            # All hosts lose their orders at once; the first to stand then spares most of the others.
-            spread_s = min(5.0, 0.002 * 2 ** min(member.order.size, 12)) if member.order else 0.0
-            self._campaign_at = _NEVER if kv else time.monotonic() + random.random() * spread_s
+            # All hosts lose their assignments at once; the first to stand then spares most of the others.
+            spread_s = min(5.0, 0.002 * 2 ** min(member.assignment.size, 12)) if member.assignment else 0.0
+            member.take_assignment(kv)
+            self._campaign_at = _NEVER if member.assignment else time.monotonic() + random.random() * spread_s
             self._campaigns = 0
-            member.take_order(kv)
             self._lock.notify_all()
         self._news.set()
 
@@ -186,6 +235,8 @@ class FleetGate:
 
     def _campaign(self) -> float:
         """Stand for coordinator if it is time. Returns the time of the next attempt."""
+        if self._member.assignment is None and self._campaign_at == _NEVER and self._member.written_revision:
+            self._campaign_at = time.monotonic() + _CAMPAIGN_S  # its id has changed
         if time.monotonic() >= self._campaign_at and not self._member.is_closed:
             if self._coordinator is None or not self._coordinator.is_alive():
                 won = Coordinator.campaign(self._client, self._config)

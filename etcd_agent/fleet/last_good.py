@@ -1,4 +1,4 @@
-"""The values of earlier versions: from the store's history, or from copies that outlast a compaction.
+"""Reads the last good state: from the store's history, or from copies that outlast a compaction.
 
     <last_good_prefix>/<group>/<resource>/<subtree>/<version>/<part>
 
@@ -10,21 +10,22 @@ from __future__ import annotations
 
 import json
 import zlib
-from base64 import b64decode, b64encode
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from etcd_agent.fleet.records import Good, Paths, Version, load
-from etcd_agent.fleet.subjects import Subject
+from etcd_agent.fleet.group import Group, ResourceState
+from etcd_agent.fleet.records import Paths, Version
+from etcd_agent.fleet.subtrees import KeySubtree, split, subtree_of
+from etcd_agent.fleet.versions import Entries, HostVersion, from_rows, revisions_of, rows_of
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.results import Entry
 from etcd_agent.store.keyspace import key_text
 from etcd_client import Client, KeyValue, OutOfRange, PermissionDenied, RangeResult, ops
 
-Entries = Mapping[str, Entry]
 _PART_BYTES = 512 << 10
 _MOST_BYTES = 256 << 20
 _OPERATIONS = 100
+_UNDECIDED_COPIES = 2
 
 
 def folder_of(prefix: str, group: str, resource: str, top: str) -> str:
@@ -40,80 +41,87 @@ def read_all(client: Client, reads: Sequence[ops.Operation]) -> list[Sequence[Ke
     return found
 
 
-def reads_of(subject: Subject, revision: int = 0, *, keys_only: bool = False) -> list[ops.Operation]:
-    return [
-        ops.get(subject.top, revision=revision, keys_only=keys_only),
-        ops.get_prefix(f"{subject.top}/", revision=revision, keys_only=keys_only),
-    ]
+def reads_of(top: str, revision: int = 0, *, keys_only: bool = False) -> list[ops.Operation]:
+    below = ops.get_prefix(f"{top}/", revision=revision, keys_only=keys_only)
+    return [ops.get(top, revision=revision, keys_only=keys_only), below]
 
 
 def entries_of(parts: Iterable[Sequence[KeyValue]]) -> dict[str, Entry]:
     return {key_text(kv.key): Entry(kv.value, kv.mod_revision, bool(kv.lease)) for kvs in parts for kv in kvs}
 
 
-def revisions_of(entries: Entries) -> dict[str, int]:
-    return {key: entry.mod_revision for key, entry in entries.items()}
-
-
-class Versions:
-    """Those of one resource of a group. Every method raises EtcdError."""
+class LastGoodStore:
+    """That of one resource of a group. Every method raises EtcdError."""
 
     def __init__(self, client: Client, paths: Paths, resource: str, prefix: str) -> None:
         self._client, self._paths, self._resource, self._prefix = client, paths, resource, prefix
 
-    def goods(self, subjects: Collection[str]) -> dict[str, Good]:
-        """The records of those subjects that have one."""
-        reads = [ops.get(self._paths.key("good", self._resource, each)) for each in subjects]
-        found = zip(subjects, read_all(self._client, reads), strict=True)
-        return {subject: load(Good, kvs[0].value) for subject, kvs in found if kvs}
+    def records(self, tops: Iterable[str], *others: tuple[str, ...]) -> ResourceState:
+        """The last good versions of these tops, and other records of the resource by kind and name."""
+        keys = [self._paths.key("good", self._resource, KeySubtree(top).id) for top in tops]
+        reads = [read for key in keys for read in (ops.get(key), ops.get_prefix(f"{key},"))]
+        reads += [ops.get(self._paths.key(kind, self._resource, *names)) for kind, *names in others]
+        kvs = (kv for kvs in read_all(self._client, reads) for kv in kvs)
+        return Group(self._paths, kvs).resources[self._resource]
 
-    def values(self, subject: Subject, version: Version, known: Iterable[Entries] = ()) -> Entries | None:
-        """The keys of a version; None if they are gone. ``known``: all keys of the resource at some times."""
-        for entries in known if subject.trigger else ({}, *known):
-            if subject.name(revisions_of(entries)) == version.name:
-                return subject.select(entries)
-        for read in (self._from_history, self._from_copy):
-            found = read(subject, version)
-            if found is not None and (subject.trigger or subject.name(revisions_of(found)) == version.name):
-                return subject.select(found)
-        return None
-
-    def _from_history(self, subject: Subject, version: Version) -> Entries | None:
+    def history(self, tops: Iterable[str], revision: int) -> Entries | None:
+        """The subtrees at a revision; None if the store does not have it."""
         with suppress(OutOfRange):
-            found = entries_of(read_all(self._client, reads_of(subject, version.revision)))
-            return found if found or not subject.trigger else None  # perhaps keys of v2; no name tells
+            return entries_of(
+                read_all(self._client, [read for top in tops for read in reads_of(top, revision)])
+            )
         return None
 
-    def _from_copy(self, subject: Subject, version: Version) -> Entries | None:
+    def values(self, version: Version, present: Entries, *known: Entries) -> Entries | None:
+        """The keys of a version; None if they are gone. ``known``: the resource's keys at other times."""
+        subtree = subtree_of(version.subtree)
+
+        def is_it(entries: Entries) -> bool:
+            found = subtree.version(revisions_of(entries))
+            return found.name == version.name and version.urgent in ("", found.urgent)
+
+        # A trigger's name does not cover the other keys, so it cannot tell whether they have changed since.
+        found = next(filter(is_it, known if subtree.trigger else ({}, present, *known)), None)
+        if found is None:
+            found = self.history([subtree.top], version.revision)
+        if found is None or not (found if subtree.trigger else is_it(found)):
+            found = self._copy(subtree, version)
+        if found is None or not (subtree.trigger or is_it(found)):
+            return None
+        if subtree.urgent and not version.urgent:  # 0.2.0 recorded no urgent keys
+            found = {**split(found, subtree.urgent)[0], **split(present, subtree.urgent)[1]}
+        return subtree.select(found)
+
+    def _copy(self, subtree: KeySubtree, version: Version) -> Entries | None:
         with suppress(PermissionDenied, zlib.error, ValueError, TypeError):
-            parts = self._client.get_prefix(f"{self._folder(subject)}{version.name}/").kvs
+            parts = self._client.get_prefix(f"{self._folder(subtree.top)}{_copy_name(version)}/").kvs
             text = zlib.decompressobj().decompress(b"".join(kv.value for kv in parts), _MOST_BYTES)
-            return {
-                str(key): Entry(b64decode(value), int(revision), bool(leased))
-                for key, value, revision, leased in json.loads(text)
-            }
+            return from_rows(json.loads(text))
         return None
 
-    def save(self, subject: Subject, name: str, entries: Entries) -> None:
-        """Copy a version unless another host has done so, and delete the copies that no undo can need."""
-        folder = self._folder(subject)
-        good = ops.get(self._paths.key("good", self._resource, subject.id))
-        copies, records = read_all(self._client, [ops.get_prefix(folder, keys_only=True), good])
-        saved = {key_text(kv.key).removeprefix(folder): kv.mod_revision for kv in copies}
-        if f"{name}/0000" in saved:
-            return
-        rows = [
-            (key, b64encode(entry.value).decode(), entry.mod_revision, entry.leased)
-            for key, entry in subject.select(entries).items()
-        ]
-        data = zlib.compress(json.dumps(rows).encode())
-        for start in reversed(range(0, len(data), _PART_BYTES)):  # the first part says that all are there
-            self._client.put(f"{folder}{name}/{start // _PART_BYTES:04}", data[start : start + _PART_BYTES])
-        record = load(Good, records[0].value) if records else Good()
-        others = [part.partition("/")[0] for part in sorted(saved, key=saved.__getitem__)]
-        # The newest one may be about to become good.
-        for each in set(others) - {name, record.version.name, record.before.name, *others[-1:]}:
-            self._client.delete_prefix(f"{folder}{each}/")
+    def save(self, host: HostVersion, subtrees: Sequence[str]) -> None:
+        """Copy versions unless another host has done so, and delete the copies that no undo can need."""
+        folders = [self._folder(subtree_of(each).top) for each in subtrees]
+        listings = read_all(self._client, [ops.get_prefix(folder, keys_only=True) for folder in folders])
+        for each, folder, copies in zip(subtrees, folders, listings, strict=True):
+            subtree, name = subtree_of(each), _copy_name(host.subtrees[each])
+            saved = {key_text(kv.key).removeprefix(folder): kv.mod_revision for kv in copies}
+            if f"{name}/0000" in saved or not ((entries := subtree.select(host.entries)) or subtree.trigger):
+                continue
+            data = zlib.compress(json.dumps(rows_of(entries)).encode())
+            for start in reversed(range(0, len(data), _PART_BYTES)):  # the first part says that all are there
+                self._client.put(
+                    f"{folder}{name}/{start // _PART_BYTES:04}", data[start : start + _PART_BYTES]
+                )
+            needed = map(_copy_name, self.records([subtree.top]).last_good.get(subtree.top, ()))
+            others = [part.partition("/")[0] for part in sorted(saved, key=saved.__getitem__)]
+            # The newest ones may be about to become good.
+            for old in set(others) - {name, *needed, *others[-_UNDECIDED_COPIES:]}:
+                self._client.delete_prefix(f"{folder}{old}/")
 
-    def _folder(self, subject: Subject) -> str:
-        return folder_of(self._prefix, self._paths.group, self._resource, subject.top)
+    def _folder(self, top: str) -> str:
+        return folder_of(self._prefix, self._paths.group, self._resource, top)
+
+
+def _copy_name(version: Version) -> str:
+    return f"{version.name}-{version.urgent}" if version.urgent else version.name

@@ -13,7 +13,7 @@ from etcd_agent.fleet.last_good import folder_of
 from etcd_agent.fleet.plans import answers_prefix, requests_prefix
 from etcd_agent.fleet.records import Paths
 from etcd_agent.fleet.report import host_key
-from etcd_agent.fleet.subjects import subjects_of
+from etcd_agent.fleet.subtrees import subtrees_of
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
 from etcd_agent.store.keyspace import in_subtree
@@ -43,9 +43,9 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         paths = Paths(config.rollout.prefix, config.rollout.group)
         yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
         for resource in config.resources:
-            for subject in subjects_of(resource).values() if resource.rollout.group else ():
-                folder = folder_of(config.rollout.last_good_prefix, paths.group, resource.name, subject.top)
-                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subject.top}")
+            for subtree in subtrees_of(resource) if resource.rollout.group else ():
+                folder = folder_of(config.rollout.last_good_prefix, paths.group, resource.name, subtree.top)
+                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.top}")
         for canary in config.rollout.canary:
             if canary != config.host_id:
                 key = host_key(config.report.prefix, canary)

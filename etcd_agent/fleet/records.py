@@ -1,6 +1,6 @@
-"""The keys of a rollout group and their JSON documents. docs/fleet.md lists the keys. Pure.
+"""The keys of a rollout group and their JSON documents. docs/rollouts.md lists the keys. Pure.
 
-``slot/``, ``failed/`` and ``halt`` are also read and written by agents of 0.1.0, so their fields stay.
+Agents of earlier releases read and write these keys too, so a stored field keeps its name and meaning.
 """
 
 from __future__ import annotations
@@ -8,18 +8,23 @@ from __future__ import annotations
 import json
 import typing
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, asdict, dataclass, field, fields, is_dataclass
+from dataclasses import Field, dataclass, field, fields, is_dataclass
 from enum import StrEnum
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, TypeVar
 
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import Rollout
 
 T = TypeVar("T")
+PROTOCOL = 3
+"""Marks the records of agents that keep the guarantees. Those of 0.2.0 have none."""
 MAX_ERROR = 500
 MOST_NAMES = 10
 """Of hosts or keys in one list of a document."""
+
+
+_key_part = lru_cache(maxsize=1 << 14)(key_part)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +36,7 @@ class Paths:
 
     @property
     def top(self) -> str:
-        return f"{self.prefix}/{key_part(self.group)}/"
+        return f"{self.prefix}/{_key_part(self.group)}/"
 
     @property
     def halt(self) -> str:
@@ -51,11 +56,11 @@ class Paths:
 
     @property
     def shared(self) -> tuple[str, str]:
-        """The range of all keys but the orders, which sort last."""
+        """The range of all keys but the assignments, which sort last."""
         return self.top, f"{self.top}work/"
 
     def key(self, kind: str, *names: object) -> str:
-        return "/".join([f"{self.top}{kind}", *(key_part(str(name)) for name in names)])
+        return "/".join([f"{self.top}{kind}", *(_key_part(str(name)) for name in names)])
 
     def slot(self, index: int) -> str:
         return f"{self.slots}{index}"
@@ -63,11 +68,33 @@ class Paths:
     def failure(self, resource: str, host: str) -> str:
         return self.key("failed", resource, host)
 
-    def order(self, member: str) -> str:
+    def assignment(self, member: str) -> str:
         return self.key("work", member)
 
     def history(self, resource: str, number: int) -> str:
         return self.key("history", resource, f"{number:010}")
+
+
+def _stored_as(name: str) -> dict[str, str]:
+    return {"name": name}
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """The keys of a subtree, by the names of its staged and of its urgent keys.
+
+    ``revision``: at which a host read it. ``since``: that of the last write that changed a file.
+    ``applied``: in a host's status, the name of the version that it runs. ``subtree`` and ``rollout``: in
+    the last good state, what it is a version of, and the rollout that tested it.
+    """
+
+    name: str = ""
+    revision: int = 0
+    since: int = 0
+    urgent: str = ""
+    applied: str = field(default="", metadata=_stored_as("has"))
+    subtree: str = ""
+    rollout: int = 0
 
 
 # --- written by hosts ---------------------------------------------------------------------------------------
@@ -80,10 +107,11 @@ class Member:
     host: str = "?"
     zone: str = ""
     session: int = 0
+    protocol: int = 0
 
 
-class Step(StrEnum):
-    """How far a host is with the present keys of a resource."""
+class HostState(StrEnum):
+    """How far a host is with the present version of a resource. READY: it waits for a grant."""
 
     STARTING = "starting"
     PENDING = "pending"
@@ -93,51 +121,52 @@ class Step(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
-    """A subject on a host: the version in the store and the one in force (``has``), by their names.
+class HostStatus:
+    """A resource on a host. ``subtrees``, ``change`` and ``template`` name its present version."""
 
-    ``revision``: at which the host first read that version. ``since``: that of its change, if it is known.
-    """
-
-    name: str = ""
-    revision: int = 0
-    since: int = 0
-    has: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Position:
-    """A resource on a host.
-
-    ``ticket`` differs with each request for a slot. ``change`` names the present keys, ``keys`` are some that
-    differ from those in force. ``took``: the rollout in which the host changed its files for them.
-    ``returned``: the rollout for which it has tried to go back; ``stuck``: why that failed.
-    """
-
-    step: str = Step.STARTING
+    state: str = field(default=HostState.STARTING, metadata=_stored_as("step"))
     ticket: int = 0
+    """Differs with each request for a grant."""
+    request: str = ""
+    """The ``ApplyKind`` that it waits to do, or has refused."""
     change: str = ""
-    parts: Mapping[str, Part] = field(default_factory=dict)
+    subtrees: Mapping[str, Version] = field(default_factory=dict, metadata=_stored_as("parts"))
+    template: str = ""
+    applied: Mapping[str, str] = field(default_factory=dict)
+    """The names of the versions that it runs, by the tops of the last good state."""
+    applied_revision: int = 0
+    is_change: bool = False
+    """The present version is not one that it may run without a stage."""
+    is_stale: bool = False
+    """A key has changed that it has not looked at yet."""
     keys: tuple[str, ...] = ()
+    """Some that differ from those that it runs."""
+    shadowed: tuple[str, ...] = ()
+    """Subtrees with a changed key that a later layer overrides, so that this host cannot test it."""
     error: str = ""
-    took: int = 0
-    returned: int = 0
-    stuck: str = ""
+    restore_error: str = field(default="", metadata=_stored_as("stuck"))
     is_v2: bool = False
     policy: Rollout = field(default_factory=Rollout)
-
-    @property
-    def lacks_keys(self) -> bool:
-        return any(part.name != part.has for part in self.parts.values())
+    took: int = 0
+    """Of 0.2.0: the rollout in which it changed its files."""
+    returned: int = 0
+    """Of 0.2.0: the rollout for which it has tried to go back."""
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
-    """A host is changing its files. It has no lease, so it tells of a host that died meanwhile."""
+class Exposure:
+    """A host has run a version other than the last good one. It has no lease, so it outlasts the host.
+
+    ``is_baking``: its latest attempt has no result yet. ``has_baked``: its files stayed healthy to the end.
+    """
 
     host: str = "?"
     ticket: int = 0
     rollout: int = 0
+    change: str = ""
+    template: str = ""
+    is_baking: bool = False
+    has_baked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +192,7 @@ class Failure:
     at: float = 0.0
     retries: bool = False
     rollout: int = 0
+    template: str = ""
 
 
 # --- written by the coordinator, or by people ---------------------------------------------------------------
@@ -201,11 +231,13 @@ def rolled_back(one: Halt | Failure) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """To undo a rollout, or to promote it beyond ``stage``."""
+    """To promote a rollout beyond ``stage`` or to all hosts; or to undo it, and all others after ``to``."""
 
     rollout: int = 0
     stage: int = 0
     by: str = ""
+    to_all: bool = False
+    to: int | None = None
 
 
 class Verdict(StrEnum):
@@ -215,8 +247,12 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
-    """The answer to a position's ticket. ``halt``: the revision of the halt that it may ignore."""
+class Grant:
+    """The answer to a host's ticket. ``halt``: the revision of the halt that it may ignore.
+
+    ``last_good``: the host does not run the last good state of this revision, and must look at it again.
+    ``is_undo``: also if it is exposed.
+    """
 
     verdict: str = Verdict.WAIT
     ticket: int = 0
@@ -224,33 +260,28 @@ class Turn:
     rollout: int = 0
     bake_s: float = 0.0
     halt: int = 0
+    last_good: int = 0
+    is_undo: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
-    """What a host may do, by resource, and with which slot. The group has under 2 ** ``size`` hosts."""
+class Assignment:
+    """A host's grants by resource, and the slot for them. The group has under 2 ** ``size`` hosts."""
 
     slot: int = 0
     size: int = 0
-    turns: Mapping[str, Turn] = field(default_factory=dict)
+    grants: Mapping[str, Grant] = field(default_factory=dict, metadata=_stored_as("turns"))
+    protocol: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
-    """The keys of a subject, as in ``Part``."""
-
-    name: str = ""
-    revision: int = 0
-    since: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class Good:
-    """The last good version of a subject, the rollout that made it so, and the version before it."""
+class LastGood:
+    """The last good version of a subtree or of a host's templates, and those before it."""
 
     version: Version = Version()
     rollout: int = 0
     before: Version = Version()
+    older: tuple[Version, ...] = ()
 
 
 class Phase(StrEnum):
@@ -262,8 +293,8 @@ class Phase(StrEnum):
 
 
 class Result(StrEnum):
-    """How a rollout ended. REPLACED: by newer keys; WITHDRAWN: the keys are the last good ones again;
-    ABANDONED: no living host follows them."""
+    """How a rollout ended. REPLACED: by a newer change; WITHDRAWN: the files are the last good ones again;
+    ABANDONED: no living host follows it."""
 
     COMPLETED = "completed"
     UNDONE = "undone"
@@ -276,9 +307,7 @@ class Result(StrEnum):
 class Progress:
     """The latest rollout of a resource; it is open while ``result`` is empty.
 
-    ``targets`` are the subjects that differ from the last good state. Of ``hosts``, which the change affects,
-    ``done`` have it. ``waiting`` and ``failed`` name some hosts; ``next`` is a command for a person.
-    ``followers``: the most living hosts that it has had. ``progressed``: when ``mark`` last changed.
+    Of ``hosts``, which the change affects, ``done`` have it. The lists of hosts and keys name some of them.
     """
 
     resource: str = ""
@@ -286,23 +315,43 @@ class Progress:
     state: str = Phase.IN_PROGRESS
     reason: str = ""
     next: str = ""
+    """A command for a person."""
     result: str = ""
     revision: int = 0
     keys: tuple[str, ...] = ()
+    author: str = ""
+    note: str = ""
     started: float = 0.0
     ended: float = 0.0
+    progressed: float = 0.0
     stage: int = 0
     stages: int = 1
     hosts: int = 0
     done: int = 0
     waiting: tuple[str, ...] = ()
     failed: tuple[str, ...] = ()
+    exposed: tuple[str, ...] = ()
+    dead: tuple[str, ...] = ()
+    """Exposed hosts that are not alive."""
     is_undone: bool = False
-    followers: int = 0
-    mark: str = ""
-    progressed: float = 0.0
-    copies: str = ""
+    templates: tuple[str, ...] = ()
+    """The names of the templates' texts, if these or the resource files have changed."""
     targets: Mapping[str, Version] = field(default_factory=dict)
+    """The subtrees that differ from the last good state."""
+    revisions: tuple[int, ...] = ()
+    """Of its changes, with those of the rollouts that it has replaced."""
+    ended_revision: int = 0
+    undo_revision: int = 0
+    """Of the request for the undo that is in force."""
+    followers: int = 0
+    """The most living hosts that it has had."""
+    known_hosts: int = 0
+    """The most that have had the resource since the rollout before. While some are missing, pauses hold."""
+    inherited: int | None = None
+    """So many hosts had the change when a coordinator of 0.2.0 left it, which recorded no names."""
+    mark: str = ""
+    """Changes with each progress."""
+    copies: str = ""
 
     @property
     def is_open(self) -> bool:
@@ -314,14 +363,17 @@ class Progress:
 
 def dump(value: Any) -> str:
     """A document. What agents alone read is written without the fields that have their defaults."""
-    is_short = isinstance(value, Position | Order)
-    document = value if is_short else asdict(value)
-    return json.dumps(document, separators=(",", ":"), default=_without_defaults)
+    is_short = isinstance(value, HostStatus | Assignment)
+    return json.dumps(_fields_of(value, is_short), separators=(",", ":"), default=_fields_of)
 
 
-def _without_defaults(value: Any) -> dict[str, Any]:
+def _fields_of(value: Any, is_short: bool = True) -> dict[str, Any]:
     found = ((each, getattr(value, each.name)) for each in fields(value))
-    return {each.name: item for each, item in found if each.default is MISSING or item != each.default}
+    return {_name(each): item for each, item in found if not is_short or item != each.default}
+
+
+def _name(one: Field[Any]) -> str:
+    return str(one.metadata.get("name", one.name))
 
 
 def load(kind: type[T], value: bytes) -> T:
@@ -350,12 +402,14 @@ def _reader(kind: Any) -> Callable[[Any], Any]:
     """Converts a JSON value to this type; to None if it is of another one."""
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
     if is_dataclass(kind) and isinstance(kind, type):
-        readers = {name: _reader(hint) for name, hint in typing.get_type_hints(kind).items()}
+        hints = typing.get_type_hints(kind)
+        names = {_name(each): each.name for each in fields(kind)}
+        readers = {stored: _reader(hints[name]) for stored, name in names.items()}
 
         def read(value: Any) -> Any:
             if not isinstance(value, dict):
                 return None
-            found = ((name, readers[name](item)) for name, item in value.items() if name in readers)
+            found = ((names[name], readers[name](item)) for name, item in value.items() if name in readers)
             return kind(**{name: item for name, item in found if item is not None})
 
         return read

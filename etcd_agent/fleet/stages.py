@@ -1,16 +1,18 @@
-"""The stages of a rollout, and where its hosts stand. Pure."""
+"""The stages of a rollout: how many hosts each allows, which ones, and what keeps it from ending. Pure."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+import zlib
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
-from etcd_agent.fleet.group import Book
-from etcd_agent.fleet.records import Failure, Member, Progress, Step, Version
-from etcd_agent.fleet.subjects import Subject
+from etcd_agent.fleet.census import Census, Tally
+from etcd_agent.fleet.records import Grant, Progress, Verdict, Version
+from etcd_agent.fleet.subtrees import subtree_of
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import Rollout, Wave
 from etcd_agent.store.keyspace import in_subtree
@@ -18,6 +20,7 @@ from etcd_agent.store.keyspace import in_subtree
 EVERY_HOST = Wave(100, is_percent=True)
 NAMED = Wave(0)
 """The stage of ``canary = [...]``."""
+UNKNOWN, DEAD, REFUSES = "has not reported", "is not alive", "refuses it"
 
 
 def stages_of(policy: Rollout) -> tuple[Wave, ...]:
@@ -27,11 +30,6 @@ def stages_of(policy: Rollout) -> tuple[Wave, ...]:
     return (*canaries, *policy.waves, *(() if ends else (EVERY_HOST,)))
 
 
-def quota(stage: Wave, hosts: int) -> int:
-    """How many hosts may have the change by the end of the stage."""
-    return max(1, math.ceil(stage.hosts * hosts / 100) if stage.is_percent else stage.hosts)
-
-
 def slots_of(policy: Rollout, hosts: int) -> int:
     """How many hosts may change at once."""
     return max(
@@ -39,77 +37,8 @@ def slots_of(policy: Rollout, hosts: int) -> int:
     )
 
 
-@dataclass(slots=True)
-class Tally:
-    """The members that follow a changed subject, each in one list.
-
-    ``tested`` have changed their files in this rollout; those of ``untouched`` needed no change. ``refusing``
-    got no verdict on the change: a check failed, or the service is down. ``pending`` have not asked for a
-    slot yet. ``failed`` are hosts, living or not. ``lost`` died while they changed.
-    """
-
-    tested: list[str] = field(default_factory=list)
-    untouched: list[str] = field(default_factory=list)
-    changing: list[str] = field(default_factory=list)
-    ready: list[str] = field(default_factory=list)
-    pending: list[str] = field(default_factory=list)
-    refusing: list[str] = field(default_factory=list)
-    failed: list[str] = field(default_factory=list)
-    lost: list[str] = field(default_factory=list)
-    followers: int = 0
-
-    @property
-    def left(self) -> list[str]:
-        return [*self.changing, *self.ready, *self.pending]
-
-    @property
-    def reached(self) -> int:
-        """The hosts whose service has had the change."""
-        return len(self.tested) + len(self.changing) + len(self.failed) + len(self.lost)
-
-    @property
-    def hosts(self) -> int:
-        return self.reached + len(self.ready) + len(self.pending) + len(self.refusing)
-
-
-def tally(
-    book: Book,
-    members: Mapping[str, Member],
-    progress: Progress,
-    current: Collection[str],
-    failures: Mapping[str, Failure],
-) -> Tally:
-    """``current``: the members that have read the latest keys."""
-    found = Tally(failed=sorted(failures))
-    for member, position in book.positions.items():
-        if member not in members or progress.targets.keys().isdisjoint(position.parts):
-            continue
-        found.followers += 1
-        attempt = book.attempts.get(member)
-        if members[member].host in failures:
-            continue
-        if attempt is not None and attempt.rollout == progress.number:
-            found.changing.append(member)
-        elif member not in current or (attempt is not None and attempt.ticket == position.ticket):
-            found.pending.append(member)
-        elif position.step == Step.DONE:
-            (found.tested if position.took == progress.number else found.untouched).append(member)
-        elif position.step == Step.REFUSED:
-            found.refusing.append(member)
-        else:
-            (found.ready if position.step == Step.READY else found.pending).append(member)
-    found.lost = [
-        member
-        for member, attempt in book.attempts.items()
-        if attempt.rollout == progress.number
-        and member not in book.positions
-        and attempt.host not in failures
-    ]
-    return found
-
-
 @dataclass(frozen=True, slots=True)
-class Outsider:
+class AbsentCanary:
     """A named canary that is no member: dead, not started yet, or of version 0.1.0.
 
     ``is_alive`` None: the coordinator may not read that. ``reports``: by the key part of their resources.
@@ -126,8 +55,8 @@ class Outsider:
         keys, revision = report.get("keys"), report.get("revision")
         followed = [
             version.since
-            for subject, version in targets.items()
-            if not isinstance(keys, list) or any(_meet(Subject.of_id(subject).top, str(top)) for top in keys)
+            for subtree, version in targets.items()
+            if not isinstance(keys, list) or any(_meet(subtree_of(subtree).top, str(top)) for top in keys)
         ]
         if not followed:
             return ""
@@ -139,8 +68,163 @@ class Outsider:
         return REFUSES if report.get("state") == State.FAILED else "has not applied it yet"
 
 
-UNKNOWN, DEAD, REFUSES = "has not reported", "is not alive", "refuses it"
-
-
 def _meet(one: str, other: str) -> bool:
     return in_subtree(one, other) or in_subtree(other, one)
+
+
+class Stage:
+    """The present stage of a rollout. ``granted``: the grants with a slot that are out, by member.
+    ``absent``: the states of the named canaries that follow the change, but are no members."""
+
+    def __init__(
+        self,
+        census: Census,
+        tally: Tally,
+        progress: Progress,
+        granted: Mapping[str, Grant],
+        absent: Mapping[str, str],
+    ) -> None:
+        self._census, self._tally, self._progress, self._absent = census, tally, progress, absent
+        policy, stages = census.policy, stages_of(census.policy)
+        self.wave, self.is_last = stages[progress.stage], progress.stage == len(stages) - 1
+        self.is_canary = progress.stage == 0 and bool(policy.canary or policy.canaries)
+        self.quota = max(
+            1, math.ceil(self.wave.hosts * tally.hosts / 100) if self.wave.is_percent else self.wave.hosts
+        )
+        # A host may use its grant until the withdrawal is in the store.
+        self._granted = {
+            name: each for name, each in granted.items() if each.verdict == Verdict.GO and each.rollout
+        }
+        # One other host stands in if the change does not concern the canaries, or has others exposed already.
+        has_canaries = absent or self._named([*tally.tested, *tally.left, *tally.refusing])
+        others = {*census.exposures, *self._granted} - {*self._named({*census.exposures, *self._granted})}
+        self._is_named = self.wave is NAMED and bool(has_canaries) and not others
+        self.admitted = self._named(tally.ready) if self._is_named else self._admit()
+
+    @property
+    def title(self) -> str:
+        if self.is_canary:
+            return "the stage of the canaries"
+        has_canaries = bool(self._census.policy.canary or self._census.policy.canaries)
+        waves = self._progress.stages - has_canaries
+        return (
+            f"wave {self._progress.stage + 1 - has_canaries} of {waves}"
+            if waves > 1
+            else "the stage of all hosts"
+        )
+
+    def _named(self, members: Iterable[str]) -> list[str]:
+        census = self._census
+        about = ((each, census.members.get(each) or census.exposures.get(each)) for each in members)
+        return [each for each, one in about if one and one.host in census.policy.canary]
+
+    def _admit(self) -> list[str]:
+        """The ready members that fit into the quota: first those that are exposed already."""
+        census, tally, exposed = self._census, self._tally, self._census.exposures
+        kept = [each for each in tally.ready if self._keeps(each)]
+        room = self.quota - tally.reached - len(self._granted.keys() - {*tally.tested, *tally.changing})
+        others = self._in_order(each for each in tally.ready if each not in self._granted) if room > 0 else []
+        first = [each for each in others if each in exposed]
+        seats = (
+            self.quota
+            - max(len(exposed), self._progress.inherited or 0)
+            - len(self._granted.keys() - exposed.keys())
+        )
+        is_behind = (
+            not census.is_changing(each) or exposed[each].change != census.statuses[each].change
+            for each in self._busy
+        )
+        if not tally.tested and any(is_behind):
+            seats = 0
+        new = [each for each in others if each not in exposed]
+        return [
+            *kept,
+            *[*first, *(new if self.is_last and seats > 0 else new[: max(0, seats)])][: max(0, room)],
+        ]
+
+    @property
+    def _busy(self) -> list[str]:
+        """The exposed members that have yet to finish with the present version."""
+        return [
+            each for each in (*self._tally.changing, *self._tally.pending) if each in self._census.exposures
+        ]
+
+    def _keeps(self, member: str) -> bool:
+        grant, wanted = (
+            self._granted.get(member),
+            (self._census.statuses[member].ticket, self._progress.number),
+        )
+        return grant is not None and (grant.ticket, grant.rollout) == wanted
+
+    def _in_order(self, members: Iterable[str]) -> list[str]:
+        """The same order in each rollout, with the zones in turn."""
+        seen: Counter[str] = Counter()
+        ranked = []
+        for member in sorted(members, key=lambda each: zlib.crc32(each.encode())):
+            about = self._census.members[member]
+            ranked.append(
+                (about.host not in self._census.policy.canary, seen[about.zone], about.zone, member)
+            )
+            seen[about.zone] += 1
+        return [member for *_, member in sorted(ranked)]
+
+    @property
+    def waiting(self) -> tuple[str, ...]:
+        """The hosts that it waits for."""
+        tally = self._tally
+        if self._is_named:
+            absent = (host for host, state in self._absent.items() if state not in (State.APPLIED, DEAD))
+            return tuple(sorted([*self._census.hosts(self._named(tally.left)), *absent]))
+        active = [*tally.changing, *(each for each in self.admitted if each in self._granted)]
+        return self._census.hosts(active or self.admitted or self._busy or tally.pending)
+
+    @property
+    def _is_full(self) -> bool:
+        """Whether no further host can take the present version in this stage."""
+        tally, is_busy = self._tally, self.admitted or any(each in self._granted for each in self._tally.left)
+        has_seats = max(len(self._census.exposures), self._progress.inherited or 0) < self.quota
+        return (
+            not is_busy
+            and not tally.changing
+            and (tally.reached >= self.quota or not (has_seats or self._busy))
+        )
+
+    @property
+    def is_over(self) -> bool:
+        if self.is_last or self.obstacle()[0]:
+            return False
+        if self._is_named:
+            return not self.waiting and bool(
+                self._named(self._tally.tested) or State.APPLIED in self._absent.values()
+            )
+        return bool(self._tally.tested) and (self._is_full or not self._tally.left)
+
+    def obstacle(self) -> tuple[str, tuple[str, ...]]:
+        """What keeps the stage from ending until a person acts, and the hosts at fault."""
+        census, tally, progress, policy = self._census, self._tally, self._progress, self._census.policy
+
+        def refusal(members: list[str], role: str = "") -> tuple[str, tuple[str, ...]]:
+            error = census.statuses[min(members)].error
+            return f"{role}{census.members[min(members)].host} refuses it: {error}", census.hosts(members)
+
+        tolerated = policy.max_failures if progress.stage and tally.tested else 0
+        if (not self.is_last or not (tally.tested or tally.left)) and len(tally.lost) > tolerated:
+            return f"{census.hosts(tally.lost)[0]} died while it took the change", census.hosts(tally.lost)
+        if self.wave is NAMED and (refusing := self._named(tally.refusing)):
+            return refusal(refusing, "canary ")
+        is_tried = State.APPLIED in self._absent.values() or self._named([*tally.tested, *tally.left])
+        for host, state in self._absent.items():
+            if state == REFUSES or (state == DEAD and not is_tried):
+                return f"canary {host} {state}", (host,)
+        if progress.stages > 1 and 2 * tally.followers < progress.followers:
+            return f"only {tally.followers} of {progress.followers} hosts are alive", ()
+        is_stuck = bool(tally.ready) and not tally.tested and not self._is_named and self._is_full
+        if (is_stuck or not tally.left) and len(tally.refusing) > (
+            policy.max_failures if tally.tested else 0
+        ):
+            return refusal(tally.refusing)
+        if is_stuck:
+            hosts = census.hosts(census.exposures)
+            names = ", ".join(hosts) or "none is alive"
+            return f"the stage is full, and no exposed host can test the change: {names}", hosts
+        return ("", ()) if census.statuses else ("no living host follows these keys", ())

@@ -1,8 +1,8 @@
 """What the agent reads, plans, does and reports: frozen, comparable, free of I/O.
 
 Keys become a ``Snapshot`` (one revision, never a mixture). Rendering makes ``RenderedFile``s, planning makes
-``Action``s, a pass ends in a ``PassOutcome``, and hooks receive an ``Event`` for it. ``Gate`` and
-``Reporter`` are the interfaces of the fleet. Times are seconds in fields that end in ``_s``.
+``Action``s, a pass ends in a ``PassOutcome``, and hooks receive an ``Event`` for it. ``Reporter``
+and ``gate.py`` are the interfaces of the fleet. Times are seconds in fields that end in ``_s``.
 """
 
 from __future__ import annotations
@@ -12,9 +12,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, Protocol
-
-from etcd_agent.errors import AgentError
-from etcd_agent.model.settings import Resource
 
 
 class State(enum.StrEnum):
@@ -259,70 +256,6 @@ class ResourceStatus:
     due_at: float = 0.0
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Standing:
-    """The keys of a resource's files, with their revisions: those in force (None: there are no files yet), as
-    of ``revision``, and those of an unfinished apply. ``is_held_by_hand``: an operator has rolled the present
-    keys back.
-    """
-
-    keys: Mapping[str, int] | None = None
-    revision: int = 0
-    target: Mapping[str, int] | None = None
-    is_held_by_hand: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Detour:
-    """Keys to apply before the present ones, which may have to wait: the last good ones, or urgent ones.
-
-    ``is_final``: they are the present ones. ``goes_back``: the guards about content do not apply.
-    ``uses_slot``: the gate must learn the outcome. ``is_gated``: it continues a bake.
-    """
-
-    snapshot: Snapshot
-    is_final: bool = False
-    goes_back: bool = False
-    uses_slot: bool = False
-    is_gated: bool = False
-
-
-class Gate(Protocol):
-    """The fleet's permission to change this host: acquired between check and swap, released after health.
-
-    The methods are called from the thread of the resource's pass and must not wait for other hosts to change.
-    A pass without permission ends as WAITING_SLOT. It starts again, with the newest keys, when the gate calls
-    the ``wake(name)`` that it was made with (from any thread).
-    """
-
-    def observe(self, resource: Resource, snapshot: Snapshot | None, standing: Standing) -> None:
-        """The present keys, if they are known, and those of the files: before and after each apply."""
-
-    def detour(self, resource: Resource) -> Detour | None:
-        """What to apply without asking, as the pass begins. Raises StoreError."""
-
-    def bake(self, resource: Resource, baked_s: float) -> float | None:
-        """The bake time that is left after another ``baked_s``. None: a detour must interrupt it."""
-
-    def acquire(self, resource: Resource, revision: int) -> str | None:
-        """None: continue, this host holds the slot until ``release``. A line: the reason to wait.
-
-        Called again after ``wake``; a slot that is already held is granted at once. ``revision`` is the one
-        that would be applied. Raises StoreError if the store cannot be reached; the pass is then repeated
-        with backoff, and the old files stay.
-        """
-
-    def release(self, resource: Resource, outcome: PassOutcome | AgentError) -> None:
-        """The pass has ended: reloaded and healthy for the bake time, rolled back, failed,
-        or without changes.
-
-        Called after every pass that did not end WAITING, whether it held a slot or not. Never raises.
-        """
-
-    def close(self) -> None:
-        """The agent stops. The slots of running passes expire with their lease."""
 
 
 class Reporter(Protocol):

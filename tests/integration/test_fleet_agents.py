@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from etcd_agent.cli.fleet import Host, hosts_of
-from etcd_agent.fleet.records import Position, Step, load
+from etcd_agent.fleet.records import HostState, HostStatus, load
 from etcd_client import Client, Event, EventKind
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
@@ -223,7 +223,7 @@ def slots_in(history: list[Event], canary: str, changes: list[int]) -> tuple[int
                 hasty.append(f"{slot} at {event.kv.mod_revision}, the canary had applied {applied}")
         elif key.startswith(f"{GROUP}position/app/{canary}~") and event.kind is EventKind.PUT:
             # Its report is written with a delay, so it may follow the slot of the next host.
-            position = load(Position, event.kv.value)
-            if position.step == Step.DONE:
-                applied = max(applied, position.parts["/app"].revision)
+            position = load(HostStatus, event.kv.value)
+            if position.state == HostState.DONE:
+                applied = max(applied, position.subtrees["/app"].revision)
     return most, hasty

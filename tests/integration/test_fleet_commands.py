@@ -149,7 +149,11 @@ def test_rollout(client: Client, config: Path) -> None:
     status = run(config, "rollout", "status", "web")
     assert status.returncode == 6
     assert "state    HALTED: halted by " in status.stdout and ": freeze, " in status.stdout
-    assert run(config, "rollout", "status", "db").returncode == 0
+    other = run(config, "rollout", "status", "db")
+    assert other.returncode == 0 and "no host has ever joined group db" in other.stderr
+    for words in ("halt wbe", "promote wbe", "undo wbe", "status wbe --wait"):
+        mistyped = run(config, "rollout", *words.split())
+        assert mistyped.returncode == 1 and "no host has ever joined group wbe" in mistyped.stderr
     document = json.loads(run(config, "rollout", "status", "--json").stdout)
     assert (document["group"], document["halted"], document["halt"]["error"]) == ("web", True, "freeze")
     client.put("/_agents/rollout/web/failed/nginx/web1", "{}")

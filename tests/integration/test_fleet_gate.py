@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import queue
+import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -14,18 +17,20 @@ from etcd_agent.errors import AgentError, HealthError
 from etcd_agent.fleet import member, rules
 from etcd_agent.fleet.control import halt_group
 from etcd_agent.fleet.gate import FleetGate
-from etcd_agent.fleet.last_good import entries_of, revisions_of
+from etcd_agent.fleet.last_good import entries_of
 from etcd_agent.fleet.member import NO_ANSWER
 from etcd_agent.fleet.records import Paths
 from etcd_agent.fleet.report import StoreReporter, host_key, parse, resource_key
+from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import (
     APPLIED,
     ROLLED_BACK,
     UNCHANGED,
+    WAITING,
     PassOutcome,
     ResourceStatus,
     Snapshot,
-    Standing,
     State,
 )
 from etcd_agent.model.settings import (
@@ -110,43 +115,77 @@ class Host:
         self.name = name
         self.client = Client(fleet.client.endpoints, timeout_s=5.0)
         self.woken: list[str] = []
-        self.keys: dict[str, dict[str, int]] = {"web": {}, "db": {}}
-        self.seen: dict[str, Snapshot] = {}
+        self.files = dict.fromkeys(("web", "db"), HostFiles("old"))
+        self.outcomes: dict[str, queue.Queue] = {}  # of the passes that have a slot
+        self.folder = tempfile.TemporaryDirectory()
         self.config = AgentConfig(
-            source="agent.toml", confdir="/", state_dir="/", nodes=fleet.client.endpoints, prefix="",
-            watch=True, interval_s=600, start_grace_s=0, noop=False, log_level="info", log_format="text",
-            host_id=name, labels={"role": "web"}, backend=Backend(), on_error="retry", safety=Safety(),
+            source="agent.toml", confdir="/", state_dir=self.folder.name, nodes=fleet.client.endpoints,
+            prefix="", watch=True, interval_s=600, start_grace_s=0, noop=False, log_level="info",
+            log_format="text", host_id=name, labels={"role": "web"}, backend=Backend(), on_error="retry",
+            safety=Safety(),
             plugins=PluginsConfig("/"), resources=(fleet.resource(), fleet.resource("db")),
             rollout=fleet.rollout, report=Report(enabled=True, prefix=f"/status{fleet.number}", ttl_s=4.0),
         )  # fmt: skip
         self.gate = FleetGate(self.config, self.client, self.woken.append)
 
-    def observe(self, name: str) -> None:
-        self.gate.observe(self.fleet.resource(name), self.seen[name], Standing(self.keys[name]))
+    def run_pass(self, name: str, change: Callable) -> None:
+        """`change` applies the present keys; no earlier version changes a file."""
+
+        def apply(step):
+            result = change(step) if step.is_present else PassOutcome(UNCHANGED, 1)
+            if isinstance(result, PassOutcome) and result.kind == APPLIED:
+                keys = revisions_of(step.snapshot.entries)
+                self.files[name] = HostFiles(repr(keys), keys, step.snapshot.revision)
+            return result
+
+        self.gate.reconcile(
+            self.fleet.resource(name), self.fleet.snapshot(name), lambda: self.files[name], apply
+        )
 
     def ask(self, name: str = "web") -> str | None:
-        """The answer of the coordinator to a pass with the present keys."""
-        self.seen[name] = self.fleet.snapshot(name)
-        self.observe(name)
+        """The answer of the coordinator to a pass with the present keys. With a slot, it waits for `done`."""
+        if name in self.outcomes:
+            return None
+        return wait_until(lambda: [each for each in self._ask_once(name) if each != NO_ANSWER], "an answer")[
+            0
+        ]
 
-        def answer() -> list[str | None]:
-            reason = self.gate.acquire(self.fleet.resource(name), self.seen[name].revision)
-            return [] if reason == NO_ANSWER else [reason]
+    def _ask_once(self, name: str) -> list[str | None]:
+        answers, outcomes = queue.Queue(), queue.Queue()
 
-        return wait_until(answer, "an answer")[0]
+        def change(step):
+            if reason := self.gate.acquire(step.resource, step.snapshot.revision):
+                return PassOutcome(WAITING, 1, detail=reasons.append(reason) or reason)
+            self.outcomes[name] = outcomes
+            answers.put([None])
+            return outcomes.get(timeout=10 * LIMIT_S)
+
+        def run() -> None:
+            try:
+                self.run_pass(name, change)
+            finally:
+                answers.put(reasons)
+                if outcomes.unfinished_tasks:
+                    outcomes.task_done()
+
+        reasons: list[str | None] = []
+        threading.Thread(target=run, daemon=True).start()
+        return answers.get(timeout=LIMIT_S)
 
     def hears(self, reason: str | None, name: str = "web") -> None:
         wait_until(lambda: self.ask(name) == reason, f"{self.name}: {reason}")
 
     def done(self, outcome: PassOutcome | AgentError = PassOutcome(APPLIED, 1), name: str = "web") -> None:  # noqa: B008
-        if isinstance(outcome, PassOutcome) and outcome.kind != ROLLED_BACK:
-            self.keys[name] = revisions_of(self.seen[name].entries)
-        self.observe(name)
-        self.gate.release(self.fleet.resource(name), outcome)
+        outcomes = self.outcomes.pop(name)
+        outcomes.put(outcome)
+        wait_until(lambda: not outcomes.unfinished_tasks, "the end of the pass")
 
     def close(self) -> None:
         self.gate.close()
         self.client.close()
+        for name in list(self.outcomes):
+            self.done(AgentError("the test has ended"), name)
+        self.folder.cleanup()
 
 
 @pytest.fixture
@@ -216,7 +255,7 @@ def test_a_turn_that_is_not_used_goes_to_another_host(
     a.done()
     wait_until(lambda: b.woken, "its turn")
     if not is_needed:
-        b.done(PassOutcome(UNCHANGED, 1))
+        b.run_pass("web", lambda step: PassOutcome(UNCHANGED, 1))
     c.hears(None)
 
 
@@ -312,8 +351,9 @@ def test_a_halt_needs_more_than_max_failures(make: Make) -> None:
     b.done(SICK)
     assert "halted" in str(c.ask()) and fleet.halt() is not None
     fleet.change()
-    c.hears(None)
-    c.done(SICK)
+    c.hears("wave: other hosts go first")
+    b.hears(None)
+    b.done(SICK)
     a.hears(None)
     assert fleet.halt() is None, "failures of an older change do not count"
 
@@ -393,8 +433,8 @@ def test_an_unexpected_exception_ends_neither_waiting_nor_reporting(
     fleet = make()
     b = fleet.host("b")
     fleet.change()
-    rule, bugs = rules.rule, iter([True])
-    monkeypatch.setattr(rules, "rule", lambda *arguments: (next(bugs, False) and 1 / 0) or rule(*arguments))
+    rule, bugs = rules.decide, iter([True])
+    monkeypatch.setattr(rules, "decide", lambda *arguments: (next(bugs, False) and 1 / 0) or rule(*arguments))
     assert b.ask() is None
     reporter = StoreReporter(b.config, b.client, settle_s=0.02)
     write, failing = reporter._write, iter([True])

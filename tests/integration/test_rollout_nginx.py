@@ -1,11 +1,13 @@
 """Agents with a real nginx each, in a store with users: a bad change, a new host, a dead backend during the
-halt and during a bake, and undo. An administrator runs the commands on a machine without an agent."""
+halt and during a bake, undo, a move from blue to green, and a new template. An administrator runs the
+commands on a machine without an agent."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -14,7 +16,8 @@ from contextlib import ExitStack
 import pytest
 import requests
 
-from etcd_client import Client, PermissionDenied
+from etcd_agent.disk.locks import is_locked
+from etcd_client import Client, PermissionDenied, changelog, ops
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.live import wait_until
@@ -36,6 +39,7 @@ listen = "127.0.0.1:{metrics}"
 enabled = true
 [rollout]
 group = "web"
+pause_templates = true
 max_concurrent = "50%"
 waves = [{{ hosts = 1, bake = "4s", pause = true }}, "100%"]
 """
@@ -51,9 +55,12 @@ http = "http://127.0.0.1:{port}/"
 retries = 1
 interval = "200ms"
 [rollout]
-urgent = ["/services"]
+urgent = ["/services", "/app/upstreams/*/servers"]
 """
-TEMPLATE = """location / { return {{ getv('/app/status') }}
+TEMPLATE = """{% set servers = ls('/app/upstreams/' + getv('/app/site') + '/servers') %}
+location = /site { return {{ 200 if servers else 502 }}
+    "{{ getv('/app/site') }}: {{ servers | join(' ') }}"; }
+location / { return {{ getv('/app/status') }}
     "{{ getv('/app/text') }}: {{ ls('/services') | join(' ') }}"; }"""
 MAIN = """pid {folder}/pid; error_log {folder}/error.log; daemon off; events {{}}
 http {{
@@ -103,17 +110,17 @@ class Site:
             command, env=environment, capture_output=True, text=True, timeout=120, input="", check=False
         )
 
-    def answers(self):
-        urls = (f"http://127.0.0.1:{self.ports[name]}/" for name in self.fleet.pids)
+    def answers(self, path=""):
+        urls = (f"http://127.0.0.1:{self.ports[name]}/{path}" for name in self.fleet.pids)
         return sorted(requests.get(url, timeout=10).text for url in urls)
 
-    def serve(self, *answers):
+    def serve(self, *answers, path=""):
         try:
-            wait_until(lambda: self.answers() == sorted(answers), f"the answers {answers}")
+            wait_until(lambda: self.answers(path) == sorted(answers), f"the answers {answers}")
         except AssertionError as error:
             logs = "\n".join(self.fleet.log(name)[-1500:] for name in self.fleet.pids)
             raise AssertionError(
-                f"{self.answers()}\n{self.run('rollout', 'status', 'web').stdout}\n{logs}"
+                f"{self.answers(path)}\n{self.run('rollout', 'status', 'web').stdout}\n{logs}"
             ) from error
 
     def result(self):
@@ -140,7 +147,9 @@ def test_a_bad_day(kind, tmp_path):
         backends = {name: client.lease(600) for name in "abc"}
         for name, lease in backends.items():
             client.put(f"/services/{name}", "", lease=lease)
-        put = site.run("put", "/app/status=200", "/app/text=one")
+        put = site.run(
+            "put", "/app/status=200", "/app/text=one", "/app/site=blue", "/app/upstreams/blue/servers/b1="
+        )
         assert put.returncode == 0 and "No host has checked" in put.stderr
         fleet.start(*fleet.names[:3])
         wait_until(lambda: "one: a b c" in site.answers(), "the first host")
@@ -193,3 +202,43 @@ def test_a_bad_day(kind, tmp_path):
         site.serve(*["two: a"] * 4)
         lines = site.run("rollout", "history", "web").stdout.splitlines()
         assert "/app/status" in lines[2] and "completed  4/4" in lines[-1], lines
+        from_blue_to_green(site, client)
+        a_new_template(site, backends["a"])
+
+
+def from_blue_to_green(site, client):
+    """One transaction with urgent keys. The pause outlasts a restart, and the undo follows the completion."""
+    fleet, blue, green = site.fleet, "blue: b1", "green: g1"
+    switch = [ops.put("/app/site", "green"), ops.put("/app/upstreams/green/servers/g1", "")]
+    client.txn(success=[*switch, ops.delete("/app/upstreams/blue/servers/b1")])
+    assert site.result() == (6, "paused")
+    (rollout,) = json.loads(site.run("rollout", "status", "web", "--json").stdout)["rollouts"]
+    (first,) = rollout["exposed"]
+    assert len(rollout["versions"]["last good"]) == 3
+    assert rollout["author"] == "root" or not changelog.records_authors(client)
+    fleet.kill(first)
+    wait_until(lambda: not is_locked(str(fleet.folder / first / "state")), "the end of its agent")
+    fleet.start(first)
+    wait_until(lambda: fleet.log(first).count("ready: ") == 2, "its first pass")
+    assert site.result() == (6, "paused")
+    assert site.answers("site") == [blue, blue, blue, green]
+    assert site.run("rollout", "promote", "web", "--all").returncode == 0
+    assert site.result() == (0, "done") and site.answers("site") == [green] * 4
+    assert site.run("rollout", "undo", "web", "--keys").returncode == 0
+    assert site.result() == (0, "done")
+    site.serve(*[blue] * 4, path="site")
+
+
+def a_new_template(site, backend):
+    """Waiting hosts follow urgent keys with the old one, and the undo brings it back."""
+    for name in site.fleet.names:
+        (site.fleet.folder / name / "templates/app.j2").write_text(
+            TEMPLATE.replace("text') }}:", "text') }}!")
+        )
+        site.fleet.signal(name, signal.SIGHUP)
+    site.serve("two! a", *["two: a"] * 3)
+    backend.revoke()
+    site.serve("two! ", *["two: "] * 3)
+    assert site.result() == (6, "paused")
+    assert site.run("rollout", "undo", "web").returncode == 0
+    site.serve(*["two: "] * 4)

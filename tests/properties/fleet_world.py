@@ -1,396 +1,309 @@
-"""A rollout group in virtual time: the real membership, coordinator, rules and commands; modelled files.
+"""A rollout group in virtual time, with people and accidents at any moment. `fleet_oracle` judges it.
 
-Each host follows /app, which all share, /hosts/NAME, and the urgent /services. A value that begins with "bad"
-fails the health test at the end of the bake time.
 `python -m tests.properties.fleet_world FIRST LAST` runs seeds.
 """
 
 from __future__ import annotations
 
-import json
-import math
 import random
 import sys
-from collections import defaultdict
-from contextlib import suppress
 
-from etcd_agent.errors import AgentError, StoreError
-from etcd_agent.fleet import control
-from etcd_agent.fleet.coordinator import Coordinator
-from etcd_agent.fleet.member import Membership
-from etcd_agent.fleet.records import Paths, Phase
-from etcd_agent.fleet.report import host_key, resource_key
-from etcd_agent.model.results import (
-    APPLIED,
-    HELD,
-    ROLLED_BACK,
-    UNCHANGED,
-    WRITTEN,
-    Entry,
-    PassOutcome,
-    Snapshot,
-    Standing,
-)
-from etcd_agent.model.settings import (
-    AgentConfig,
-    Backend,
-    PluginsConfig,
-    Report,
-    Resource,
-    Rollout,
-    Safety,
-    Wave,
-)
-from etcd_client import EtcdError, WatchBatch, compare, ops
+from etcd_agent.model.settings import Rollout, Wave
+from etcd_client import compare, ops
+from tests.properties.fleet_host import PATHS, STEP_S, TTL_S, Host, Operator
+from tests.properties.fleet_oracle import Oracle, has, render, staged
 from tests.properties.memory_client import MemoryClient, MemoryStore
 
-STEP_S = 0.5
-TTL_S = 9.0
-PATHS = Paths(Rollout().prefix, "web")
+URGENT = ("/services", "/app/servers")
+QUIET_S = 2 * TTL_S + 4
+"""Longer than an election, and than a turn that nobody uses."""
 
 
-def values(entries, prefix=""):
-    return {key: entry.value for key, entry in (entries or {}).items() if key.startswith(prefix)}
-
-
-def revisions(entries):
-    return None if entries is None else {key: entry.mod_revision for key, entry in entries.items()}
-
-
-def is_bad(entries):
-    return any(value.startswith(b"bad") for value in values(entries).values())
-
-
-class Host:
-    """`files`, `target` and `held` are on its disk, and outlast the process."""
-
-    def __init__(self, world, name):
-        self.world, self.name, self.zone = world, name, world.random.choice("ab")
-        self.resource = Resource(
-            "app", "", "", ("/app", f"/hosts/{name}", "/services"), (), rollout=world.policy
-        )
-        self.config = AgentConfig(
-            source="", confdir="", state_dir="/", nodes=(), prefix="", watch=True, interval_s=0,
-            start_grace_s=0, noop=False, log_level="", log_format="", host_id=name, backend=Backend(),
-            labels={"zone": self.zone}, on_error="retry", safety=Safety(), plugins=PluginsConfig(""),
-            resources=(self.resource,), rollout=world.policy, report=Report(True, ttl_s=TTL_S),
-        )  # fmt: skip
-        self.files = self.target = self.held = None
-        self.files_revision = 0
-        self.start()
-
-    def start(self):
-        world = self.world
-        self.client = MemoryClient(world.store)
-        self.member = Membership(
-            self.config, self.client, self.wake, session=world.random.getrandbits(40) + 1,
-            clock=lambda: world.store.now, wall=lambda: world.store.now,
-        )  # fmt: skip
-        self.track = self.member.tracks["app"]
-        self.is_alive, self.is_due, self.is_changing = True, True, False
-        self.paused_until = self.cut_until = self.tick_at = 0.0
-        self.accepts_at = None  # of a restored store
-        self.disturbed_at = -math.inf
-        self.coordinator = self.snapshot = self.order = self.running = None
-
-    def wake(self, name):
-        self.is_due = True
-
-    def step(self):
-        world, now = self.world, self.world.store.now
-        if not self.is_alive or now < self.paused_until:
-            return
-        self.client.is_cut = now < self.cut_until
-        if not self.client.is_cut and world.random.random() < 0.7:
-            self.read_keys()
-        if self.snapshot is None:
-            return
-        if not self.client.is_cut and world.random.random() < 0.7:
-            order = world.store.keys.get(PATHS.order(self.member.id).encode())
-            if order != self.order:
-                self.order = order
-                self.member.take_order(order)
-        if self.running is None and self.is_due:
-            self.is_due, self.running = False, self.one_pass(self.snapshot)
-        if self.running is not None and next(self.running, "end") == "end":
-            self.running = None
-        with suppress(EtcdError):
-            self.member.tick()
-            self.report()
-        self.coordinate()
-
-    def report(self):
-        key, store = host_key(Report().prefix, self.name), self.world.store
-        if self.name in self.world.policy.canary and key.encode() not in store.keys:
-            self.client.put(key, "{}", self.member._life.lease.lease_id)
-            self.client.put(resource_key(Report().prefix, self.name, "app"), '{"state": "PENDING"}')
-
-    def read_keys(self):
-        store = self.world.store
-        entries = self.world.keys_of(self.name)
-        if self.accepts_at is not None:
-            if store.now < self.accepts_at:
-                return
-            self.snapshot = self.accepts_at = None
-        if self.snapshot is None or entries != self.snapshot.entries:
-            self.snapshot, self.is_due = Snapshot(1, store.revision, entries), True
-            self.track.is_interrupted = True
-
-    def coordinate(self):
-        store = self.world.store
-        try:
-            if self.coordinator is None and self.order is None and self.world.random.random() < 0.3:
-                self.coordinator = Coordinator.campaign(self.client, self.config)
-            if self.coordinator is not None and not self.client.is_cut:
-                self.coordinator.lease.keep_alive_once()
-                start, end = (each.encode() for each in PATHS.shared)
-                behind = self.world.random.choice((0, 0, 0, 1, 4))
-                for batch in store.log[self.coordinator.revision + 1 : len(store.log) - behind]:
-                    events = tuple(each for each in batch.events if start <= each.kv.key < end)
-                    self.coordinator.take(WatchBatch(batch.revision, events, 1))
-                self.coordinator.step(store.now)
-        except EtcdError:
-            if self.coordinator is not None:
-                with suppress(EtcdError):
-                    self.coordinator.lease.revoke()
-            self.coordinator = None
-
-    # The flow of `ResourceApplier._in_group`.
-
-    def one_pass(self, snapshot):
-        self.observe(snapshot)
-        is_over = yield from self.detour(snapshot)
-        if is_over:
-            return
-        result = yield from self.apply(snapshot, is_gated=True)
-        self.observe(snapshot)
-        if result is not None:
-            self.release(result)
-        if getattr(result, "kind", "") == ROLLED_BACK:
-            yield from self.detour(snapshot)
-
-    def detour(self, snapshot):
-        try:
-            detour = self.member.detour("app")
-        except (EtcdError, AgentError):
-            self.is_due = True
-            return False
-        if detour is None:
-            return False
-        self.is_changing = detour.uses_slot
-        result = yield from self.apply(detour.snapshot, is_gated=detour.is_gated)
-        self.observe(snapshot)
-        if detour.is_final or detour.uses_slot:
-            self.release(result)
-        if detour.is_gated and result.kind == ROLLED_BACK:
-            yield from self.detour(snapshot)
-        return detour.is_final or result.kind == WRITTEN
-
-    def observe(self, snapshot):
-        standing = Standing(revisions(self.files), self.files_revision, revisions(self.target))
-        self.track.observe(self.resource, snapshot, standing)
-
-    def release(self, result):
-        self.is_due = self.is_due or isinstance(result, AgentError) or result.kind == WRITTEN
-        self.member.release("app", result)
-        self.is_changing = self.track.use is not None
-        with suppress(EtcdError):
-            self.member.flush()
-
-    def apply(self, snapshot, *, is_gated):
-        entries = snapshot.entries
-        if self.target is None and self.files is not None and values(entries) == values(self.files):
-            self.files, self.files_revision = entries, snapshot.revision
-            return PassOutcome(UNCHANGED, snapshot.revision)
-        if self.held == entries:
-            return PassOutcome(HELD, snapshot.revision, error="unhealthy")
-        if is_gated:
-            try:
-                self.member.ask("app")
-                if self.member.claim("app", snapshot.revision) is not None:
-                    return None
-            except EtcdError as error:
-                return StoreError(str(error))
-            if not self.is_changing:
-                self.is_changing = True
-                self.world.began(self)
-        self.target = entries
-        self.world.reloaded(self, entries, is_gated)
-        yield
-        while is_gated and (rest_s := self.track.bake(STEP_S)) != 0:
-            if rest_s is None:
-                return PassOutcome(WRITTEN, snapshot.revision)
-            yield
-        self.target = None
-        if is_bad(entries):
-            self.held = entries
-            return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy")
-        self.files, self.files_revision, self.held = entries, snapshot.revision, None
-        return PassOutcome(APPLIED, snapshot.revision)
+def some_policy(choose):
+    first = choose.choice(({}, {"canary": ("h0",)}, {"canaries": 1}))
+    waves = (Wave(2, pause=choose.random() < 0.7), Wave(60, is_percent=True, pause=choose.random() < 0.3))
+    return Rollout(
+        "web", choose.choice((1, 2, 4)), bake_s=choose.choice((1.0, 3.0)), max_failures=choose.choice((0, 1)),
+        waves=waves[: choose.choice((1, 2) if not first else (0, 1, 2))], spread="zone", deadline_s=40.0,
+        on_failure=choose.choice(("halt", "halt", "undo")), lease_ttl_s=TTL_S, **first,
+        pause_templates=choose.random() < 0.5,
+    )  # fmt: skip
 
 
 class World:
-    def __init__(self, seed, policy=None, hosts=0):
+    def __init__(self, seed, policy=None, hosts=0, resources=None):
         self.random = choose = random.Random(seed)
         self.store = MemoryStore()
         self.client = MemoryClient(self.store)
-        first = choose.choice(({}, {"canary": ("h0",)}, {"canaries": 2}))
-        waves = (Wave(2, bake_s=4.0, pause=choose.random() < 0.3), Wave(50, is_percent=True))
-        self.policy = policy or Rollout(
-            "web", choose.choice((1, 2, 4)), bake_s=1.0, max_failures=choose.choice((0, 1)),
-            waves=waves if not first or choose.random() < 0.5 else (), spread="zone", deadline_s=40.0,
-            on_failure=choose.choice(("halt", "undo")), urgent=("/services",), lease_ttl_s=TTL_S, **first,
-        )  # fmt: skip
-        self.first_wave = 1 if self.policy.canary else 2
+        self.policy = policy or some_policy(choose)
+        self.resources = resources or (("app", "second") if choose.random() < 0.25 else ("app",))
+        self.oracles = {name: Oracle(name, self.policy) for name in self.resources}
+        self.operator = Operator(self)
         self.count = 0
-        self.put("/app/a", "good")
-        self.hosts = [Host(self, f"h{number}") for number in range(hosts or choose.randint(3, 9))]
-        self.exposed = defaultdict(set)  # the hosts that have run each bad value
-        self.excused = defaultdict(int)  # further waves that people have allowed for it
+        self.template = "template 0"
+        self.hosts = []
         self.old_slot = None
-        self.died_at = -math.inf
+        self.active_at = self.died_at = 0.0
+        self.put("/app/a", "good")
+        self.switch_site()
+        for _ in range(hosts or choose.randint(3, 6)):
+            self.join(has_layer=False)
 
-    def put(self, key, kind):
-        self.count += 1
-        self.client.put(key, f"{kind} {self.count}")
-
-    def keys_of(self, name):
-        tops = (b"/app/", f"/hosts/{name}/".encode(), b"/services/")
-        found = (kv for key, kv in self.store.keys.items() if key.startswith(tops))
-        return {kv.key.decode(): Entry(kv.value, kv.mod_revision) for kv in found}
+    @property
+    def now(self):
+        return self.store.now
 
     @property
     def living(self):
         return [host for host in self.hosts if host.is_alive]
 
-    def rollout(self):
-        group = control.read_group(self.client, PATHS)
-        found = control.rollouts_of(group, control.unreported(self.client, group))
-        return found[0] if found else None
+    @property
+    def keys(self):
+        found = self.store.keys.items()
+        return {key.decode(): kv.value.decode() for key, kv in found if not key.startswith(b"/_")}
 
-    # --- invariants ---------------------------------------------------------------------------------------
+    def unique(self, kind):
+        self.count += 1
+        return f"{kind} {self.count}"
+
+    def put(self, key, kind):
+        self.client.put(key, self.unique(kind))
+        self.changed()
+
+    def files(self, resource, hosts=None):
+        return {host.label: host.disks[resource].files for host in (self.living if hosts is None else hosts)}
+
+    # --- the oracle's senses ------------------------------------------------------------------------------
+
+    def changed(self):
+        """The keys or the templates have changed."""
+        keys, templates = self.keys, {host.name: host.template for host in self.hosts}
+        for oracle in self.oracles.values():
+            oracle.saw(keys, templates)
+        self.converge()
+
+    def converge(self):
+        self.active_at = self.now
+        hosts = [host for host in self.living if host.away_until <= self.now]
+        for name, oracle in self.oracles.items():
+            oracle.look(self.now)
+            oracle.converge({host.name: host.disks[name].files for host in hosts}, self.now)
+
+    def ran(self, host, resource, files):
+        self.oracles[resource].ran(host.name, files, self.now, self.hosts)
+        self.converge()
+
+    def rolled_back(self, resource):
+        if self.policy.on_failure == "undo":
+            self.oracles[resource].undone()
 
     def began(self, host):
-        # A host that has lost its slot finishes its change, as the manual says.
-        now = self.store.now
-        changing = [each for each in self.living if each.is_changing and each.member._slot is not None]
-        changing = [each for each in changing if each.member._slot.lease.lease_id in self.store.leases]
+        """A host that has lost its slot finishes its change, as the manual says."""
+        changing = [each for each in self.living if each.holds_slot]
         old = self.old_slot is not None and self.old_slot.lease_id in self.store.leases
         assert len(changing) + old <= self.policy.max_concurrent, "too many hosts at once"
         zone = [each for each in self.living if each.zone == host.zone]
-        is_calm = (
-            now - max(self.died_at, *(each.disturbed_at for each in self.hosts)) > 3 * TTL_S and now > 10
-        )
+        is_calm = self.now - max(self.died_at, *(each.away_until for each in self.hosts)) > 3 * TTL_S
         if self.policy.spread and is_calm and len(zone) > 1:
             assert not set(zone) <= set(changing), "a whole zone at once"
 
-    def reloaded(self, host, entries, is_gated):
-        for value in values(entries).values():
-            if value.startswith(b"bad"):
-                assert is_gated, "a bad value without a turn"
-                self.exposed[value].add(host.name)
-                allowed = self.first_wave * (1 + self.excused[value]) if self.excused[value] < 99 else 99
-                assert len(self.exposed[value]) <= allowed, "a bad value beyond its wave"
+    def lacking(self, keys, hosts):
+        """The hosts whose files are not those of these keys."""
+        return [
+            host.label
+            for host in hosts
+            for name, disk in host.disks.items()
+            if disk.files is None or disk.files != render(name, host.name, disk.files["template"], keys)
+        ]
 
-    def excuse(self, waves=1):
-        for value in values(self.keys_of("")).values():
-            self.excused[value] += waves
+    def check_calm(self):
+        for name, oracle in self.oracles.items():
+            oracle.check_others({host.name: host.disks[name].files for host in self.living})
 
-    def check_urgent(self):
-        wanted = values(self.keys_of(""), "/services")
-        for host in self.living:
-            on_disk = host.target or host.files
-            if on_disk is not None and self.store.now - host.disturbed_at > 20:
-                assert values(on_disk, "/services") == wanted, "urgent keys have not arrived"
-
-    def check_end(self):
-        rollout = self.rollout()
-        if not is_bad(self.keys_of("")) and not (rollout.is_open and rollout.is_undone):
-            assert (rollout.state, rollout.failed) == (Phase.DONE, ()), f"the status is false: {rollout}"
-            for host in self.living:
-                assert values(host.files) == values(self.keys_of(host.name)), "a host lacks the keys"
-            assert not self.client.get_prefix(PATHS.failures).kvs, "a resolved failure is listed"
-            return
-        assert rollout.state in (Phase.HALTED, Phase.BLOCKED), f"the status is false: {rollout}"
-        if rollout.state == Phase.HALTED:
-            shared = {
-                json.dumps(sorted(map(str, values(host.files, "/app").items()))) for host in self.living
-            }
-            assert all(host.files for host in self.living), "a host has no files"
-            assert len(shared) == 1, "a host has neither the keys nor the last good state"
-
-    # --- events -------------------------------------------------------------------------------------------
+    # --- time ---------------------------------------------------------------------------------------------
 
     def run(self, seconds):
         for _ in range(round(seconds / STEP_S)):
             self.store.advance(STEP_S)
-            for host in self.random.sample(self.hosts, len(self.hosts)):
+            revision = self.store.revision
+            due = [host for host in self.hosts if host.is_awake()]
+            self.random.shuffle(due)
+            for host in due:
                 host.step()
+            if revision != self.store.revision or any(host.passes for host in due):
+                self.active_at = self.now
 
-    def settle(self):
-        """Until all is quiet, with an operator who promotes good changes."""
-        for _ in range(30):
-            self.run(10)
-            rollout = self.rollout()
-            if rollout and rollout.state in (Phase.PAUSED, Phase.BLOCKED) and not is_bad(self.keys_of("")):
-                control.request(self.client, PATHS, "promote", rollout, "operator")
-            elif (
-                rollout and rollout.state != Phase.IN_PROGRESS and not self.client.get_prefix(PATHS.slots).kvs
-            ):
-                self.run(35)
-                if self.rollout() == rollout:
-                    return
+    def settle(self, quiet_s=QUIET_S):
+        """Until nothing happens any longer."""
+        began = self.now
+        while self.now - max(began, self.active_at, *(host.away_until for host in self.living)) < quiet_s:
+            self.run(2)
+            if self.now - began > 300:  # a host repeats what fails
+                break
+
+    def roll_out(self):
+        """Correct what is bad, and promote until all living hosts run the keys."""
+        keys = self.keys
+        for key in (key for key, value in keys.items() if value.startswith(("bad", "invalid"))):
+            self.put(key, "good")
+        if any(host.template != self.template for host in self.hosts) or self.template.startswith("bad"):
+            self.deploy("template", self.hosts)
+        self.operator.resume()
+        for _ in range(20):
+            self.settle(6)
+            if self.operator.is_applied() and not self.lacking(self.keys, self.living):
+                break
+            self.promote()
+            self.operator.resume()
+        assert not self.lacking(self.keys, self.living), f"a good change does not arrive: {self.operator}"
+        assert self.operator.is_applied(), f"the status does not admit success: {self.operator}"
+        for oracle in self.oracles.values():
+            oracle.settled(self.keys)
+
+    # --- what people do -----------------------------------------------------------------------------------
 
     def change(self):
-        self.excuse()
-        if self.random.random() < 0.3:
-            self.put("/app/b", "good") if self.random.random() < 0.6 else self.client.delete_prefix("/app/b")
-        else:
-            self.put("/app/a", "bad" if self.random.random() < 0.35 else "good")
+        self.put("/app/a", self.random.choices(("good", "bad", "invalid"), (6, 3, 1))[0])
 
-    def change_one_host(self):
-        self.excuse()
-        self.put(f"/hosts/{self.random.choice(self.hosts).name}/a", "good")
+    def other_author(self):
+        self.put("/app/b", "good")
+
+    def change_layer(self):
+        self.put(f"/hosts/{self.random.choice(self.hosts[1:]).name}/app/a", "own")
+
+    def same_value(self):
+        self.client.put("/app/a", self.keys["/app/a"])
+        self.changed()
+
+    def unread_key(self):
+        self.put("/app/unread", "any") if self.random.random() < 0.7 else self.client.delete_prefix(
+            "/app/unr"
+        )
+
+    def switch_site(self):
+        """From blue to green, in one transaction with urgent keys."""
+        site = self.unique("site")
+        old = [ops.delete(key) for key in self.keys if key.startswith("/app/servers/")]
+        self.client.txn(success=[*old, ops.put(f"/app/servers/{site}/1", ""), ops.put("/app/site", site)])
+        self.changed()
 
     def change_urgent(self):
         key = f"/services/{self.random.randrange(3)}"
-        self.client.delete_prefix(key) if key.encode() in self.store.keys else self.put(key, "good")
-        self.run(8)
-        self.check_urgent()
+        lease = self.store.keys[key.encode()].lease if key in self.keys else 0
+        self.store.revoke(lease) if lease else self.client.put(key, "", self.client.lease(10**6).lease_id)
+        server = f"/app/servers/{self.keys['/app/site']}/2"
+        self.client.delete_prefix(server) if server in self.keys else self.client.put(server, "")
+        self.run(6)
+        wanted = render("app", "", "", self.keys)["services"]
+        for host in self.living:
+            files = host.disks["app"].files
+            if files is not None and self.now - host.away_until > 20:
+                assert files["services"] == wanted, f"urgent keys have not arrived on {host.label}"
 
-    def kill(self):
-        if len(self.living) > 2:
-            self.random.choice(self.living).is_alive = False
-            self.died_at = self.store.now
+    def deploy(self, kind=None, hosts=None):
+        """A template or a resource file, host by host."""
+        self.template = self.unique(kind or self.random.choice(("template", "template", "bad template")))
+        for host in hosts or self.hosts:
+            host.deploy(self.template)
+            self.changed()
+            self.run(0 if hosts else self.random.choice((0, 0, 1)))
 
-    def restart(self):
-        host = self.random.choice(self.hosts)
-        host.start()
-        host.disturbed_at = self.store.now
+    def edit_urgent(self):
+        """An edit of the resource file that changes no file."""
+        urgent = (*URGENT, f"/app/{self.unique('later')}")
+        for host in self.living:
+            host.configure(urgent)
+            self.run(self.random.choice((0, 1)))
 
-    def join(self):
-        self.hosts.append(Host(self, f"h{len(self.hosts)}"))
-        self.hosts[-1].disturbed_at = self.store.now
+    def promote(self, to_all=False):
+        for name in self.operator.promote(to_all=to_all):
+            self.oracles[name].promoted(self.now, to_all=to_all)
 
-    def disturb(self):
-        host, until = self.random.choice(self.living), self.store.now + self.random.choice((1, 5, 15))
-        setattr(host, self.random.choice(("paused_until", "cut_until")), until)
-        host.disturbed_at = max(host.disturbed_at, until)
+    def promote_all(self):
+        self.promote(to_all=True)
 
-    def lose_answer(self):
-        self.random.choice(self.living).client.loses_answer = True
+    def undo(self, keys=None):
+        is_undone = self.operator.undo(keys=self.random.random() < 0.5 if keys is None else keys)
+        for oracle in self.oracles.values() if is_undone else ():
+            oracle.undone()
+            oracle.good = [*oracle.good, *self.earlier]
+        self.changed()
+
+    @property
+    def earlier(self):
+        """All that the keys have been."""
+        keys, found = {}, []
+        for batch in self.store.log:
+            if events := [each for each in batch.events if each.kv.key.startswith(b"/app/")]:
+                keys = {**keys, **{each.kv.key.decode(): each.kv.value.decode() or None for each in events}}
+                found.append(keys)
+        return found
+
+    def halt(self):
+        self.operator.halt()
+        self.run(self.random.choice((1, 8)))
+        self.resume()
+
+    def resume(self):
+        self.operator.resume()
+
+    def wait(self):
+        """Exit status 0 is proof."""
+        if self.operator.is_applied():
+            sure = [host for host in self.living if self.now - host.away_until > 3]
+            assert not self.lacking(self.keys, sure), "exit status 0, and a host lacks the keys"
 
     def compact(self):
         self.store.compacted = self.store.revision
 
-    def restore(self, backup, *accepted_after_s):
-        """The hosts keep the lost keys until an operator accepts the store on each of them."""
-        self.store.restore(backup, TTL_S)
-        self.exposed.clear()
-        for host, after_s in zip(self.hosts, accepted_after_s, strict=True):
-            host.coordinator = None
-            host.member.write_again()
-            host.accepts_at = host.disturbed_at = self.store.now + after_s
+    # --- what happens to hosts ----------------------------------------------------------------------------
+
+    def join(self, has_layer=None):
+        name = f"h{len(self.hosts)}"
+        if self.random.random() < 0.5 if has_layer is None else has_layer:
+            self.put(f"/hosts/{name}/app/a", "own")
+        template = "template 0" if self.template.startswith("bad") else self.template
+        for oracle in self.oracles.values():
+            oracle.joined(name, template, self.keys.get(f"/hosts/{name}/app/a"))
+        self.hosts.append(Host(self, name, template, URGENT))
+
+    def clone(self):
+        """A copy of a host runs for a while. It is reported."""
+        original = self.random.choice(self.living)
+        copy = original.cloned()
+        self.hosts.append(copy)
+        self.run(3 * TTL_S)
+        assert original.name in self.operator.duplicates(), "two agents with one id are not reported"
+        self.hosts.remove(copy)
+        original.start()
+        self.died_at = self.now
+
+    def kill(self):
+        if len(self.living) > 2:
+            self.random.choice(self.living).is_alive = False
+            self.died_at = self.now
+            self.converge()
+
+    def restart(self):
+        """Also of a dead host, which returns."""
+        self.random.choice(self.hosts).start()
+
+    def lose_file(self):
+        host = self.random.choice(self.living)
+        host.disks["app"].files = None
+        host.start()
+
+    def disturb(self):
+        host, until = self.random.choice(self.living), self.now + self.random.choice((1, 5, 15))
+        setattr(host, self.random.choice(("paused_until", "cut_until")), until)
+        host.away_until = max(host.away_until, until + TTL_S)
+        self.converge()
+
+    def lose_answer(self):
+        self.random.choice(self.living).client.loses_answer = True
+
+    def jump_clock(self):
+        self.random.choice(self.living).clock_offset_s = self.random.choice((-86400, 86400))
 
     def old_agent(self):
         """An agent of 0.1.0 takes any free slot."""
@@ -399,53 +312,86 @@ class World:
             if self.client.txn([compare.missing(key)], [ops.put(key, "{}", lease=lease.lease_id)]).succeeded:
                 self.old_slot = lease
 
-    def operate(self):
-        rollout = self.rollout()
-        if rollout.state == Phase.PAUSED:
-            self.excuse(99)
-            control.request(self.client, PATHS, "promote", rollout, "operator")
-        elif self.random.random() < 0.5:
-            control.request(self.client, PATHS, "undo", rollout, "operator")
-        else:
-            control.halt_group(self.client, PATHS, by="operator", reason="", now=self.store.now)
-            self.run(3)
-            self.excuse()
-            control.resume_group(self.client, PATHS)
+    def restore(self, backup, *accepted_after_s):
+        """The hosts keep the lost keys until an operator accepts the store on each of them."""
+        self.store.restore(backup, TTL_S)
+        for oracle in self.oracles.values():
+            oracle.promoted(self.now, to_all=True)  # what it knows of is lost
+        for host, after_s in zip(self.hosts, accepted_after_s, strict=True):
+            host.lose_store(after_s)
+
+    def happen(self, events, count):
+        for event in self.random.choices(list(events), list(events.values()), k=count):
+            event(self)
+            self.run(self.random.choice((0, 0.5, 2, 6, 12)))
 
 
-EVENTS = {
-    World.change: 5, World.change_one_host: 1, World.change_urgent: 2, World.kill: 1, World.restart: 2,
-    World.join: 1, World.disturb: 2, World.lose_answer: 2, World.compact: 1, World.old_agent: 2,
-    World.operate: 1,
+HARMLESS = {
+    World.restart: 3, World.same_value: 2, World.unread_key: 2, World.join: 1, World.lose_file: 1,
+    World.compact: 1, World.change_urgent: 2, World.lose_answer: 1, World.edit_urgent: 1, World.wait: 2,
+    World.jump_clock: 1,
 }  # fmt: skip
+ANY = {
+    **HARMLESS, World.change: 6, World.other_author: 2, World.change_layer: 1, World.switch_site: 2,
+    World.deploy: 2, World.kill: 1, World.clone: 0.3, World.disturb: 2, World.old_agent: 1, World.promote: 3,
+    World.promote_all: 0.3, World.undo: 1.5, World.halt: 1, World.resume: 1,
+}  # fmt: skip
+
+
+def anything(world):
+    world.happen(ANY, 14)
+    world.settle()
+    world.wait()
+    world.check_calm()
+
+
+def a_change_and_its_undo(world):
+    """Nothing that leaves the files alone releases a change, or keeps it from being undone."""
+    before = {name: world.files(name) for name in world.resources}
+    world.random.choice((world.change, world.switch_site, world.deploy))()
+    world.settle(6)
+    if world.random.random() < 0.5 and not has({"a": world.keys["/app/a"]}, ("bad", "invalid")):
+        world.roll_out() if not world.template.startswith("bad") else None
+    world.happen(HARMLESS, 4)
+    world.settle()
+    world.check_calm()
+    world.undo()
+    world.happen(HARMLESS, 1)
+    world.settle()
+    for name, earlier in before.items():
+        for host, files in world.files(name).items():
+            wanted = earlier.get(host, files)
+            is_back = files and (staged(files), files["template"]) == (staged(wanted), wanted["template"])
+            assert is_back, f"{host} is not back after the undo: {files}, {world.operator}"
+
+
+def a_restored_store(world):
+    backup = world.store.backup()
+    world.change()
+    world.roll_out()
+    world.restore(backup, *(world.random.uniform(0, 30) for _ in world.hosts))
+    world.run(30)
+
+
+def all_agents_stop(world):
+    for host in world.hosts:
+        host.is_alive = False
+    world.run(TTL_S + 1)
+    world.put("/app/a", "good")
+    assert not world.operator.is_applied(), "exit status 0 without a living host"
+    for host in world.hosts:
+        host.start()
 
 
 def simulate(seed):
     world = World(seed)
-    world.settle()
-    world.check_end()
-    backups = []
-    for event in world.random.choices(list(EVENTS), list(EVENTS.values()), k=25):
-        backups.append(world.store.backup())
-        event(world)
-        world.run(world.random.choice((0, 0.5, 2, 6, 15)))
-    if not world.hosts[0].is_alive:
-        world.hosts[0].start()
-    world.compact()
-    world.join()
-    world.settle()
-    world.check_end()
-    world.change_urgent()
-    world.put("/app/a", "good")
-    world.settle()
-    world.check_end()
-    world.restore(world.random.choice(backups), *(world.random.uniform(0, 30) for _ in world.hosts))
-    world.run(30)
-    world.settle()
-    world.check_end()
-    world.put("/app/a", "good")
-    world.settle()
-    world.check_end()
+    world.roll_out()
+    stories = (anything, a_change_and_its_undo, a_restored_store, all_agents_stop)
+    for story in world.random.choices(stories, (12, 7, 1, 1), k=2):
+        story(world)
+        if not world.hosts[0].is_alive:
+            world.hosts[0].start()
+        world.roll_out()
 
 
 if __name__ == "__main__":
@@ -453,4 +399,4 @@ if __name__ == "__main__":
         try:
             simulate(each)
         except AssertionError as failure:
-            print(f"seed {each}: {failure}")
+            print(f"seed {each}: {failure}", flush=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from base64 import b64decode
+from bisect import bisect_left
 from dataclasses import dataclass
 
 from etcd_client import (
@@ -31,6 +32,8 @@ class MemoryStore:
         self.now = 0.0
         self.revision = 1
         self.compacted = 0
+        self.history: list[Event] = []  # of the keys outside of /_
+        self._sorted: list[bytes] | None = None
         self.keys: dict[bytes, KeyValue] = {}
         self.log: list[WatchBatch] = [WatchBatch(0, (), 1), WatchBatch(1, (), 1)]  # by revision
         self.leases: dict[int, float] = {}
@@ -49,6 +52,8 @@ class MemoryStore:
         """The revision goes back, and the leases begin anew."""
         self.keys, self.log, leases, self.compacted = backup
         self.revision, self.leases = self.log[-1].revision, dict.fromkeys(leases, self.now + ttl_s)
+        self.history = [each for each in self.history if each.kv.mod_revision <= self.revision]
+        self._sorted = None
 
     def revoke(self, lease):
         del self.leases[lease]
@@ -65,6 +70,7 @@ class MemoryStore:
         if self._events:
             self.revision += 1
             self.log.append(WatchBatch(self.revision, tuple(self._events), 1))
+            self.history += [each for each in self._events if not each.kv.key.startswith(b"/_")]
             self._events = []
 
     def _run(self, body):
@@ -86,6 +92,7 @@ class MemoryStore:
     def _request_put(self, body):
         key, revision = b64decode(body["key"]), self.revision + 1
         old = self.keys.get(key)
+        self._sorted = self._sorted if old else None
         value = old.value if body.get("ignore_value") else b64decode(body["value"])
         lease = old.lease if body.get("ignore_lease") else int(body.get("lease", 0))
         self.keys[key] = kv = KeyValue(
@@ -112,12 +119,15 @@ class MemoryStore:
             if revision > self.revision:
                 raise OutOfRange("etcdserver: mvcc: required revision is a future revision")
             keys = {}
-            for event in (event for batch in self.log[: revision + 1] for event in batch.events):
-                keys[event.kv.key] = event.kv if event.kind is EventKind.PUT else None
+            for event in self.history:
+                if event.kv.mod_revision <= revision:
+                    keys[event.kv.key] = event.kv if event.kind is EventKind.PUT else None
         start = b64decode(body["key"])
         if "range_end" in body:
             end = b64decode(body["range_end"])
-            kvs = [keys[key] for key in sorted(key for key in keys if start <= key < end)]
+            self._sorted = self._sorted or sorted(self.keys)
+            names = sorted(keys) if revision else self._sorted
+            kvs = [keys.get(key) for key in names[bisect_left(names, start) : bisect_left(names, end)]]
         else:
             kvs = [keys.get(start)]
         return RangeResult(self.revision, tuple(filter(None, kvs)), False, 0, 1)
@@ -156,6 +166,9 @@ class MemoryClient:
 
     def delete_prefix(self, prefix):
         return self.txn(success=[ops.delete_prefix(prefix)]).responses[0]
+
+    def existing_lease(self, lease_id):
+        return MemoryLease(self, lease_id, 0)
 
     def lease(self, ttl_s):
         self.reach()

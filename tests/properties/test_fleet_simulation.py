@@ -1,37 +1,41 @@
-"""The invariants of rollouts hold in `fleet_world`, which finds planted bugs. FLEET_SEEDS: how many."""
+"""The guarantees hold in `fleet_world`, whose oracle finds planted bugs. FLEET_SEEDS: how many."""
 
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 
 import pytest
 
-from etcd_agent.fleet import last_good, orders, rules, stages, track
+from etcd_agent.fleet import grants, last_good, reconciler, stages, status, undo, versions
 from tests.properties.fleet_world import simulate
 
-SEEDS = int(os.environ.get("FLEET_SEEDS", "20"))
-ORIGINAL_ORDERS = orders.orders_of
+SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
+ORIGINAL_ASSIGNMENTS = grants.assignments_of
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_the_invariants_hold(seed: int) -> None:
+def test_the_guarantees_hold(seed: int) -> None:
     simulate(seed)
 
 
-def one_slot_more(group, rulings, before):
-    more = {name: replace(each, slots=each.slots + 1) for name, each in rulings.items()}
-    return ORIGINAL_ORDERS(group, more, before)
+def one_slot_more(group, decisions, before):
+    for each in decisions.values():
+        each.slots += 1
+    return ORIGINAL_ASSIGNMENTS(group, decisions, before)
+
+
+def all_urgent_keys(old, seen, new, patterns, read):
+    return {**versions.split(old.entries, patterns)[0], **versions.split(new.entries, patterns)[1]}
 
 
 BUGS = {
-    "too many hosts at once": (orders, "orders_of", one_slot_more),
-    "beyond its wave": (stages, "stages_of", lambda policy: (stages.EVERY_HOST,)),
-    "no files|urgent keys": (last_good.Versions, "save", lambda *_: None),
-    "without a turn": (track.Track, "with_urgent", lambda self, entries: self.present),
-    "urgent keys have not arrived": (track.Track, "has_urgent_work", False),
-    "status is false|beyond its wave": (rules._Judge, "_stopped", lambda *_: ""),
-    "neither the keys nor the last good state": (rules._Judge, "_send_back", lambda *_: []),
+    "too many hosts at once": (grants, "assignments_of", one_slot_more),
+    "exposed beyond": (stages.Stage, "_admit", lambda stage: stage._tally.ready),
+    "no files|not back": (last_good.LastGoodStore, "_copy", lambda *_: None),
+    "torn": (reconciler, "with_urgent", all_urgent_keys),
+    "urgent keys have not arrived": (reconciler, "with_urgent", lambda old, *_: old.entries),
+    "not back after the undo": (undo, "versions_after_undo", lambda known, to: known),
+    "exit status 0": (status, "doubts", lambda *_: ()),
 }
 
 

@@ -11,43 +11,51 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_agent.cli import rollout as rollout_commands
-from etcd_agent.fleet import control, records
-from etcd_agent.fleet.last_good import Versions
+from etcd_agent.errors import ConfigError
+from etcd_agent.fleet import control, records, status
+from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.records import (
+    Assignment,
     By,
+    Grant,
     Halt,
-    Order,
-    Part,
+    HostStatus,
     Phase,
-    Position,
     Progress,
-    Turn,
     Version,
     dump,
     load,
     load_halt,
 )
 from etcd_agent.fleet.report import host_key, resource_key
-from etcd_agent.fleet.subjects import Subject, is_urgent, name_of, subjects_of
+from etcd_agent.fleet.subtrees import KeySubtree, is_urgent, name_of, subtree_of, subtrees_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
-from tests.properties.fleet_world import PATHS, World, values
+from etcd_client import ops
+from tests.properties.fleet_host import PATHS, Disk
+from tests.properties.fleet_world import URGENT, World
 
 WAVES = (Wave(1), Wave(30, is_percent=True))
+PAUSE = (Wave(1, pause=True),)
 
 
-def group(hosts=10, **settings):
+def group(hosts=10, resources=("app",), **settings):
     """Hosts that have the first value."""
-    policy = Rollout("web", bake_s=1.0, lease_ttl_s=9.0, deadline_s=30.0, urgent=("/services",))
-    world = World(1, replace(policy, **{"max_concurrent": 10, **settings}), hosts)
-    world.first_wave = 99
-    world.settle()
+    policy = Rollout("web", bake_s=1.0, lease_ttl_s=9.0, deadline_s=30.0)
+    world = World(1, replace(policy, **{"max_concurrent": 10, **settings}), hosts, resources)
+    world.roll_out()
     return world
 
 
-def having(world, start):
-    return [
-        each.name for each in world.living if values(each.target or each.files)["/app/a"].startswith(start)
-    ]
+def having(world, start, field="a", resource="app"):
+    return [host for host, files in world.files(resource).items() if files and files[field].startswith(start)]
+
+
+def state(world):
+    return control.read_group(world.client, PATHS).resources["app"]
+
+
+def changing(world):
+    return [each for each in world.hosts if each.disks["app"].target]
 
 
 def until(world, condition, limit_s=120):
@@ -55,11 +63,11 @@ def until(world, condition, limit_s=120):
         if condition():
             return
         world.run(0.5)
-    raise AssertionError(f"not reached: {world.rollout()}")
+    raise AssertionError(f"not reached: {world.operator}")
 
 
-def command(world, kind):
-    control.request(world.client, PATHS, kind, world.rollout(), "ann")
+def promote(world, to_all=False):
+    world.promote(to_all)
     world.run(30)
 
 
@@ -67,7 +75,7 @@ def lose_a_change(world, *accepted_after_s):
     """Roll a change out, and restore the store to many revisions before it."""
     backup = world.store.backup()
     for _ in range(500):
-        world.put("/other", "key")
+        world.client.put("/_other", "")
     world.put("/app/a", "lost")
     world.settle()
     world.restore(backup, *accepted_after_s)
@@ -77,25 +85,25 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
     world = group(waves=(Wave(1, pause=True), Wave(30, is_percent=True, pause=True)))
     world.put("/app/a", "new")
     world.run(100)
-    paused = world.rollout()
+    paused = world.operator.rollout()
     assert (paused.state, paused.reason, paused.keys) == (Phase.PAUSED, "wave 1 of 3 is done", ("/app/a",))
     assert paused.next == "etcd-py-agent rollout promote web --resource app"
-    world.put("/hosts/h3/a", "own")
+    world.put("/hosts/h3/app/a", "own")
     world.run(30)
-    assert len(having(world, b"new")) <= 2, "another key does not lead past the pause"
-    command(world, "promote")
-    assert (len(having(world, b"new")), world.rollout().state) == (3, Phase.PAUSED)
-    command(world, "promote")
-    assert (len(having(world, b"new")), world.rollout().state) == (10, Phase.DONE)
+    assert len(having(world, "new")) <= 2, "another key does not lead past the pause"
+    promote(world)
+    assert (len(having(world, "new")), world.operator.rollout().state) == (3, Phase.PAUSED)
+    promote(world)
+    assert (len(having(world, "new")), world.operator.rollout().state) == (9, Phase.DONE)
 
 
 def test_each_wave_has_its_bake_time():
     world = group(waves=(Wave(1, bake_s=50.0),))
     world.put("/app/a", "new")
     world.run(48)
-    assert len(having(world, b"new")) == 1 and world.rollout().state == Phase.IN_PROGRESS
+    assert len(having(world, "new")) == 1 and world.operator.rollout().state == Phase.IN_PROGRESS
     world.run(20)
-    assert world.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == Phase.DONE
 
 
 @pytest.mark.parametrize(("settings", "most"), [({"concurrent_percent": 30}, 3), ({"spread": "zone"}, 8)])
@@ -103,7 +111,7 @@ def test_so_many_change_at_once(settings, most):
     world = group(bake_s=10.0, **settings)
     world.put("/app/a", "new")
     world.run(9)
-    assert len(having(world, b"new")) == most
+    assert len(having(world, "new")) == most
 
 
 def test_a_number_of_canaries_is_chosen_among_the_living():
@@ -111,10 +119,10 @@ def test_a_number_of_canaries_is_chosen_among_the_living():
     world.hosts[0].is_alive = world.hosts[1].is_alive = False
     world.put("/app/a", "bad")
     world.run(60)
-    assert world.rollout().state == Phase.HALTED and len(set().union(*world.exposed.values())) <= 2
+    assert world.operator.rollout().state == Phase.HALTED and len(world.oracles["app"].exposed) == 2
     world.put("/app/a", "new")
     world.run(60)
-    assert world.rollout().state == Phase.DONE and len(having(world, b"new")) == 3
+    assert world.operator.rollout().state == Phase.DONE and len(having(world, "new")) == 3
 
 
 def test_a_dead_canary_is_reported_and_can_be_passed():
@@ -122,14 +130,14 @@ def test_a_dead_canary_is_reported_and_can_be_passed():
     world.hosts[0].is_alive = False
     world.put("/app/a", "new")
     world.run(25)
-    blocked = world.rollout()
+    blocked = world.operator.rollout()
     assert (blocked.state, blocked.reason, blocked.waiting) == (
         Phase.BLOCKED,
         "canary h0 is not alive",
         ("h0",),
     )
-    command(world, "promote")
-    assert world.rollout().state == Phase.DONE
+    promote(world)
+    assert world.operator.rollout().state == Phase.DONE
 
 
 def test_a_living_canary_stands_in_for_a_dead_one():
@@ -137,28 +145,30 @@ def test_a_living_canary_stands_in_for_a_dead_one():
     world.hosts[0].is_alive = False
     world.put("/app/a", "new")
     world.run(45)
-    assert world.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == Phase.DONE
 
 
 def test_a_change_that_kills_its_first_host_goes_no_further():
     world = group(waves=WAVES, bake_s=10.0)
     world.put("/app/a", "new")
-    until(world, lambda: having(world, b"new"))
-    (victim,) = (each for each in world.hosts if each.target)
+    until(world, lambda: having(world, "new"))
+    (victim,) = changing(world)
     victim.is_alive = False
     world.run(100)
-    assert world.rollout().reason == f"{victim.name} died while it took the change"
-    assert not having(world, b"new")
+    assert world.operator.rollout().reason == f"{victim.name} died while it took the change"
+    assert not having(world, "new")
 
 
 def test_a_canary_has_nothing_to_say_about_the_key_of_another_host():
     world = group(hosts=3, canary=("h0",))
     world.hosts[0].is_alive = False
     world.run(20)
-    world.client.put(resource_key(Report().prefix, "h0", "app"), json.dumps({"keys": ["/app", "/hosts/h0"]}))
-    world.put("/hosts/h2/a", "own")
+    world.client.put(
+        resource_key(Report().prefix, "h0", "app"), json.dumps({"keys": ["/app", "/hosts/h0/app"]})
+    )
+    world.put("/hosts/h2/app/a", "own")
     world.run(15)
-    assert "/hosts/h2/a" in world.hosts[2].files
+    assert having(world, "own") == ["h2"]
 
 
 def test_a_canary_of_the_former_version_is_followed_by_its_reports():
@@ -168,93 +178,259 @@ def test_a_canary_of_the_former_version_is_followed_by_its_reports():
     world.client.put(report, json.dumps({"state": "APPLIED", "revision": world.store.revision}))
     world.put("/app/a", "new")
     world.run(20)
-    assert (world.rollout().waiting, having(world, b"new")) == (("old",), [])
+    assert (world.operator.rollout().waiting, having(world, "new")) == (("old",), [])
     world.client.put(report, json.dumps({"state": "APPLIED", "revision": world.store.revision}))
     world.run(20)
-    assert world.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == Phase.DONE
 
 
 def test_no_progress_until_the_deadline_is_blocked():
     world = group(hosts=3)
-    world.hosts[2].read_keys = lambda: None
+    world.hosts[2]._read_keys = lambda: None
     world.put("/app/a", "new")
     world.run(25)
-    assert world.rollout().state == Phase.IN_PROGRESS
+    assert world.operator.rollout().state == Phase.IN_PROGRESS
     world.run(20)
-    assert (world.rollout().state, world.rollout().waiting) == (Phase.BLOCKED, ("h2",))
-    command(world, "promote")
-    assert (world.rollout().state, world.rollout().failed) == (Phase.DONE, ("h2",))
-    del world.hosts[2].read_keys
+    assert (world.operator.rollout().state, world.operator.rollout().waiting) == (Phase.BLOCKED, ("h2",))
+    promote(world)
+    assert (world.operator.rollout().state, world.operator.rollout().failed) == (Phase.DONE, ("h2",))
+    del world.hosts[2]._read_keys
     world.run(15)
-    assert (world.rollout().failed, world.rollout().reason) == ((), "")
+    assert (world.operator.rollout().failed, world.operator.rollout().reason) == ((), "")
 
 
 def test_few_survivors_do_not_complete_a_rollout():
     world = group(waves=WAVES, bake_s=20.0)
     world.put("/app/a", "new")
-    until(world, lambda: having(world, b"new"))
-    for host in [each for each in world.hosts if not each.target][1:]:
+    until(world, lambda: having(world, "new"))
+    for host in [each for each in world.hosts if each not in changing(world)][1:]:
         host.is_alive = False
     world.run(90)
-    assert world.rollout().reason == "only 2 of 10 hosts are alive"
+    assert world.operator.rollout().reason == "only 2 of 10 hosts are alive"
 
 
 @pytest.mark.parametrize("is_completed", [False, True])
 def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     world = group(hosts=4, waves=() if is_completed else (Wave(2, pause=True),))
-    world.put("/app/a", "new")
-    world.put("/app/added", "new")
+    world.client.txn(success=[ops.put("/app/a", "new"), ops.put("/app/added", "new")])
+    world.changed()
     world.run(30)
     world.compact()
-    book = control.read_group(world.client, PATHS).books["app"]
-    command(world, "undo")
-    assert len(having(world, b"good")) == 4
-    assert world.rollout().reason == "undone by ann; all hosts are in the last good state"
-    world.put("/hosts/h1/a", "own")
+    world.undo(keys=False)
+    world.run(10)
+    assert len(having(world, "good")) == 4
+    assert world.operator.rollout().reason == "undone by ann; all hosts are in the last good state"
+    world.put("/hosts/h1/app/a", "own")
+    world.same_value()
+    world.run(5)
+    world.put("/app/unread", "any")
     world.run(20)
-    assert len(having(world, b"good")) == 4, "another key does not end the undo"
-    keys = control.keys_to_put_back(world.client, PATHS, book.progress, control.good_versions(book))
-    assert {key: value for key, (_, value) in keys.items()} == {"/app/a": b"good 1", "/app/added": None}
-    control.put_back(world.client, keys)
+    assert len(having(world, "good")) == 4, "neither another subtree nor a write without effect ends the undo"
+    world.undo(keys=True)
     world.settle()
-    assert world.rollout().state == Phase.DONE
-    assert [each.result for each in control.history(world.client, PATHS)][-2:] == ["undone", "completed"]
+    assert {key for key in world.keys if "/servers/" not in key} == {"/app/a", "/app/site"}
+    assert world.operator.is_applied() and control.history(world.client, PATHS)[-1].result == "undone"
+    assert not world.operator.undo(keys=True), "a pipeline that runs twice does not go further back"
+
+
+def test_a_correction_ends_an_undo_and_begins_with_the_first_stage():
+    world = group(hosts=3, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.undo(keys=False)
+    world.put("/app/a", "corrected")
+    world.run(30)
+    assert (len(having(world, "corrected")), len(having(world, "good"))) == (1, 2)
+
+
+def test_undo_to_goes_further_back_in_each_resource_of_the_change():
+    world = group(hosts=2, resources=("app", "second"))
+    for value in ("second", "third"):
+        world.put("/app/a", value)
+        world.roll_out()
+    found = control.read_group(world.client, PATHS)
+    assert control.plan_undo(world.client, found) == {"app": 2, "second": 2}
+    with pytest.raises(ConfigError, match="--to needs --resource"):
+        control.plan_undo(world.client, found, 1)
+    with pytest.raises(ConfigError, match="--to 7: expected one of the completed rollouts 1, 2, 3"):
+        control.plan_undo(world.client, found, 7, "app")
+    world.compact()
+    assert world.operator.undo(keys=True, to=1, resource="app")
+    world.settle()
+    assert having(world, "good") == having(world, "good", resource="second") == ["h0", "h1"]
+    assert world.operator.is_applied()
 
 
 def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
     world = group(waves=WAVES, on_failure="undo", max_failures=0, max_concurrent=1)
     world.put("/app/a", "new")
-    until(world, lambda: world.rollout().done == 4)
-    position = next(iter(control.read_group(world.client, PATHS).books["app"].positions.values()))
-    failure = records.Failure("gone", "app", 1, position.change, "sick", rollout=world.rollout().number)
+    until(world, lambda: world.operator.rollout().done == 4)
+    change = next(iter(state(world).statuses.values())).change
+    failure = records.Failure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
     world.client.put(PATHS.failure("app", "gone"), dump(failure))
     world.run(60)
-    assert len(having(world, b"good")) == 10 and world.rollout().reason.startswith("undone by on_failure")
-    control.resume_group(world.client, PATHS)
+    assert len(having(world, "good")) == 10
+    assert world.operator.rollout().reason.startswith("undone by on_failure, because gone rolled it back")
+    world.resume()
     world.run(90)
-    assert len(having(world, b"new")) == 10
+    assert len(having(world, "new")) == 10
+
+
+def test_promote_all_skips_the_pauses_but_not_the_bake_time():
+    world = group(hosts=5, waves=(*PAUSE, Wave(2, pause=True)), bake_s=10.0)
+    world.put("/app/a", "new")
+    world.run(3)
+    world.promote_all()
+    world.run(5)
+    assert len(having(world, "new")) == 5 and world.operator.rollout().state == Phase.IN_PROGRESS
+    world.run(15)
+    assert world.operator.is_applied()
+
+
+def test_a_pause_holds_while_the_waiting_hosts_restart():
+    world = group(hosts=2, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.run(10)
+    (other,) = (each for each in world.hosts if each.name in having(world, "good"))
+    other.is_alive = False
+    world.run(40)
+    assert world.operator.rollout().state == Phase.PAUSED
+    other.start()
+    world.run(10)
+    assert having(world, "good") == [other.name]
+
+
+def test_an_exposed_host_that_has_died_still_counts():
+    world = group(hosts=4, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.run(10)
+    (first,) = (each for each in world.hosts if each.name in having(world, "new"))
+    first.is_alive = False
+    world.put("/app/a", "newer")
+    world.run(60)
+    blocked = world.operator.rollout()
+    assert (blocked.state, blocked.dead, having(world, "new")) == (Phase.BLOCKED, (first.name,), [])
+    assert first.name in blocked.reason and "promote" in blocked.next
+
+
+def test_a_version_that_no_service_has_run_is_not_the_last_good_one():
+    world = group(hosts=2, waves=(Wave(1),))
+    before = state(world).last_good["/app"]
+    for host in world.hosts:
+        host.is_service_running = False
+    world.put("/app/a", "new")
+    for _ in range(3):
+        promote(world)
+    assert state(world).last_good["/app"] == before and "does not run" in world.operator.rollout().reason
+    for host in world.hosts:
+        host.is_service_running = True
+        host.wake("app")
+    world.run(10)
+    assert world.operator.is_applied() and state(world).last_good["/app"] != before
+
+
+def test_a_key_that_a_layer_hides_on_all_living_hosts_is_not_accepted():
+    world = group(hosts=2, waves=PAUSE)
+    world.put("/hosts/h1/app/a", "own")
+    world.roll_out()
+    world.hosts[0].is_alive = False
+    world.run(30)
+    world.put("/app/a", "bad")
+    world.run(30)
+    world.join(has_layer=False)
+    until(world, lambda: world.files("app")["h2"])
+    assert having(world, "good") == ["h2"]
+
+
+@pytest.mark.parametrize("pause_templates", [False, True])
+def test_a_template_goes_through_the_stages(pause_templates):
+    world = group(hosts=4, waves=PAUSE, bake_s=5.0, pause_templates=pause_templates)
+    world.deploy("new")
+    assert len(having(world, "new", "template")) <= 1
+    world.change_urgent()
+    world.run(20)
+    assert len(having(world, "new", "template")) == (1 if pause_templates else 4)
+
+
+def test_a_slow_deployment_is_one_rollout_that_begins_with_the_canary():
+    world = group(hosts=3, canary=("h0",))
+    world.template = "new"
+    for host in reversed(world.hosts):
+        assert not having(world, "new", "template")
+        host.deploy("new")
+        world.changed()
+        world.run(4 * (host.name != "h0"))
+    world.run(10)
+    assert world.operator.is_applied() and world.operator.rollout().number == 2
+
+
+def test_a_new_host_with_the_newer_template_is_listed():
+    world = group(hosts=2, waves=PAUSE, pause_templates=True)
+    world.deploy("new")
+    world.run(10)
+    world.join()
+    world.run(10)
+    versions = status.versions_of(world.operator.look()[0], "app")
+    assert versions["last good keys with the newer templates"] == ["h2"] and len(versions) == 3
+
+
+def test_a_host_that_was_away_takes_the_template_that_the_others_have_tested():
+    world = group(hosts=4, waves=PAUSE)
+    world.hosts[3].is_alive = False
+    world.deploy("new")
+    world.roll_out()
+    world.put("/app/a", "new")
+    world.run(10)
+    world.hosts[3].start()
+    world.run(10)
+    assert "h3" in having(world, "new", "template") and "h3" in having(world, "good")
+
+
+def test_the_setting_urgent_does_not_release_a_paused_key():
+    world = group(hosts=3, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.run(10)
+    for host in world.hosts:
+        host.configure((*URGENT, "/app/a"))
+    world.run(30)
+    assert len(having(world, "new")) == 1
+
+
+def test_the_clock_of_the_coordinator_does_not_matter():
+    world = group(hosts=2, bake_s=20.0, max_concurrent=1)
+    world.put("/app/a", "new")
+    for offset_s in (10**5, -(10**5)):
+        for host in world.hosts:
+            host.clock_offset_s = offset_s
+        world.run(8)
+        assert (world.operator.rollout().state, len(having(world, "new"))) == (Phase.IN_PROGRESS, 1)
 
 
 def test_a_status_right_after_a_put_is_not_that_of_the_rollout_before():
     world = group(hosts=2)
     world.put("/services/a", "urgent")
-    assert world.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == Phase.DONE
     world.put("/app/a", "new")
-    assert (world.rollout().state, world.rollout().reason) == (Phase.IN_PROGRESS, control.UNREPORTED)
-    until(world, lambda: having(world, b"new"))
+    assert (world.operator.rollout().state, world.operator.rollout().reason) == (
+        Phase.IN_PROGRESS,
+        status.UNREPORTED,
+    )
+    until(world, lambda: having(world, "new"))
     world.hosts[0].is_alive = world.hosts[1].is_alive = False
     world.run(15)
-    assert (world.rollout().state, world.rollout().reason) == (Phase.BLOCKED, control.UNCOORDINATED)
+    assert (world.operator.rollout().state, world.operator.rollout().reason) == (
+        Phase.BLOCKED,
+        status.UNCOORDINATED,
+    )
 
 
-def test_subjects_leave_out_urgent_keys():
+def test_a_subtree_has_the_patterns_that_concern_it():
     rollout = Rollout(urgent=("/services", "/up/*/servers"))
-    resource = Resource("a", "", "/p[1]", ("/up", "/services/web", "/x,y"), (), rollout=rollout)
-    up, other = subjects_of(resource).values()
-    assert (up.top, other) == ("/p[1]/up", Subject("/p[1]/x,y"))
-    assert all(Subject.of_id(each.id) == each for each in (up, other, Subject("/a", trigger="/a/v")))
+    up, other = subtrees_of(Resource("a", "", "/p[1]", ("/up", "/x,y"), (), rollout=rollout))
+    assert (up.top, other) == ("/p[1]/up", KeySubtree("/p[1]/x,y"))
+    assert all(subtree_of(each.id) == each for each in (up, other, KeySubtree("/a", trigger="/a/v")))
     keys = dict.fromkeys(("/p[1]/up/a/servers/1", "/p[1]/up/a/servers2", "/p[1]/up/a", "/p[1]/up2"), 1)
-    assert list(up.select(keys)) == ["/p[1]/up/a/servers2", "/p[1]/up/a"]
+    assert up.version(keys).name == name_of({"/p[1]/up/a/servers2": 1, "/p[1]/up/a": 1})
     assert not is_urgent("/up/a/b/servers", rollout.urgent)
 
 
@@ -267,8 +443,8 @@ def test_a_version_is_named_by_keys_and_revisions():
 def test_documents_are_read_back():
     policy = Rollout("web", canary=("a",), waves=(Wave(10, True, 0.0, True), Wave(20)))
     for document in (
-        Position("ready", 5, "c", {"/a": Part("n", 3)}, ("/a/b",), policy=policy),
-        Order(2, 3, {"app": Turn("go", 5, bake_s=1.5)}),
+        HostStatus("ready", 5, "change", "c", {"/a": Version("n", 3, applied="m")}, policy=policy),
+        Assignment(2, 3, {"app": Grant("go", 5, bake_s=1.5)}),
         Progress("app", 4, targets={"/a": records.Version("n", 3, 2)}),
         Halt(By.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
     ):
@@ -286,7 +462,7 @@ FIELDS = ["by", "host", "revision", "ranges", "at", "parts", "policy", "waves", 
     lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(FIELDS), inner),
 ).map(lambda value: json.dumps(value).encode())))  # fmt: skip
 def test_any_value_can_be_read(value):
-    for kind in (Position, Order, Progress, records.Failure):
+    for kind in (HostStatus, Assignment, records.LastGood, Progress, records.Failure):
         assert load(kind, dump(load(kind, value)).encode()) == load(kind, value)
     assert load_halt(value).reason
 
@@ -302,94 +478,94 @@ def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
     world.run(30)
     world.put("/app/a", "new")
     world.run(60)
-    assert (world.rollout().state, world.rollout().waiting, having(world, b"new")) == (
+    assert (world.operator.rollout().state, world.operator.rollout().waiting, having(world, "new")) == (
         Phase.BLOCKED,
         ("h0",),
         [],
     )
     world.run(40)
-    assert len(having(world, b"new")) == 3
+    assert len(having(world, "new")) == 3
 
 
 def test_an_ended_rollout_names_the_hosts_that_lack_the_keys_of_a_restored_store():
     world = group(hosts=3, max_concurrent=1, bake_s=10.0)
     lose_a_change(world, 100, 30, 30)
     world.run(25)
-    assert world.rollout().failed == ("h0", "h1", "h2") and "accept-cluster" in world.rollout().reason
+    assert (
+        world.operator.rollout().failed == ("h0", "h1", "h2")
+        and "accept-cluster" in world.operator.rollout().reason
+    )
     world.run(10)
-    assert world.rollout().waiting == ("h1", "h2")
+    assert world.operator.rollout().waiting == ("h1", "h2")
     world.run(40)
-    assert (world.rollout().failed, world.rollout().waiting) == (("h0",), ())
+    assert (world.operator.rollout().failed, world.operator.rollout().waiting) == (("h0",), ())
     world.run(100)
-    assert (world.rollout().failed, world.rollout().waiting, world.rollout().reason) == ((), (), "")
+    assert (
+        world.operator.rollout().failed,
+        world.operator.rollout().waiting,
+        world.operator.rollout().reason,
+    ) == ((), (), "")
 
 
-def test_a_new_host_with_own_keys_gets_files_during_a_halt_after_it_has_joined():
+def test_a_new_host_with_own_keys_gets_files_during_a_halt():
     world = group(hosts=3, canaries=1)
     world.put("/app/a", "bad")
-    world.put("/hosts/h3/a", "own")
     world.run(30)
-    world.join()
-    new = world.hosts[3]
-    new.read_keys()
-    new.observe(new.snapshot)
-    new.member.flush()
-    new.paused_until = world.store.now + 3
-    world.run(30)
-    assert world.rollout().state == Phase.HALTED
-    assert values(new.files) == {"/app/a": b"good 1", "/hosts/h3/a": b"own 3"}
+    world.join(has_layer=True)
+    world.run(5)
+    assert (world.operator.rollout().state, having(world, "own")) == (Phase.HALTED, ["h3"])
 
 
 def test_a_host_that_restarts_during_a_change_goes_back_if_another_one_rolls_it_back():
     world = group(hosts=4, canaries=2, bake_s=10.0)
     world.put("/app/a", "bad")
-    until(world, lambda: len(having(world, b"bad")) == 2)
-    restarted = next(each for each in world.hosts if each.target)
+    until(world, lambda: len(having(world, "bad")) == 2)
+    restarted = changing(world)[0]
     world.run(5)
+    restarted.is_alive = False
+    world.run(7)
     restarted.start()
-    world.run(60)
-    assert (world.rollout().state, having(world, b"bad")) == (Phase.HALTED, [])
+    world.run(30)
+    assert (world.operator.rollout().state, having(world, "bad")) == (Phase.HALTED, [])
 
 
 def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
-    world = group(hosts=3, waves=(Wave(1, pause=True),))
+    world = group(hosts=3, waves=PAUSE)
     world.put("/app/a", "replaced")
     world.run(30)
-    (first,) = (each for each in world.hosts if each.name in having(world, b"replaced"))
-    control.halt_group(world.client, PATHS, by="ann", reason="", now=world.store.now)
+    (first,) = (each for each in world.hosts if each.name in having(world, "replaced"))
+    world.operator.halt()
     world.put("/app/a", "new")
-    name = first.track.position.parts["/app"].has.encode()
-    for key in [key for key in world.store.keys if name in key]:
-        world.client.delete_prefix(key)
     world.compact()
+    first.disks["app"].version = b"{damaged"
     first.start()
-    world.put("/services/a", "urgent")
-    world.run(30)
-    assert values(first.files) == {"/app/a": b"good 1", "/services/a": b"urgent 4"}
+    world.change_urgent()
+    assert first.name in having(world, "good") and first.disks["app"].files["services"]
 
 
 @pytest.mark.parametrize("is_stuck", [False, True])
 def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollout(is_stuck, monkeypatch):
     world = group(hosts=3)
-    new, began = world.hosts[2], world.store.now
-    new.files = None
+    new, began = world.hosts[2], world.now
+    new.disks["app"] = Disk()
     new.start()
-    new.read_keys()
-    new.observe(new.snapshot)
     new.member.flush()
-    new.is_due = not is_stuck
-    new.paused_until = began + 3
-    clock = SimpleNamespace(monotonic=lambda: world.store.now, sleep=lambda _: world.run(0.5))
+    new.due_at["app"], new.wake = began + (1000 if is_stuck else 3), lambda name: None
+    clock = SimpleNamespace(monotonic=lambda: world.now, sleep=lambda _: world.run(0.5))
     monkeypatch.setattr(rollout_commands, "time", clock)
-    rollout_commands._wait(world.client, PATHS, None, 100)
-    view = rollout_commands.view_of(control.read_group(world.client, PATHS), [], world.store.now)
-    assert view.is_everywhere != is_stuck
-    assert (20 if is_stuck else 3) <= world.store.now - began < (25 if is_stuck else 8)
+
+    def look(stored):
+        found, stored = world.operator.look()
+        return rollout_commands.view_of(found, [], world.now, stored), stored
+
+    _, doubts = rollout_commands.wait_for_hosts(look, 100)
+    assert [each.reason for each in doubts] == ["h2: app: it has not applied the keys yet"] * is_stuck
+    assert (20 if is_stuck else 3) <= world.now - began < (25 if is_stuck else 8)
 
 
 def test_a_version_without_keys_needs_neither_history_nor_a_copy():
     world = group(hosts=1)
-    world.put("/hosts/h0/a", "own")
+    world.put("/hosts/h0/app/a", "own")
     world.compact()
-    versions = Versions(world.client, PATHS, "app", "/no/copies")
-    assert versions.values(Subject("/hosts/h0"), Version(name_of({}), 2)) == {}
+    store = LastGoodStore(world.client, PATHS, "app", "/no/copies")
+    assert store.values(Version(name_of({}), 2, subtree="/hosts/h0"), {}) == {}

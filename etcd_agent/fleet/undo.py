@@ -1,0 +1,137 @@
+"""An undo makes an earlier state the last good one again, and keeps all hosts there. Pure.
+
+It is over when the keys and templates give those files again, or give others than the undone ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_agent.fleet.acceptance import record
+from etcd_agent.fleet.decision import Decision
+from etcd_agent.fleet.definitions import is_rolling_out, may_differ, text_of
+from etcd_agent.fleet.records import HostState, Phase, Progress, Result, Version
+
+
+def versions_after_undo(known: Sequence[Version], to: int) -> Sequence[Version]:
+    """Without those of the rollouts after ``to``. The oldest one stays in any case."""
+    return known[next((index for index, each in enumerate(known) if each.rollout <= to), len(known) - 1) :]
+
+
+def begin(out: Decision) -> bool:
+    """Carry out a new request. Returns whether there is one."""
+    request, progress = out.state.undo, out.progress
+    revision = out.group.revisions.get(out.group.paths.key("undo", out.resource), 0)
+    if request is None or revision == progress.undo_revision:
+        return False
+    is_latest = progress.result in ("", Result.COMPLETED)
+    if request.to is None and not (is_latest and request.rollout == progress.number):
+        return False
+    targets, templates = {}, {*progress.templates} if is_latest else set()
+    for top, known in out.state.last_good.items():
+        kept = versions_after_undo(known, progress.number - 1 if request.to is None else request.to)
+        if len(kept) < len(known):
+            record(out, known, kept)
+            if top.startswith("@"):
+                templates.add(text_of(known[0].name))
+            else:
+                targets[known[0].subtree] = known[0]
+    if progress.is_open:
+        targets.update(progress.targets)
+    elif not out.writes:
+        return False
+    elif not is_latest:
+        out.progress = Progress(
+            out.resource, progress.number + 1, started=out.context.now, copies=progress.copies
+        )
+    out.update(result="", ended=0.0, stage=0, is_undone=True, undo_revision=revision, inherited=0)
+    out.update(targets=targets, templates=tuple(sorted(templates)))
+    out.report(Phase.IN_PROGRESS, f"being undone by {request.by}")
+    return True
+
+
+def hold(out: Decision) -> bool:
+    """Whether the rollout is undone. If so, it sends the hosts back, and says how far they are."""
+    census, progress = out.census, out.progress
+    if not progress.is_undone or out.state.undo is None:
+        return False
+    if not _is_revised(out) and all(
+        _is_done(out, each) or census.wants_change(each) for each in census.statuses
+    ):
+        out.update(
+            targets={key: census.latest[key] for key in progress.targets}
+        )  # later writes changed no file
+    reason = f"undone by {out.state.undo.by}"
+    out.sent_back, out.reason = _away(out), f"halted: {reason}"
+    for failure in list(out.failures.values())[:1]:
+        reason += f", because {failure.host} rolled it back: {failure.error}"
+    stuck = sorted(member for member, status in census.statuses.items() if status.restore_error)
+    if returning := out.sent_back.difference(stuck):
+        reason += f"; hosts on their way back: {len(returning)}"
+        out.report(Phase.IN_PROGRESS, reason, waiting=census.hosts(returning))
+        return True
+    end = "all hosts are in the last good state"
+    if stuck:
+        end = f"{census.members[stuck[0]].host} cannot go back: {census.statuses[stuck[0]].restore_error}"
+    command = f"{out.command('undo')} --keys" if progress.targets else "deploy the old or corrected templates"
+    out.report(Phase.HALTED, f"{reason}; {end}", command, census.hosts(stuck))
+    return True
+
+
+def end(out: Decision) -> bool:
+    """End an undo that is resumed or over. Returns whether it has."""
+    census, statuses = out.census, out.census.statuses
+    if not (out.progress.is_open and out.progress.is_undone):
+        return False
+    away = _away(out)
+    if out.state.undo is None:
+        out.clear_exposures(census.exposures.keys() - away)
+        out.update(is_undone=False, stage=0)
+        return True
+    is_back = statuses and all(statuses[each].restore_error for each in away)
+    is_put_back = (
+        _is_done(out, name) or (name in census.current and not each.is_change)
+        for name, each in statuses.items()
+    )
+    if not is_back or not (all(is_put_back) or _is_revised(out)):
+        return False
+    out.clear_exposures(census.exposures)
+    out.end(Result.UNDONE)
+    return True
+
+
+def _is_done(out: Decision, member: str) -> bool:
+    return member in out.census.current and out.census.statuses[member].state == HostState.DONE
+
+
+def _away(out: Decision) -> set[str]:
+    """The living members that have a last good state, and are not in it yet."""
+    census, state = out.census, out.state
+    changed = {
+        name for name, each in census.exposures.items() if each.is_baking or each.has_baked
+    } - census.old
+    return {
+        member
+        for member, status in census.statuses.items()
+        if (state.is_away(member) or member in changed or member in state.attempts)
+        and not state.last_good.keys().isdisjoint(status.applied)
+        and status.returned != out.progress.number
+    }
+
+
+def _is_revised(out: Decision) -> bool:
+    """Whether the undone subtrees or templates have changed since, with an effect on a file, and not back."""
+    census, progress = out.census, out.progress
+    for member in census.current:
+        status, exposure = census.statuses[member], census.exposures.get(member)
+        for key, version in status.subtrees.items():
+            undone = progress.targets.get(key, version)
+            if status.keys and undone.name != version.name and version.since > progress.undo_revision:
+                return True
+        if progress.templates and may_differ(
+            out.state.good_template(member) or status.template, status.template
+        ):
+            is_edited = exposure is not None and may_differ(exposure.template, status.template)
+            if is_edited or not is_rolling_out(progress, status.template):
+                return True
+    return False

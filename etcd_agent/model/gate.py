@@ -1,0 +1,95 @@
+"""The interface between the passes of an agent and its rollout group."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from etcd_agent.errors import AgentError
+from etcd_agent.model.results import PassOutcome, Snapshot
+from etcd_agent.model.settings import Resource
+
+PassResult = PassOutcome | AgentError
+
+
+class ApplyKind(enum.StrEnum):
+    """Why a host of a group applies a version. That decides what it has to wait for."""
+
+    FIRST_FILES = "first files"
+    """It has no files, or has lost one. It waits for nothing."""
+    URGENT = "urgent"
+    """Only urgent keys differ. It waits for nothing."""
+    RESTORE = "restore"
+    """It returns to the last good state, or catches up with it. It needs a slot."""
+    REPAIR = "repair"
+    """The version is the one that it runs, but a file may differ. It needs a slot."""
+    CHANGE = "change"
+    """The version is untested. It needs a slot, and a place in the present stage."""
+
+
+@dataclass(frozen=True, slots=True)
+class ApplyStep:
+    """One apply. ``is_present``: of the store's keys and the deployed templates, not of an earlier version.
+
+    ``skips_guards``: the guards about content do not apply. ``force``: as in ``apply --force``.
+    """
+
+    resource: Resource
+    snapshot: Snapshot | None
+    kind: ApplyKind
+    is_present: bool = False
+    skips_guards: bool = False
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class HostFiles:
+    """What is on the disk: the hash of the applied files ("": there are none), their keys and revision.
+
+    ``is_unfinished``: an apply has replaced them, and has no result yet. ``is_held_by_hand``: an operator has
+    rolled the present keys back.
+    """
+
+    hash: str = ""
+    keys: Mapping[str, int] = field(default_factory=dict)
+    revision: int = 0
+    is_unfinished: bool = False
+    is_missing: bool = False
+    is_held_by_hand: bool = False
+
+
+class Gate(Protocol):
+    """Chooses the version that a host applies, and gives it the group's permission for that.
+
+    The methods are called from the thread of the resource's pass and must not wait for other hosts to change.
+    A pass without permission ends as WAITING_SLOT. It starts again, with the newest keys, when the gate calls
+    the ``wake(name)`` that it was made with (from any thread).
+    """
+
+    def reconcile(
+        self,
+        resource: Resource,
+        snapshot: Snapshot | None,
+        observe: Callable[[], HostFiles],
+        apply: Callable[[ApplyStep], PassResult],
+        *,
+        force: bool = False,
+    ) -> PassResult:
+        """Run a pass: call ``apply`` for each of its steps. The other methods are called from within that."""
+
+    def rendered(self, resource: Resource, files_hash: str) -> None:
+        """The step would lead to these files."""
+
+    def acquire(self, resource: Resource, revision: int) -> str | None:
+        """Between check and swap. None: this host holds a slot until the step ends. A line: why it must wait.
+
+        Raises StoreError if the store cannot be reached; the pass is then repeated with backoff.
+        """
+
+    def bake(self, resource: Resource, baked_s: float) -> float | None:
+        """The bake time that is left after another ``baked_s``. None: urgent keys or an undo interrupt it."""
+
+    def close(self) -> None:
+        """The agent stops. The slots of running passes expire with their lease."""

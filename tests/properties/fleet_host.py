@@ -1,0 +1,355 @@
+"""A host and an operator of `fleet_world`: the real membership, coordinator and commands; modelled files."""
+
+from __future__ import annotations
+
+import copy
+import math
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from etcd_agent.errors import AgentError, CheckError, StoreError
+from etcd_agent.fleet import control, status
+from etcd_agent.fleet.coordinator import Coordinator
+from etcd_agent.fleet.member import Membership
+from etcd_agent.fleet.records import Paths
+from etcd_agent.fleet.report import host_key, resource_key
+from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.model import settings
+from etcd_agent.model.gate import ApplyKind, HostFiles
+from etcd_agent.model.results import (
+    APPLIED,
+    HELD,
+    ROLLED_BACK,
+    UNCHANGED,
+    WAITING,
+    WRITTEN,
+    Entry,
+    PassOutcome,
+    Snapshot,
+)
+from etcd_client import EtcdError, WatchBatch, ops
+from tests.properties.fleet_oracle import has, render
+from tests.properties.memory_client import MemoryClient
+
+STEP_S = 0.5
+TTL_S = 9.0
+PATHS = Paths(settings.Rollout().prefix, "web")
+SHARED = tuple(each.encode() for each in PATHS.shared)
+
+
+@dataclass
+class Content:
+    files: dict
+    keys: dict
+    revision: int
+
+
+@dataclass
+class Disk:
+    """`files` are those of `target` while an apply is unfinished, and otherwise those of `current`."""
+
+    files: dict | None = None
+    current: Content | None = None
+    target: Content | None = None
+    held: tuple = ()
+    version: bytes = field(default=b"", repr=False)
+
+    def read(self):
+        return self.version
+
+    def write(self, content):
+        self.version = content
+
+    def observe(self):
+        current, is_unfinished = self.current, self.target is not None
+        if current is None:
+            return HostFiles(is_unfinished=is_unfinished)
+        return HostFiles(
+            repr(current.files), current.keys, current.revision, is_unfinished, self.files is None
+        )
+
+
+class Host:
+    """`away_until`: the group may take it for dead, or it may not have caught up."""
+
+    def __init__(self, world, name, template, urgent):
+        self.world, self.name, self.label, self.template = world, name, name, template
+        self.zone = world.random.choice("ab")
+        self.disks = {each: Disk() for each in world.resources}
+        self.clock_offset_s = 0
+        self.is_service_running = True
+        self.member = None
+        self.configure(urgent)
+
+    def configure(self, urgent):
+        """As SIGHUP with another resource file."""
+        policy, layers = self.world.policy, ("", f"/hosts/{self.name}")
+        app = settings.Resource("app", "", "", ("/app", "/services"), (), layers=layers)
+        second = settings.Resource("second", "", "", ("/app",), (), rollout=policy)
+        both = (replace(app, rollout=replace(policy, urgent=urgent)), second)
+        self.config = settings.AgentConfig(
+            source="", confdir="", state_dir="/", nodes=(), prefix="", watch=True, interval_s=0,
+            start_grace_s=0, noop=False, log_level="", log_format="", host_id=self.name,
+            backend=settings.Backend(), labels={"zone": self.zone}, on_error="retry",
+            safety=settings.Safety(), plugins=settings.PluginsConfig(""),
+            resources=tuple(each for each in both if each.name in self.disks),
+            rollout=policy, report=settings.Report(True, ttl_s=TTL_S),
+        )  # fmt: skip
+        if self.member is not None and self.is_alive:
+            self.stop()
+        self.start()
+
+    def stop(self):
+        self.member.leave()
+        if self.coordinator is not None:
+            with suppress(EtcdError):
+                self.coordinator.lease.revoke()
+
+    def start(self):
+        world = self.world
+        self.client = MemoryClient(world.store)
+        self.member = Membership(
+            self.config, self.client, self.wake, self.disks.get, session=world.random.getrandbits(40) + 1,
+            clock=lambda: world.now, wall=self.wall,
+        )  # fmt: skip
+        self.is_alive, self.away_until = True, world.now
+        self.paused_until = self.cut_until = self.tick_at = self.accepts_at = self.renews_at = 0.0
+        self.due_at = dict.fromkeys(self.disks, 0.0)
+        self.snapshots, self.passes = {}, {}
+        self.coordinator = self.assignment = None
+        self.events = 0
+
+    def wall(self):
+        return 10**6 + self.world.now + self.clock_offset_s
+
+    def wake(self, name):
+        self.due_at[name] = 0.0
+
+    def deploy(self, template):
+        self.template = template
+        self.due_at = dict.fromkeys(self.disks, 0.0)
+
+    def cloned(self):
+        other = copy.copy(self)
+        other.disks, other.label = copy.deepcopy(self.disks), f"clone of {self.name}"
+        other.start()
+        return other
+
+    def lose_store(self, accepted_after_s):
+        self.coordinator, self.events = None, 0
+        self.member.write_again()
+        self.accepts_at = self.away_until = self.world.now + accepted_after_s
+
+    @property
+    def holds_slot(self):
+        slot = self.member._slot
+        return self.member.is_changing and slot is not None and slot.lease.lease_id in self.world.store.leases
+
+    # --- the agent's threads ------------------------------------------------------------------------------
+
+    def is_awake(self):
+        return self.is_alive and self.world.now >= self.paused_until
+
+    def step(self):
+        world, now = self.world, self.world.now
+        self.client.is_cut = now < self.cut_until
+        if not self.client.is_cut:
+            if self.events != len(world.store.history) and now >= self.accepts_at and self._is_prompt():
+                self._read_keys()
+            assignment = world.store.keys.get(PATHS.assignment(self.member.id).encode())
+            if assignment is not self.assignment and self.snapshots and self._is_prompt():
+                self.assignment, self.tick_at = assignment, now
+                self.member.take_assignment(assignment)
+        if not self.snapshots:
+            return
+        for resource in self.config.resources if now >= self.accepts_at else ():
+            name = resource.name
+            if name not in self.passes and now >= self.due_at[name]:
+                self.due_at[name], self.passes[name] = math.inf, self._pass(resource, self.snapshots[name])
+            if name in self.passes and next(self.passes[name], "end") == "end":
+                del self.passes[name]
+                self.tick_at = now
+        if now >= self.tick_at:
+            with suppress(EtcdError):
+                self.tick_at = self.member.tick()
+                self._report()
+        if self.coordinator is not None or self.member.assignment is None:
+            self._coordinate()
+
+    def _is_prompt(self):
+        return self.world.random.random() < 0.8
+
+    def _report(self):
+        prefix = settings.Report().prefix
+        if (
+            self.name in self.world.policy.canary
+            and host_key(prefix, self.name).encode() not in self.world.store.keys
+        ):
+            self.client.put(host_key(prefix, self.name), "{}", self.member._life.lease.lease_id)
+            for name in self.disks:
+                self.client.put(resource_key(prefix, self.name, name), '{"state": "PENDING"}')
+
+    def _read_keys(self):
+        store = self.world.store
+        self.events = len(store.history)
+        for resource in self.config.resources:
+            tops = tuple(f"{top}/".encode() for top in resource.ranges)
+            found = (kv for key, kv in store.keys.items() if key.startswith(tops))
+            entries = {kv.key.decode(): Entry(kv.value, kv.mod_revision, bool(kv.lease)) for kv in found}
+            before = self.snapshots.get(resource.name)
+            if (
+                before is None
+                or entries != before.entries
+                or store.revision < before.revision
+                or self.accepts_at
+            ):
+                self.snapshots[resource.name] = Snapshot(1, store.revision, entries)
+                self.member.notice(resource.name)
+                self.wake(resource.name)
+        self.accepts_at = 0.0
+
+    def _coordinate(self):
+        world, store = self.world, self.world.store
+        try:
+            if self.coordinator is None and world.random.random() < 0.3:
+                self.coordinator, self.renews_at = Coordinator.campaign(self.client, self.config), 0.0
+                if self.coordinator is not None:
+                    self.coordinator._author = lambda top, revision: ("", "")
+            coordinator = self.coordinator
+            if coordinator is None or self.client.is_cut:
+                return
+            if coordinator.revision == store.revision and world.now < self.renews_at:
+                return
+            coordinator.lease.keep_alive_once()
+            self.renews_at = world.now + TTL_S / 2
+            behind = world.random.choice((0, 0, 0, 0, 1, 4))
+            for batch in store.log[coordinator.revision + 1 : len(store.log) - behind]:
+                events = tuple(each for each in batch.events if SHARED[0] <= each.kv.key < SHARED[1])
+                coordinator.take(WatchBatch(batch.revision, events, 1))
+            coordinator.step(world.now, self.wall())
+        except EtcdError:
+            if self.coordinator is not None:
+                with suppress(EtcdError):
+                    self.coordinator.lease.revoke()
+            self.coordinator = None
+
+    # --- a pass, as `FleetGate` and the executor run it ---------------------------------------------------
+
+    def _pass(self, resource, snapshot):
+        name = resource.name
+        resource = replace(resource, sources=(("main", self.template),))
+        steps = self.member.begin_pass(resource, has_keys=True).steps(
+            resource, snapshot, self.disks[name].observe, False
+        )
+        result = None
+        try:
+            while True:
+                result = yield from self._apply(steps.send(result))
+        except StopIteration as end:
+            result = end.value
+        with suppress(EtcdError):
+            self.member.end_pass(name, has_keys=True)
+        if isinstance(result, StoreError) or getattr(result, "kind", "") == WRITTEN:
+            self.wake(name)
+
+    def _apply(self, step):
+        name, disk, snapshot = step.resource.name, self.disks[step.resource.name], step.snapshot
+        is_gated = step.kind not in (ApplyKind.FIRST_FILES, ApplyKind.URGENT)
+        if snapshot is None:
+            return PassOutcome(WRITTEN if disk.target else UNCHANGED, 0)
+        keys = {key: entry.value.decode() for key, entry in snapshot.entries.items()}
+        files = render(name, self.name, step.resource.sources[0][1], keys)
+        content = Content(files, revisions_of(snapshot.entries), snapshot.revision)
+        self.member.tracked[name].reconciler.rendered(repr(files))
+        service = "" if self.is_service_running else "the service does not run"
+        if disk.target is None and files == disk.files and not step.force:
+            if step.is_present or step.kind is not ApplyKind.REPAIR:
+                disk.current, disk.held = content, ()
+            return PassOutcome(UNCHANGED, snapshot.revision, service=service)
+        if disk.held == (files, content.keys) and not step.force:
+            return PassOutcome(HELD, snapshot.revision, error="unhealthy")
+        if has(files, "invalid"):
+            return CheckError("invalid")
+        if is_gated and (refusal := self._acquire(name, snapshot.revision)):
+            return refusal
+        disk.target, disk.files = content, files
+        self.world.ran(self, name, files)
+        yield
+        while is_gated and (rest_s := self.member.bake(name, STEP_S)) != 0:
+            if rest_s is None:
+                return PassOutcome(WRITTEN, snapshot.revision)
+            yield
+        disk.target = None
+        if has(files, "bad") and not service:
+            disk.held, disk.files = (files, content.keys), disk.current and disk.current.files
+            self.world.rolled_back(name)
+            if disk.files:
+                self.world.ran(self, name, disk.files)
+            return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy")
+        disk.current, disk.held = content, ()
+        return PassOutcome(APPLIED, snapshot.revision, service=service)
+
+    def _acquire(self, name, revision):
+        had_slot = self.holds_slot
+        try:
+            self.member.ask(name)
+            reason = self.member.claim(name, revision)
+        except EtcdError as error:
+            return StoreError(str(error))
+        if reason is None and not had_slot:
+            self.world.began(self)
+        return None if reason is None else PassOutcome(WAITING, revision, detail=reason)
+
+
+class Operator:
+    """The commands of `etcd-py-agent rollout`."""
+
+    def __init__(self, world):
+        self._client = world.client
+
+    def __str__(self):
+        group, stored = self.look()
+        return f"{[each.reason for each in status.doubts(group, stored, {})]} {status.rollouts_of(group)}"
+
+    def look(self):
+        stored, group = status.StoredKeys(self._client, PATHS.halt), control.read_group(self._client, PATHS)
+        stored.read(group)
+        return group, stored
+
+    def rollout(self):
+        return status.rollouts_of(*self.look())[0]
+
+    def is_applied(self):
+        group, stored = self.look()
+        return group.halt is None and not any(status.doubts(group, stored, {}))
+
+    def duplicates(self):
+        warnings = status.warnings_of(self.look()[0], {})
+        return [each.split(";")[0].split()[-1] for each in warnings if "same id" in each]
+
+    def halt(self):
+        control.halt_group(self._client, PATHS, by="ann", reason="", now=0)
+
+    def resume(self):
+        control.resume_group(self._client, PATHS)
+
+    def promote(self, *, to_all=False):
+        group = control.read_group(self._client, PATHS)
+        return [each.resource for each in control.promote(self._client, group, by="ann", to_all=to_all)]
+
+    def undo(self, *, keys, to=None, resource=None):
+        """Returns whether there was something to undo."""
+        client, group = self._client, control.read_group(self._client, PATHS)
+        try:
+            targets = control.plan_undo(client, group, to, resource)
+        except AgentError:
+            return False
+        control.request_undo(client, group, targets, by="ann")
+        planned = (control.keys_to_put_back(client, group, *pair) for pair in targets.items() if keys)
+        changes = {each.key: each.value for found in planned for each in found}
+        client.txn(
+            success=[
+                ops.delete(key) if value is None else ops.put(key, value) for key, value in changes.items()
+            ]
+        )
+        return True

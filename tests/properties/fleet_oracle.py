@@ -1,0 +1,156 @@
+"""What an administrator may expect of the rollouts of one resource, judged from outside.
+
+The oracle knows what each host's files have contained, the keys, the deployed templates, and the commands
+that people gave. It reads none of the group's records, and imports nothing of the fleet's code.
+
+Files are dictionaries. Each staged value and each template is unique, so it tells which change it is from.
+One that begins with "bad" fails the health test at the end of the bake time; "invalid" fails the check.
+"""
+
+from __future__ import annotations
+
+import math
+
+STAGED = ("a", "b", "site")
+DELAY_S = 25.0
+"""A host or a coordinator may act so late on what it has seen."""
+
+
+def render(resource, host, template, keys):
+    """The files of a host. "app" has a layer for each host and urgent keys; "second" reads one key."""
+    if resource == "second":
+        return {"template": template, "a": keys.get("/app/a")}
+    site = keys.get("/app/site")
+    return {
+        "template": template,
+        "a": keys.get(f"/hosts/{host}/app/a", keys.get("/app/a")),
+        "b": keys.get("/app/b"),
+        "site": site,
+        "servers": sorted(key for key in keys if key.startswith(f"/app/servers/{site}/")),
+        "services": sorted(key for key in keys if key.startswith("/services/")),
+    }
+
+
+def staged(files):
+    return {(name, files[name]) for name in STAGED if name in files}
+
+
+def has(files, word):
+    return any(str(files.get(name)).startswith(word) for name in ("template", *STAGED))
+
+
+class Oracle:
+    def __init__(self, resource, policy):
+        self.resource, self.policy = resource, policy
+        self.states = []  # of the store and the templates, since the last one that all hosts ran
+        self.absent = set()  # exposed hosts that may only have seemed dead when the others agreed
+        self.good = []  # the states that may be the last good one
+        self.proven = set()
+        self.exposed = set()
+        self.baking = {}  # since when a host has had its files
+        self.stage = self.promotions = self.bakes = 0
+        self.promoted_at = []
+        self.is_undoing = self.is_unbounded = False
+
+    # --- what it is told ----------------------------------------------------------------------------------
+
+    def saw(self, keys, templates):
+        self.states.append((keys, templates))
+
+    def settled(self, keys):
+        """All living hosts have run these keys for a long time."""
+        self.good, self.absent = [keys], set()
+
+    def promoted(self, now, *, to_all=False):
+        self.promoted_at.append((now, to_all))
+        self.promotions += 1
+        self.is_unbounded |= to_all
+
+    def undone(self):
+        self.is_undoing = True
+
+    def joined(self, host, template, own):
+        """A new host has only its own keys and its present template."""
+        self.proven |= {("template", template, host), ("a", own)}
+
+    def ran(self, host, files, now, hosts):
+        """The files of a host have changed."""
+        assert files.get("servers", True), f"a transaction is torn on {host}"
+        before, _ = self.baking.get(host, (None, now))
+        self.look(now)
+        if before is None or (staged(before), before["template"]) != (staged(files), files["template"]):
+            self.baking[host] = (files, now)
+        if not self._untested(host, files):
+            if self.is_undoing:
+                self.exposed.discard(host)
+        elif host not in self.exposed and self.good:
+            self.exposed.add(host)
+            self._allow(len(hosts))
+
+    def look(self, now):
+        """Count the bake times that have ended well."""
+        for host, (files, since) in self.baking.items():
+            if now - since >= self.policy.bake_s and not has(files, "bad"):
+                self.baking[host] = (files, math.inf)
+                self.bakes += 1
+                is_template = self._untested(host, files) <= {("template", files["template"])}
+                self.promotions += is_template and host in self.exposed and not self.policy.pause_templates
+
+    def converge(self, living, now):
+        """`living`: the files by host. What all of them run is the last good state, or is about to be."""
+        if self.is_undoing:
+            self.absent |= self.exposed - living.keys()
+            self.exposed &= living.keys()
+        if not living or any(files is None or has(files, "bad") for files in living.values()):
+            return
+        for index in reversed(range(len(self.states))):
+            keys, templates = self.states[index]
+            if all(self._matches(host, files, keys, templates) for host, files in living.items()):
+                self.good.append(keys)
+                self.states = self.states[index + 1 :]
+                for files in living.values():
+                    self.proven |= {*staged(files), ("template", files["template"])}
+                self.proven |= staged(render(self.resource, "", "", keys))
+                self.absent |= self.exposed - living.keys()
+                recent = [to_all for at, to_all in self.promoted_at if now - at < DELAY_S]
+                self.exposed, self.stage, self.bakes, self.is_undoing = set(), 0, 0, False
+                self.promotions, self.is_unbounded = len(recent), any(recent)
+                return
+
+    # --- what it demands ----------------------------------------------------------------------------------
+
+    def _matches(self, host, files, keys, templates):
+        wanted = render(self.resource, host, "", keys)
+        return staged(files) == staged(wanted) and templates.get(host, files["template"]) == files["template"]
+
+    def _untested(self, host, files):
+        found = (staged(files) | {("template", files["template"])}) - self.proven
+        return {each for each in found if (*each, host) not in self.proven}
+
+    def _allow(self, hosts):
+        """Only the end of a bake time or a promotion leads to the next stage."""
+        policy = self.policy
+        canaries = len(policy.canary) or policy.canaries
+        stages = [(canaries, False)] if canaries else []
+        stages += [
+            (math.ceil(wave.hosts * hosts / 100) if wave.is_percent else wave.hosts, wave.pause)
+            for wave in policy.waves
+        ]
+        while (
+            not self.is_unbounded and self.stage < len(stages) and len(self.exposed) > stages[self.stage][0]
+        ):
+            if not self.bakes or stages[self.stage][1]:
+                assert self.promotions, f"exposed beyond stage {self.stage}: {sorted(self.exposed)}"
+                self.promotions -= 1
+            self.stage += 1
+
+    def check_others(self, living):
+        """Each host that is not exposed runs the last good state."""
+        for host, files in living.items():
+            assert files is not None, f"{host} has no files"
+            shared = {each for each in staged(files) if not str(each[1]).startswith("own")}
+            is_good = any(shared <= staged(render(self.resource, "", "", keys)) for keys in self.good)
+            assert is_good or host in self.exposed | self.absent, (
+                f"{host} does not run the last good state: {files}"
+            )
+            assert not has(files, "bad"), f"{host} keeps a bad version"
