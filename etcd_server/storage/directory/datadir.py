@@ -13,6 +13,7 @@
       state.db    the state; the sqlite3 shell may open it read-only at any time
       reserve     reserved space, released when the disk is full
       times       which revision the store had at which time
+      ages        how old some revisions are, with --auto-compaction-retention
       fixtures/   generated certificates and their keys, with --auto-tls and --peer-auto-tls
       snapshot/   copies of state.db for or from other members, and the plan while one is installed
       rekey       exists while `etcd-py rekey` replaces the databases
