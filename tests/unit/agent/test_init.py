@@ -156,3 +156,16 @@ def test_a_setting_changes_nothing_else(lines: list[str], name: str, value: Any)
     wanted = tomllib.loads(text)
     (wanted.setdefault("t", {}) if name == "t.a" else wanted)[name[-1]] = value
     assert changed == wanted
+
+
+@pytest.mark.parametrize(
+    ("present", "expected"), [("", True), ("[rollout]\npause_templates = false\n", False)]
+)
+def test_a_group_pauses_templates_unless_the_file_says_otherwise(
+    tmp_path: Path, present: str, expected: bool
+) -> None:
+    path = tmp_path / "agent.toml"
+    path.write_text(present)
+    options = ("--plugin", "files", "--target", f"{tmp_path}/a.json", "--group", "web", "--no-plan")
+    assert run("--config", str(path), "init", *options)[0] == 0
+    assert agent_file.load(str(path)).rollout.pause_templates is expected
