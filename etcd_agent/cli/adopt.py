@@ -176,6 +176,7 @@ class _Adopter:
             if (plan.adoption.files, plan.text) != (shown.adoption.files, shown.text):
                 raise GuardError("a file has changed since the plan; nothing was changed")
             self._refuse_conflicts(plan)
+            earlier = adopt_backup.latest(self._config.state_dir, plan.resource.name)
             backup = self._backup(plan, found, settings)
             backup.save()
             try:
@@ -193,6 +194,7 @@ class _Adopter:
                 backup.remove()
                 raise type(error)(f"{error}; all files are as before") from error
             undo.pop_all()
+            backup.complete(earlier)
         echo("", f"Adopted: {detail}", *done, "")
         self._say_what_follows(plan, backup)
 

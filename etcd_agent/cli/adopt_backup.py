@@ -10,7 +10,7 @@ import hashlib
 import json
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.errors import FilesError, GuardError
@@ -23,7 +23,8 @@ class Backup:
     """``resource`` is the new text of the file ``source``.
 
     The three mappings have the SHA-256 of what ``adopt`` wrote, by path: for the administrator's files of the
-    service, for the agent's settings, and for the files that follow keys.
+    service, for the agent's settings, and for the files that follow keys. ``is_complete``: ``adopt`` has
+    finished.
     """
 
     folder: str
@@ -32,6 +33,7 @@ class Backup:
     service_files: Mapping[str, str]
     settings_files: Mapping[str, str]
     rendered_files: Mapping[str, str]
+    is_complete: bool = False
 
     def save(self) -> None:
         """Copy the files as they are now. Raises FilesError."""
@@ -39,10 +41,34 @@ class Backup:
         files.remove_directory(self.folder)
         files.make_directory(self.folder)
         for path in (*self.service_files, *self.settings_files):
-            if (content := _content(path)) is not None:
-                files.make_directory(os.path.dirname(self._copy(path)))
-                files.write_private(self._copy(path), content)
-        files.write_private(f"{self.folder}/{_INDEX}", json.dumps(asdict(self), indent=1).encode())
+            self._keep(path, _content(path))
+        self._write_index()
+
+    def complete(self, before: Backup | None) -> None:
+        """If the ``adopt`` before this one was killed, one ``--undo`` takes back both."""
+        if before is None or before.is_complete:
+            replace(self, is_complete=True)._write_index()
+            return
+        # Where the killed one has not come to change a file, its copy may be outdated.
+        starts = {
+            path: _content(self._copy(path) if path in self.service_files else path)
+            for path in before.service_files
+        }
+        edited = {
+            path: each for path, each in before.service_files.items() if _has_digest(starts[path], each)
+        }
+        for path in edited:
+            self._keep(path, _content(before._copy(path)))
+        replace(self, service_files={**edited, **self.service_files}, is_complete=True)._write_index()
+        before.remove()
+
+    def _keep(self, path: str, content: bytes | None) -> None:
+        if content is not None:
+            FileSystem().make_directory(os.path.dirname(self._copy(path)))
+            FileSystem().write_private(self._copy(path), content)
+
+    def _write_index(self) -> None:
+        FileSystem().write_private(f"{self.folder}/{_INDEX}", json.dumps(asdict(self), indent=1).encode())
 
     def remove(self) -> None:
         FileSystem().remove_directory(self.folder)

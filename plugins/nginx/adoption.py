@@ -25,7 +25,7 @@ from .grammar import Statement
 from .process import Nginx
 
 FOLDER = "etcd-py-agent"
-_TEMPLATE = '{{% set upstream = "{}" %}}{{% include "nginx:servers.conf.j2" %}}'
+_TEMPLATE = '{{% set upstream = "{}" %}}{{% include "nginx:servers.inc" %}}'
 _ANY_SOCKET = {"server_sockets": "/"}
 _FLAGS = ("backup", "down")
 _SECONDS = {"y": 365 * 86400, "M": 30 * 86400, "w": 7 * 86400, "d": 86400, "h": 3600, "m": 60}
@@ -254,7 +254,10 @@ def _written_servers(upstream: _Upstream) -> list[dict[str, Any]]:
         named = _RESOLVED.match(server.file.text, server.statement.end)
         if server.file.is_of_plugin and server.arguments[0] != NO_SERVER:
             each = _fields(server, upstream, named[1] if named else "")
-            found += [] if named and each in found else [each]
+            given = {
+                name: value for name, value in each.items() if value != fields.UPSTREAM_SERVER[name].default
+            }
+            found += [] if named and given in found else [given]
     return found
 
 

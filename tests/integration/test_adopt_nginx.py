@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 from collections.abc import Callable, Iterator
@@ -206,6 +207,26 @@ def test_nothing_remains_of_a_refusal_or_a_failure(
     assert host.adopt("--yes")[0] == 0
     assert host.command("once")[0] == 0
     assert "upstream" not in (host.etc / "conf.d/keys.conf").read_text()
+
+
+def test_the_same_command_completes_one_that_was_killed(
+    new_host, client: Client, backends: Backends, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host = new_host("a")
+    before = host.files()
+    with monkeypatch.context() as patch:
+        patch.setattr(changeset, "write", lambda *_, **__: os._exit(9))
+        if (child := os.fork()) == 0:
+            try:
+                host.adopt("--yes")
+            finally:
+                os._exit(1)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 9 and host.files() != before
+    assert host.adopt("--yes")[0] == 0
+    (key,) = client.get_prefix(KEY).kvs
+    assert json.loads(key.value) == {"address": backends.address("one"), "fail_timeout": "0"}
+    assert host.command("adopt", "nginx", "--undo", "--yes")[0] == 0
+    assert host.files() == before
 
 
 def test_a_host_without_settings_gets_them_and_a_drop_in(
