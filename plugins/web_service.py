@@ -21,7 +21,7 @@ class Settings:
     binary: str
     pid: str
     sockets: str
-    server_sockets: str | tuple[str, ...]
+    server_sockets: str | Sequence[str]
     services: str
     certificates: str
     extra: Mapping[str, extra_lines.Lines]
@@ -33,12 +33,12 @@ class Settings:
 def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequence[str]) -> dict[str, Any]:
     """The fields of ``Settings``, with these defaults and places for extra lines. Raises ConfigError."""
     no_lines: dict[str, extra_lines.Lines] = {}
-    server_sockets: str | tuple[str, ...] = table.take("server_sockets", _path_or_paths, "")
+    no_sockets: Sequence[str] = ""
     return {
         "binary": table.take("binary", tables.absolute_path, binary),
         "pid": table.take("pid", tables.absolute_path, pid),
         "sockets": table.take("sockets", OPTIONAL_PATH, ""),
-        "server_sockets": server_sockets,
+        "server_sockets": table.take("server_sockets", _path_or_paths, no_sockets),
         "services": registered.setting(table, resource),
         "certificates": table.take("certificates", OPTIONAL_PATH, ""),
         "extra": table.take("extra", extra_lines.setting(levels), no_lines),
@@ -49,7 +49,7 @@ def take(table: Table, resource: Resource, binary: str, pid: str, levels: Sequen
 
 
 @tables.accepts(type=["string", "array"], items={"type": "string"})
-def _path_or_paths(value: Any) -> str | tuple[str, ...]:
+def _path_or_paths(value: Any) -> Sequence[str]:
     return tuple(map(tables.absolute_path, value)) if isinstance(value, list) else OPTIONAL_PATH(value)
 
 

@@ -13,9 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError, View
-from etcd_agent.model.results import Entry, Snapshot
+from etcd_agent.model.results import Entry, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import rendered, resource_of
+from tests.plugin_support import functions_of, rendered, renderer_of, resource_of, snapshot_of
 from tests.unit.agent.support import nginx_module
 
 BASE = {
@@ -298,6 +298,33 @@ def test_no_value_can_add_a_directive(key: str, value: str) -> None:
     """.split()  # noqa: SIM905 (easier to read)
     assert set(directives(text)) <= set(known)
     assert len(list(directives(text))) <= 14 + 2 * upstreams
+
+
+def included_servers(keys: dict[str, str], top: str = "/upstreams/app") -> RenderedFile:
+    contents = f'{{% set upstream = "{top}" %}}{{% include "nginx:servers.inc" %}}'
+    own = resource_of("nginx", templates=(Template("own", "/x", contents=contents),))
+    return renderer_of("nginx").render(own, snapshot_of(keys), functions_of("nginx", own))[0]
+
+
+SERVERS = st.dictionaries(st.sampled_from(["weight", "fail_timeout", "backup", "address"]), EVIL, max_size=2)
+
+
+@settings(max_examples=200, deadline=None)
+@given(value=EVIL | SERVERS.map(lambda fields: json.dumps({"address": "a:1", **fields})))
+def test_no_value_can_add_a_directive_to_an_own_upstream(value: str) -> None:
+    try:
+        text = included_servers({"/upstreams/app/servers/a": value}).content.decode()
+    except RenderError:
+        return
+    assert list(directives(text + "end;")) == ["server", "end"]
+
+
+def test_an_own_upstream_takes_only_servers_from_keys() -> None:
+    file = included_servers({"/streams/db/method": "least_conn"}, "/streams/db")
+    assert file.content.endswith(b".\n    server 127.0.0.1:1 down;\n")
+    assert "db has no servers" in file.warnings[0] and "/streams/db/method has no effect" in file.warnings[1]
+    with pytest.raises(RenderError, match='expected "/upstreams/NAME" or "/streams/NAME"'):
+        included_servers({}, "db")
 
 
 def directives(text: str) -> Iterator[str]:
