@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import io
+import json
 import sys
-from dataclasses import replace
+from contextlib import closing
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
 
 from etcd_agent.cli import preview, terminal
+from etcd_agent.daemon.http import CONTROL, Listener, Page
 from etcd_agent.daemon.status import AgentStatus, write_status
 from etcd_agent.disk.locks import state_lock
 from etcd_agent.model.results import ResourceStatus, State
@@ -66,6 +69,7 @@ APPLIED = ResourceStatus(name="a", state=State.APPLIED)
         (APPLIED, "refused", 4),
         (replace(APPLIED, state=State.FAILED), "", 6),
         (replace(APPLIED, state=State.WAITING_SLOT), "", 6),
+        (replace(APPLIED, state=State.NOT_RUNNING), "", 6),
         (replace(APPLIED, reload_pending=True), "", 6),
     ],
 )
@@ -74,7 +78,10 @@ def test_the_exit_status_of_status(
 ) -> None:
     config = load_config(tmp_path, {}, {})
     said = AgentStatus(1, config.source, 0.0, 0.0, (), 1, store_error, False, True, 7, {}, (resource,))
+    pages = {"/status": lambda: Page(json.dumps(asdict(said)).encode())}
     with state_lock(config.state_dir):
-        write_status(config.state_dir, said)
-        assert run("--config", config.source, "status")[0] == status
+        write_status(config.state_dir, replace(said, store_error="", resources=(APPLIED,)))
+        with closing(Listener(f"unix:{config.state_dir}/{CONTROL}", pages)):
+            assert run("--config", config.source, "status")[0] == status
+        assert run("--config", config.source, "status")[0] == 1, "the agent does not answer"
     assert run("--config", config.source, "status")[0] == 1
