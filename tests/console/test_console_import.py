@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,7 +46,9 @@ def compare(page: Page, name: str, content: bytes, prefix: str = "") -> None:
     expect(button(page, "Remove")).to_be_visible()
     page.get_by_label("Put before each key").fill(prefix)
     button(page, "Compare").click()
-    expect(button(page, "Write").or_(page.get_by_role("alert"))).to_be_visible()
+    expect(
+        page.get_by_role("alert").or_(page.get_by_text(re.compile("that change|values already")))
+    ).to_be_visible()
 
 
 def test_files_have_the_results_of_apply(

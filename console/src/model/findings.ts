@@ -96,11 +96,12 @@ function* eachMember({ members, running, unasked, survives, quorum, hasLostQuoru
       const fix = `df -h /var/lib/etcd-py  # on ${name}; free some space, and it accepts writes again`;
       yield critical("space", t("the disk of {name} is full: it refuses writes", { name }), fix);
     } else if (errorsOf(status).length) {
-      yield found(
-        "member",
-        t("{name} reports: {error}", { name, error: errorsOf(status).join("; ") }),
-        inspect,
-      );
+      const text = t("{name} reports: {error}", { name, error: errorsOf(status).join("; ") });
+      const keep =
+        `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
+        `  # before you replace anything: only ${name} has these writes; see docs/recovery.md`;
+      const hasOnlyCopy = errorsOf(status).some((each) => each.includes("lost committed writes"));
+      yield hasOnlyCopy ? critical("member", text, keep) : found("member", text, inspect);
     } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {
       continue;
     } else if (!status.leader) {
