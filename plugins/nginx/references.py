@@ -95,9 +95,8 @@ def _missing(
     defined = {each.arguments[0].lower() for each in directives if each.is_upstream}
 
     def is_missing(name: str) -> bool:
-        folder = fields.FOLDERS[context]
         return name.lower() not in defined and undefined.could_get_servers(
-            resource, fields.PLUGIN, folder, name
+            resource, fields.PLUGIN, fields.FOLDERS[context], name
         )
 
     known = {name: comment for name, comment in _UPSTREAM.findall(before) if is_missing(name)}
@@ -109,7 +108,9 @@ def _missing(
         for lower, name in uses.literal.items()
         if lower not in found and (is_alone or name in known) and is_missing(name)
     ]
-    hosts = [name for name in new if name.lower() not in uses.without_default_port]
+    folder = f"{fields.FOLDERS[context]}/"
+    watched = {key.removeprefix(folder).partition("/")[0] for key in resource.keys if key.startswith(folder)}
+    hosts = [name for name in new if name.lower() not in uses.without_default_port and name not in watched]
     answers = resolver.resolve(hosts, (), resource.check.timeout_s)
     for name in new:
         if name not in answers:

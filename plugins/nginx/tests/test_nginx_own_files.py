@@ -6,6 +6,7 @@ import os
 import re
 import socket
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -114,6 +115,13 @@ def test_a_name_that_never_had_keys_is_an_upstream_while_it_is_no_host(
         assert host.upstreams_after() == expected and len(host.warnings) == len(expected)
     dns.clear()
     assert host.upstreams_after() == ["php"]
+
+
+@pytest.mark.usefixtures("dns")
+def test_a_name_among_the_keys_of_the_resource_is_never_a_host(tmp_path: Path) -> None:
+    host = Host(tmp_path, "proxy_pass http://shop; proxy_pass http://api;")
+    host.resource = replace(host.resource, keys=("/upstreams", "/upstreams/shop"))
+    assert host.upstreams_after() == ["shop"]
 
 
 def test_a_new_name_is_left_to_the_keys_if_two_resources_could_define_it(tmp_path: Path) -> None:
