@@ -45,7 +45,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View
-from etcd_client import EtcdError, changeset
+from etcd_client import EtcdError, PermissionDenied, changeset
 from etcd_client.types import to_bytes
 from etcd_common.display.streams import styled
 
@@ -338,6 +338,8 @@ class _Adopter:
 def _store_error(error: EtcdError) -> AgentError:
     if isinstance(error, changeset.KeysChanged | changeset.TooLarge):
         return GuardError(str(error))
+    if isinstance(error, PermissionDenied):  # here --cert and --key would be the agent's
+        return ConfigError(f"store: {error}; name a user who may write these keys with --user")
     return error_of(error)
 
 

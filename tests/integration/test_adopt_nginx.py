@@ -8,12 +8,13 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from etcd_agent.cli import agent_setup
 from etcd_agent.config import agent_file
-from etcd_client import Client, Unavailable, changeset
+from etcd_client import Client, PermissionDenied, Unavailable, changeset
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended, wait_for
 from tests.servers import free_ports, start_server
@@ -201,6 +202,8 @@ def test_nothing_remains_of_a_refusal_or_a_failure(
     with monkeypatch.context() as patch:
         patch.setattr(changeset, "write", lost)
         fails(4, "no leader; all files are as before", "--yes")
+        patch.setattr(changeset, "check", Mock(side_effect=PermissionDenied("permission denied")))
+        fails(1, "name a user who may write these keys with --user", "--yes")
     assert "nothing to undo" in host.command("adopt", "nginx", "--undo")[1]
 
     # The resource that `init` writes would define the same upstream from these keys.
