@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from dataclasses import replace
 from datetime import datetime
@@ -13,7 +14,7 @@ from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError
 from etcd_client.keyfiles import PARSERS, WRITERS
-from etcd_client.keyimport import Lookup, keys_of, whole_keys
+from etcd_client.keyimport import Lookup, form_of, keys_of, whole_keys
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -25,6 +26,8 @@ from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
+
+_NAMED = 10
 
 
 @click.command()
@@ -109,6 +112,10 @@ def apply(
             "--prune needs --prefix: expected the part of the store that the files describe", ARGUMENTS
         )
     files = {str(file): read(file) for file in _files(path)}
+    if path.is_dir() and (skipped := _skipped(path)):
+        more = f" and {len(skipped) - _NAMED} more" if len(skipped) > _NAMED else ""
+        result = "; --prune deletes the keys that only they have" if prune else ""
+        _warn(f"files in subfolders, and .env, are not read: {', '.join(skipped[:_NAMED])}{more}{result}")
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
         raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
@@ -131,7 +138,9 @@ def apply(
             echo("the keys are as in the files")
             return
         show_plan(changes)
-        if not selection.neighbours(wanted):  # files that have such keys mean the prefix as it is
+        # Files that have such keys mean the prefix as it is, unless it is a directory in the store.
+        is_directory = any(key.startswith(selection.prefix + b"/") for key in present.keys() - wanted.keys())
+        if is_directory or not selection.neighbours(wanted):
             deleted = (each.key for each in changes if each.value is None)
             selection.warn_of_neighbours(deleted, "to keep them, end --prefix with a slash")
         if patch:
@@ -146,6 +155,15 @@ def _files(path: Path) -> list[Path]:
     if not files:
         raise InputError(f"{path}: expected files with the suffix {', '.join(PARSERS)}")
     return files
+
+
+def _skipped(folder: Path) -> list[str]:
+    """The files that look like files of keys, but are not among `_files`. Hidden folders belong to tools."""
+    found: list[Path] = []
+    for parent, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        found += (Path(parent, name) for name in names if form_of(name) in PARSERS)
+    return [printable(os.fsencode(each)) for each in sorted(set(found) - set(_files(folder)))]
 
 
 def read(file: Path) -> dict[bytes, bytes]:

@@ -155,3 +155,21 @@ def test_a_mark_is_no_part_of_a_password(store: Store) -> None:
     finally:
         assert run_ctl(store.url, "--user", "root:root", "auth", "disable").returncode == 0
     assert store.keys() == {}
+
+
+def test_files_that_are_not_read_are_named(store: Store, tmp_path: Path) -> None:
+    for name, text in (
+        ("a.yaml", "a: 1"),
+        ("sub/c.yaml", "c: 1"),
+        (".env", "D=1"),
+        (".github/ci.yml", "on: 1"),
+    ):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    told = run_ctl(store.url, "apply", str(tmp_path), "--prefix", "/d/", "--prune", "--dry-run").stderr
+    assert f"not read: {tmp_path}/.env, {tmp_path}/sub/c.yaml; --prune deletes" in told
+
+
+def test_a_prefix_without_its_slash_is_pointed_out(store: Store) -> None:
+    store.holds({b"/d/a": b"1", b"/d2/x": b"1"})
+    assert "includes /d2/x" in store.apply('{"a": "1"}', "--prefix", "/d", "--prune", "--dry-run").stderr
