@@ -30,6 +30,7 @@ from etcd_agent.model.settings import Resource
 
 # A reload command may return before the service has begun to reload.
 _IDLE_LIMIT_S = 5.0
+_NO_ERROR = "it has logged no error"
 _FIRST_PAUSE_S = 0.01
 _LONGEST_PAUSE_S = 0.25
 
@@ -78,7 +79,7 @@ class Observer:
             if (is_over or idle_s >= _LONGEST_PAUSE_S) and (errors := earlier.new_errors()):
                 raise ReloadError(_joined(failure, errors))
             if is_over:
-                raise NoEffectError(f"{failure} after {waited_s:.0f} s, and it has logged no error")
+                raise NoEffectError(_joined(f"{failure} after {waited_s:.0f} s", each.detail or _NO_ERROR))
             self._sleep(pause_s)
             waited_s += pause_s
             pause_s = min(1.5 * pause_s, _LONGEST_PAUSE_S)

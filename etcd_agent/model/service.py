@@ -25,7 +25,7 @@ class ServiceState:
     ``pid``: the main process. ``restarts``: how often the service was restarted after a failure.
     ``workers``: the processes that take new work, if each reload replaces them. ``outdated``: how it is known
     that the service has not loaded the files on disk. ``is_reloading``: it is reading its files now.
-    ``detail``: where the plugin has looked. ``new_errors`` returns the errors that the service has logged
+    ``detail``: a hint for an error message. ``new_errors`` returns the errors that the service has logged
     since this observation.
     """
 

@@ -77,12 +77,16 @@ class Nginx:
         if not accepting:
             activity = Activity.STARTING if is_busy else Activity.FAILED
             return ServiceState("nginx", activity, master, detail="no worker accepts connections")
+        # During an upgrade of the binary the old master keeps its configuration, even after SIGHUP.
+        old = procfs.parent(master)
+        of_old = [worker for worker in workers(old) if not worker.leaving] if _is_master(old) else []
         error = re.compile(rf"\[emerg\] (?:{master}#\d+: |(?!\d+#))(.*)")
         return ServiceState(
             "nginx",
             Activity.RUNNING,
             master,
-            workers=frozenset(f"{worker.pid}@{worker.start}" for worker in accepting),
+            workers=frozenset(f"{worker.pid}@{worker.start}" for worker in (*accepting, *of_old)),
+            detail=f"an upgrade of its binary is unfinished: end the old master, {old}" if of_old else "",
             outdated=_newer_file(files, min(worker.start for worker in accepting)),
             is_reloading=is_busy,
             new_errors=processes.new_errors(master, self._logs(master), error),

@@ -92,6 +92,20 @@ def test_the_master_is_found_by_its_configuration(
 
 
 @needs(NGINX)
+@pytest.mark.parametrize(("title", "accepting"), [("", 2), (" is shutting down", 1)])
+def test_the_workers_of_an_old_master_count_during_an_upgrade(
+    tmp_path: Path, process: Any, proc: Any, title: str, accepting: int
+) -> None:
+    master = f"nginx: master process nginx -c {tmp_path}/nginx.conf"
+    proc(100, master)
+    proc(101, f"nginx: worker process{title}", 100)
+    proc(200, master, 100, start=9)
+    proc(201, "nginx: worker process", 200, start=9)
+    state = process.Nginx(NGINX, f"{tmp_path}/nginx.conf", f"{tmp_path}/no.pid").observe(())
+    assert (state.pid, len(state.workers), "100" in state.detail) == (200, accepting, accepting == 2)
+
+
+@needs(NGINX)
 def test_a_real_nginx_shows_a_reload_and_the_reason_of_a_failed_one(tmp_path: Path, process: Any) -> None:
     conf = tmp_path / "nginx.conf"
     conf.write_text(f"daemon off; pid {tmp_path}/pid; error_log {tmp_path}/log; events {{}}\n")
