@@ -14,6 +14,7 @@ from etcd_agent.fleet.subtrees import KeySubtree, subtree_of, templates_top
 
 UNDO_DEPTH = 5
 """So many earlier versions of a subtree are recorded."""
+_ABSENT_HOSTS = 100
 UNTESTED = "no living host has run all of the change"
 
 
@@ -30,6 +31,7 @@ def finish(out: Decision, tally: Tally) -> bool:
     if tally.tested or not untested & versions.keys():
         _accept_all(out, versions.values(), done, out.progress.number if is_completed else 0)
     out.clear_exposures(census.exposures)
+    _forget_absent_hosts(out)
     failed = (*out.progress.failed, *census.hosts(tally.left))[:MOST_NAMES]
     out.update(known_hosts=len(census.statuses), failed=failed)
     without = len(tally.failed) + len(tally.refusing) + len(tally.left)
@@ -38,6 +40,17 @@ def finish(out: Decision, tally: Tally) -> bool:
     else:
         out.end(Result.WITHDRAWN, "the files are the last good ones again")
     return True
+
+
+def _forget_absent_hosts(out: Decision) -> None:
+    """Hosts that come and go would leave records without end. One that returns keeps its templates."""
+    living = set(map(templates_top, out.census.statuses))
+    absent = [
+        each[0] for top, each in out.state.last_good.items() if top.startswith("@") and top not in living
+    ]
+    if len(absent) > _ABSENT_HOSTS + len(living):
+        for version in absent:
+            out.write("good", version.subtree)
 
 
 def accept_without_rollout(out: Decision) -> None:

@@ -32,6 +32,8 @@ class Tally:
     failed: list[str] = field(default_factory=list)
     dead: list[str] = field(default_factory=list)
     lost: list[str] = field(default_factory=list)
+    has_passed: bool = False
+    """A host has baked the present version, even if it has left since."""
     followers: int = 0
 
     @property
@@ -152,7 +154,7 @@ class Census:
             name for name, each in self.statuses.items() if replaced and text_of(each.template) in replaced
         }
 
-    def tally(self, failed: Collection[str], awaited: Collection[str]) -> Tally:
+    def tally(self, failed: Collection[str], awaited: Collection[str], number: int) -> Tally:
         found = Tally(failed=sorted(failed))
         for member, status in self.statuses.items():
             exposure = self.exposures.get(member)
@@ -185,5 +187,8 @@ class Census:
             for name, each in self.exposures.items()
             if name not in self.statuses and each.host not in failed
         ]
+        dead = [self.exposures[member] for member in found.dead]
+        baked = (each.has_baked and not each.is_baking and each.rollout == number for each in dead)
+        found.has_passed = bool(found.tested) or any(baked)
         found.lost = [member for member in found.dead if self.exposures[member].is_baking]
         return found

@@ -66,7 +66,8 @@ class Decision:
             self.write("exposed", member)
 
     def update(self, **fields: Any) -> None:
-        self.progress = replace(self.progress, **fields)
+        if any(getattr(self.progress, name) != value for name, value in fields.items()):
+            self.progress = replace(self.progress, **fields)
 
     def command(self, verb: str) -> str:
         return f"etcd-py-agent rollout {verb} {self.group.paths.group} --resource {self.resource}"

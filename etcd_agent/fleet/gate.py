@@ -52,7 +52,7 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
     return FleetGate(config, client, wake)
 
 
-class _VersionFile:
+class _StateFile:
     def __init__(self, state_dir: str, resource: str) -> None:
         self._files, self._path = FileSystem(), f"{state_dir}/resources/{resource}/version.json"
 
@@ -81,7 +81,7 @@ class FleetGate:
             config,
             client,
             wake,
-            state_file or partial(_VersionFile, config.state_dir),
+            state_file or partial(_StateFile, config.state_dir),
             session=random.getrandbits(48) + 1,
             clock=time.monotonic,
             wall=time.time,

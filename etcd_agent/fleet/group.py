@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from itertools import takewhile
 from typing import Any
 from urllib.parse import unquote
 
@@ -122,15 +124,20 @@ class Group:
 
 def _take_last_good(state: ResourceState, subtree: str, value: bytes | None, revision: int) -> None:
     """The key has the subtree's id, which changes with the resource file; the newest one of a top counts."""
-    top, record = subtree_of(subtree).top, load(LastGood, value or b"")
-    state.last_good_revision = revision
-    if record.version.name:
-        versions = (replace(record.version, rollout=record.rollout), record.before, *record.older)
-        state.last_good[top] = tuple(
-            replace(one, subtree=one.subtree or subtree) for one in versions if one.name
-        )
+    top, state.last_good_revision = subtree_of(subtree).top, revision
+    if versions := _versions_of(subtree, value or b""):
+        state.last_good[top] = versions
     elif top in state.last_good and state.last_good[top][0].subtree == subtree:
         del state.last_good[top]
+
+
+@lru_cache(maxsize=256)
+def _versions_of(subtree: str, value: bytes) -> tuple[Version, ...]:
+    record = load(LastGood, value)
+    versions = (replace(record.version, rollout=record.rollout), record.before, *record.older)
+    return tuple(
+        replace(each, subtree=each.subtree or subtree) for each in takewhile(lambda one: one.name, versions)
+    )
 
 
 def _loaded(kind: type, value: bytes | None) -> Any:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from etcd_agent.errors import AgentError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, HealthError, ReloadError, StoreError
 from etcd_agent.fleet.records import (
     MAX_ERROR,
     MOST_NAMES,
@@ -14,13 +15,14 @@ from etcd_agent.fleet.records import (
     Grant,
     HostState,
     HostStatus,
+    Verdict,
     Version,
 )
 from etcd_agent.fleet.report import SENSITIVE
 from etcd_agent.fleet.subtrees import differing, name_of, subtree_of, subtrees_of
 from etcd_agent.fleet.versions import HostVersion, revisions_of, values_of
 from etcd_agent.model.gate import ApplyKind, PassResult
-from etcd_agent.model.results import HELD, ROLLED_BACK, PassOutcome
+from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, PassOutcome
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import in_subtree
 
@@ -39,17 +41,19 @@ class ActiveGrant:
 class HostRecords:
     """The attributes are what the store should have; ``Membership`` writes them."""
 
-    def __init__(self, resource: Resource, host: str, ticket: int) -> None:
+    def __init__(self, resource: Resource, host: str, ticket: int, wall: Callable[[], float]) -> None:
         subtrees = {each.id: Version() for each in subtrees_of(resource)}
         self.status = HostStatus(ticket=ticket, subtrees=subtrees, policy=resource.rollout)
         self.exposure: Exposure | None = None
         self.failure: Failure | None = None
         self.active: ActiveGrant | None = None
-        self.host = host
+        self.inherited: Exposure | None = None  # from 0.2.0, until it is written
+        self.host, self._wall = host, wall
         self._rendered: tuple[HostVersion, str] | None = None
 
     def update(self, **fields: Any) -> None:
-        self.status = replace(self.status, **fields)
+        if any(getattr(self.status, name) != value for name, value in fields.items()):
+            self.status = replace(self.status, **fields)
 
     def move(self, state: HostState, request: str = "", *, anew: bool = False) -> None:
         """A new request, its end, and ``anew`` make all earlier grants invalid."""
@@ -109,26 +113,53 @@ class HostRecords:
                 subtrees[key] = replace(version, since=present.revision if is_deletion else put)
         self.update(subtrees=subtrees)
 
-    def end_attempt(self, result: PassResult | None, resource: Resource, now: float) -> None:
+    def end_attempt(self, result: PassResult | None, resource: Resource) -> None:
         """The step that has used the grant is over. None: it was given up."""
         active, self.active = self.active, None
         if active is None:
             return
         self.move(HostState.PENDING, anew=True)
-        if result is None or active.grant.verdict != "go":
+        if result is None or active.grant.verdict != Verdict.GO:
             return
         if _is_blamed(result):
+            retries, tried = not isinstance(result, PassOutcome) or result.retry, active.status
             self.failure = Failure(
-                self.host, resource.name, active.revision, active.status.change, error_of(result, resource),
-                round(now, 3), not isinstance(result, PassOutcome) or result.retry, active.grant.rollout,
-                active.status.template,
+                self.host, resource.name, active.revision, tried.change, error_of(result, resource),
+                round(self._wall(), 3), retries, active.grant.rollout, tried.template,
             )  # fmt: skip
         if self.exposure is not None and active.kind is ApplyKind.CHANGE and isinstance(result, PassOutcome):
-            has_baked = not error_of(result, resource) and not result.service
+            has_baked = is_running(result)
             is_baking = not has_baked and result.kind != ROLLED_BACK
             self.exposure = replace(
                 self.exposure, is_baking=is_baking, has_baked=has_baked or self.exposure.has_baked
             )
+
+    def conclude(self, present: HostVersion, kind: ApplyKind, result: PassResult) -> None:
+        """A pass ends with this result for the present version."""
+        self.name(present)
+        error = error_of(result, present.resource)
+        if isinstance(result, StoreError):
+            self.move(HostState.PENDING)
+        elif error:
+            self.move(HostState.REFUSED, kind)
+        elif isinstance(result, PassOutcome) and result.kind != WAITING:
+            self.move(HostState.DONE)
+            self.update(is_down=bool(error := result.service))
+        applied, is_done = self.status.applied, self.status.state == HostState.DONE
+        subtrees = {
+            key: replace(each, applied=each.name if is_done else applied.get(subtree_of(key).top, ""))
+            for key, each in self.status.subtrees.items()
+        }
+        self.update(error=error, subtrees=subtrees)
+
+
+def is_running(result: PassResult) -> bool:
+    """Whether the service has loaded the files of the step, and is healthy."""
+    return (
+        isinstance(result, PassOutcome)
+        and result.kind not in (ROLLED_BACK, HELD)
+        and not (result.service or result.held)
+    )
 
 
 def error_of(result: PassResult, resource: Resource) -> str:

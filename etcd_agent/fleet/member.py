@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from etcd_agent.fleet.host_status import ActiveGrant, HostRecords
+from etcd_agent.fleet.host_versions import HostVersions
 from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.reconciler import Reconciler
 from etcd_agent.fleet.records import (
@@ -32,7 +33,7 @@ from etcd_agent.fleet.records import (
     dump,
     load,
 )
-from etcd_agent.fleet.versions import RunningVersion, StateFile
+from etcd_agent.fleet.versions import StateFile, VersionFile
 from etcd_agent.model.gate import ApplyKind
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import with_remedy
@@ -109,16 +110,13 @@ class Membership:
         self.tracked = {each.name: self._track(each) for each in config.resources if each.rollout.group}
 
     def _track(self, resource: Resource) -> Tracked:
-        records = HostRecords(resource, self._about.host, self._about.session)
-        store = LastGoodStore(self._client, self.paths, resource.name, self._config.rollout.last_good_prefix)
-        return Tracked(
-            resource, Reconciler(records, self.id, store, self._running, (self._clock, self._wall))
-        )
+        records = HostRecords(resource, self._about.host, self._about.session, self._wall)
+        return Tracked(resource, Reconciler(records, self.id, self._load, self._clock))
 
-    def _running(self, resource: Resource) -> RunningVersion:
-        return RunningVersion(
-            self._state_file(resource.name), resource, keeps_values=self._may_keep(resource)
-        )
+    def _load(self, resource: Resource) -> HostVersions:
+        store = LastGoodStore(self._client, self.paths, resource.name, self._config.rollout.last_good_prefix)
+        saved = VersionFile(self._state_file(resource.name), resource, keeps_values=self._may_keep(resource))
+        return HostVersions(store, saved)
 
     def _may_keep(self, resource: Resource) -> bool:
         return self._config.safety.sensitive_backups or not resource.sensitive
@@ -308,7 +306,7 @@ class Membership:
             is_done = records.status.state == HostState.DONE
             one.may_have_failure = records.failure is not None or (one.may_have_failure and not is_done)
             one.status, one.exposure = records.status, records.exposure
-            records.failure = one.reconciler.inherited = None
+            records.failure = records.inherited = None
         self._is_listed = self._has_joined = True
 
     def _writes(self, one: Tracked, lease: int) -> Iterable[ops.Operation]:
@@ -320,7 +318,7 @@ class Membership:
             yield ops.delete(failure)
         if records.exposure is not None and records.exposure != one.exposure:
             # The coordinator may have cleared it meanwhile.
-            exists = [] if one.reconciler.inherited else [compare.mod_revision(key()) > 0]
+            exists = [] if records.inherited else [compare.mod_revision(key()) > 0]
             yield ops.txn(exists, [ops.put(key(), dump(records.exposure))])
         if lease and (records.status != one.status or not self._is_listed):
             yield ops.put(
@@ -332,11 +330,11 @@ class Membership:
         status = one.reconciler.records.status
         if status == one.status or status.state != HostState.DONE or not self._may_keep(one.resource):
             return
-        present = one.reconciler.present
+        present = one.reconciler.versions.present
         names = {(key, each.name, each.urgent) for key, each in present.subtrees.items()}
         try:
             if self._may_copy and names - one.copied:
-                one.reconciler.store.save(present, sorted(key for key, _, _ in names - one.copied))
+                one.reconciler.versions.store.save(present, sorted(key for key, _, _ in names - one.copied))
         except PermissionDenied as error:
             self._may_copy = False
             logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))

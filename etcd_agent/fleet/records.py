@@ -139,6 +139,8 @@ class HostStatus:
     """The present version is not one that it may run without a stage."""
     is_stale: bool = False
     """A key has changed that it has not looked at yet."""
+    is_down: bool = False
+    """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
     """Some that differ from those that it runs."""
     shadowed: tuple[str, ...] = ()

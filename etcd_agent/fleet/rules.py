@@ -144,7 +144,7 @@ def _count(out: Decision, stalled_s: float) -> Tally:
     census, policy, progress, stages = out.census, out.policy, out.progress, len(stages_of(out.policy))
     deployment_s = min(DEPLOYMENT_S, policy.deadline_s / 2) + policy.longest_bake_s
     is_deploying = progress.state == Phase.PAUSED or stalled_s < deployment_s
-    tally = census.tally(out.failures, census.awaits_template() if is_deploying else ())
+    tally = census.tally(out.failures, census.awaits_template() if is_deploying else (), progress.number)
     out.update(
         stage=min(progress.stage, stages - 1),
         stages=stages,

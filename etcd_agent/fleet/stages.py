@@ -118,29 +118,32 @@ class Stage:
         about = ((each, census.members.get(each) or census.exposures.get(each)) for each in members)
         return [each for each, one in about if one and one.host in census.policy.canary]
 
+    @property
+    def _seats(self) -> int:
+        """How many further hosts may be exposed."""
+        exposed = self._census.exposures
+        taken = max(len(exposed), self._progress.inherited or 0) + len(self._granted.keys() - exposed.keys())
+        return max(0, self.quota - taken)
+
     def _admit(self) -> list[str]:
         """The ready members that fit into the quota: first those that are exposed already."""
         census, tally, exposed = self._census, self._tally, self._census.exposures
-        kept = [each for each in tally.ready if self._keeps(each)]
+        valid = {
+            (name, each.ticket)
+            for name, each in self._granted.items()
+            if each.rollout == self._progress.number
+        }
+        kept = [each for each in tally.ready if (each, census.statuses[each].ticket) in valid]
         room = self.quota - tally.reached - len(self._granted.keys() - {*tally.tested, *tally.changing})
-        others = self._in_order(each for each in tally.ready if each not in self._granted) if room > 0 else []
-        first = [each for each in others if each in exposed]
-        seats = (
-            self.quota
-            - max(len(exposed), self._progress.inherited or 0)
-            - len(self._granted.keys() - exposed.keys())
-        )
-        is_behind = (
-            not census.is_changing(each) or exposed[each].change != census.statuses[each].change
+        if room <= 0:
+            return kept
+        others = self._in_order(each for each in tally.ready if each not in self._granted)
+        is_on_it = (
+            census.is_changing(each) and exposed[each].change == census.statuses[each].change
             for each in self._busy
         )
-        if not tally.tested and any(is_behind):
-            seats = 0
-        new = [each for each in others if each not in exposed]
-        return [
-            *kept,
-            *[*first, *(new if self.is_last and seats > 0 else new[: max(0, seats)])][: max(0, room)],
-        ]
+        new = [each for each in others if each not in exposed] if tally.tested or all(is_on_it) else []
+        return [*kept, *[*(each for each in others if each in exposed), *new[: self._seats]][:room]]
 
     @property
     def _busy(self) -> list[str]:
@@ -149,24 +152,14 @@ class Stage:
             each for each in (*self._tally.changing, *self._tally.pending) if each in self._census.exposures
         ]
 
-    def _keeps(self, member: str) -> bool:
-        grant, wanted = (
-            self._granted.get(member),
-            (self._census.statuses[member].ticket, self._progress.number),
-        )
-        return grant is not None and (grant.ticket, grant.rollout) == wanted
-
     def _in_order(self, members: Iterable[str]) -> list[str]:
-        """The same order in each rollout, with the zones in turn."""
-        seen: Counter[str] = Counter()
-        ranked = []
+        """The same order in each rollout, with the zones in turn. A host whose service is down comes last."""
+        census, seen, ranks = self._census, Counter[str](), {}
         for member in sorted(members, key=lambda each: zlib.crc32(each.encode())):
-            about = self._census.members[member]
-            ranked.append(
-                (about.host not in self._census.policy.canary, seen[about.zone], about.zone, member)
-            )
+            about, is_down = census.members[member], census.statuses[member].is_down
+            ranks[member] = is_down, about.host not in census.policy.canary, seen[about.zone], about.zone
             seen[about.zone] += 1
-        return [member for *_, member in sorted(ranked)]
+        return sorted(ranks, key=ranks.__getitem__)
 
     @property
     def waiting(self) -> tuple[str, ...]:
@@ -181,13 +174,9 @@ class Stage:
     @property
     def _is_full(self) -> bool:
         """Whether no further host can take the present version in this stage."""
-        tally, is_busy = self._tally, self.admitted or any(each in self._granted for each in self._tally.left)
-        has_seats = max(len(self._census.exposures), self._progress.inherited or 0) < self.quota
-        return (
-            not is_busy
-            and not tally.changing
-            and (tally.reached >= self.quota or not (has_seats or self._busy))
-        )
+        tally = self._tally
+        is_busy = self.admitted or tally.changing or not self._granted.keys().isdisjoint(tally.left)
+        return not is_busy and (tally.reached >= self.quota or not (self._seats or self._busy))
 
     @property
     def is_over(self) -> bool:
@@ -197,7 +186,7 @@ class Stage:
             return not self.waiting and bool(
                 self._named(self._tally.tested) or State.APPLIED in self._absent.values()
             )
-        return bool(self._tally.tested) and (self._is_full or not self._tally.left)
+        return self._tally.has_passed and (self._is_full or not self._tally.left)
 
     def obstacle(self) -> tuple[str, tuple[str, ...]]:
         """What keeps the stage from ending until a person acts, and the hosts at fault."""
@@ -218,7 +207,7 @@ class Stage:
                 return f"canary {host} {state}", (host,)
         if progress.stages > 1 and 2 * tally.followers < progress.followers:
             return f"only {tally.followers} of {progress.followers} hosts are alive", ()
-        is_stuck = bool(tally.ready) and not tally.tested and not self._is_named and self._is_full
+        is_stuck = bool(tally.ready) and not tally.has_passed and not self._is_named and self._is_full
         if (is_stuck or not tally.left) and len(tally.refusing) > (
             policy.max_failures if tally.tested else 0
         ):

@@ -157,7 +157,7 @@ def versions_of(group: Group, resource: str) -> dict[str, list[str]]:
         is_changing = member in state.exposures and state.exposures[member].is_baking
         if is_changing or not status.applied:
             name = "changing" if is_changing else "no files yet"
-        elif state.is_away(member):
+        elif state.is_away(member) or state.last_good.keys().isdisjoint(status.applied):
             name = f"revision {status.applied_revision}" + (
                 f", templates {text_of(template)}" if template else ""
             )

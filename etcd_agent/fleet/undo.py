@@ -68,7 +68,9 @@ def hold(out: Decision) -> bool:
     stuck = sorted(member for member, status in census.statuses.items() if status.restore_error)
     if returning := out.sent_back.difference(stuck):
         reason += f"; hosts on their way back: {len(returning)}"
-        out.report(Phase.IN_PROGRESS, reason, waiting=census.hosts(returning))
+        out.update(done=len(returning))
+        is_late = out.context.stalled_s > out.policy.deadline_s and len(returning) == out.state.progress.done
+        out.report(Phase.BLOCKED if is_late else Phase.IN_PROGRESS, reason, waiting=census.hosts(returning))
         return True
     end = "all hosts are in the last good state"
     if stuck:

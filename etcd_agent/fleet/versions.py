@@ -138,7 +138,7 @@ class StateFile(Protocol):
     def write(self, content: bytes) -> None: ...
 
 
-class RunningVersion:
+class VersionFile:
     """``current``: the version of the files ``files_hash``. ``target``: the one that was last begun.
 
     ``keeps_values`` False: the values of the keys are not written to the disk.

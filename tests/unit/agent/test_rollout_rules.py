@@ -97,6 +97,14 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
     assert (len(having(world, "new")), world.operator.rollout().state) == (9, Phase.DONE)
 
 
+def test_the_first_rollout_has_no_last_good_state():
+    world = World(1, Rollout("web", waves=PAUSE), 2, ("app",))
+    world.run(10)
+    versions = status.versions_of(world.operator.look()[0], "app")
+    assert [name.split()[0] for name in versions] == ["no", "revision"]
+    assert not world.operator.undo(keys=False)
+
+
 def test_each_wave_has_its_bake_time():
     world = group(waves=(Wave(1, bake_s=50.0),))
     world.put("/app/a", "new")
@@ -298,6 +306,51 @@ def test_a_pause_holds_while_the_waiting_hosts_restart():
     other.start()
     world.run(10)
     assert having(world, "good") == [other.name]
+
+
+def test_a_canary_that_leaves_after_its_bake_time_has_passed():
+    """As one that runs `once` does."""
+    world = group(hosts=3, canaries=1)
+    world.put("/app/a", "new")
+    until(world, lambda: changing(world))
+    (first,) = changing(world)
+    others = [each for each in world.hosts if each is not first]
+    for host in others:
+        host.paused_until = world.now + 4
+    until(world, lambda: not changing(world))
+    first.stop()
+    first.is_alive = False
+    world.run(20)
+    assert having(world, "new") == [each.name for each in others]
+
+
+def test_a_host_whose_service_is_down_is_not_chosen_as_the_canary():
+    world = group(hosts=3, canaries=1, max_failures=2)
+    for host in world.hosts[:2]:
+        host.is_service_running = False
+        host.wake("app")
+    world.run(2)
+    world.operator.halt()
+    world.put("/app/a", "new")
+    world.run(5)
+    world.resume()
+    until(world, lambda: having(world, "new"))
+    assert having(world, "new") == ["h2"]
+
+
+def test_an_undo_holds_the_templates_when_only_the_keys_are_put_back():
+    world = group(hosts=3, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.deploy("new")
+    world.run(10)
+    world.undo(keys=True)
+    world.run(30)
+    assert not having(world, "new", "template") and world.operator.rollout().state == Phase.HALTED
+    world.template = "template 0"
+    for host in world.hosts:
+        host.deploy(world.template)
+    world.run(10)
+    assert world.operator.is_applied()
 
 
 def test_an_exposed_host_that_has_died_still_counts():
