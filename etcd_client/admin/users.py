@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from etcd_client.admin.permissions import EVERYTHING, ROOT, Permission, Span
 from etcd_client.client import Client
+from etcd_client.connection.runtime import finish
 from etcd_client.errors import FailedPrecondition, Unsupported
 from etcd_client.types import Header, Json, base64_text
 
@@ -44,6 +45,11 @@ class Users:
             return not self.status().enabled
         except Unsupported:
             return False
+
+    def is_logged_in(self) -> bool:
+        """Whether the client has a token, which shows that authentication is on. It needs no permission."""
+        session = self._client._session
+        return bool(finish(session.token_async(session.preferred())))
 
     def enable(self) -> int:
         """Requires a user root; gives it the role root if it lacks it, as etcdctl does."""

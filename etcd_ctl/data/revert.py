@@ -75,7 +75,7 @@ def revert(
     # One change is undone as a whole, with the schemas and secrets that it has declared.
     selection = replace(selection, include_declarations=change is not None)
     with settings.client(lasting=True) as client:
-        spans = selection.readable_spans(settings, client)
+        spans = selection.readable_spans(settings, client, "; changes of other keys are not undone")
         if not spans:
             raise Failure("this user may read only internal keys here: name them, or give --include-internal")
         first = change or _revision(client, spans, target or "") + 1

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from etcd_client import internal_keys
-from etcd_client.admin.permissions import OPEN_END, Span, readable
+from etcd_client.admin.permissions import OPEN_END, ROOT, Span, grants, readable
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
 from etcd_client.errors import Compacted, PermissionDenied
@@ -62,21 +62,27 @@ class Selection:
         left_out = tuple(self.left_out)
         return replace(found, kvs=tuple(kv for kv in found.kvs if not kv.key.startswith(left_out)))
 
-    def readable_spans(self, settings: Settings, client: Client) -> list[Span]:
-        """For commands that show what they can. Raises PermissionDenied if the user may read nothing."""
-        wanted = self.span
-        spans = [wanted]
-        try:
-            with suppress(Compacted):  # revision 1 has no keys to count, and permissions are checked first
-                client.range(wanted.key, wanted.range_end or None, limit=1, keys_only=True, revision=1)
-        except PermissionDenied:
-            name, users = settings.user_name(), Users(client)
-            roles = users.roles_of(name) if name else ()
-            spans = readable((each for role in roles for each in users.permissions_of(role)), wanted)
-            if not spans:
-                raise
-            echo(f"Only what {name} may read: {', '.join(map(str, spans))}", err=True)
-        return without(spans, self.left_out)
+    def readable_spans(self, settings: Settings, client: Client, consequence: str = "") -> list[Span]:
+        """For commands that show what they can. Raises PermissionDenied if the user may read nothing.
+
+        consequence: the end of the line that tells of a part.
+        """
+        wanted, name = self.span, settings.user_name()
+        # Where the roles tell it, no request is tried: its refusal would be in the audit log.
+        granted = _granted(client, name, wanted) if name and Users(client).is_logged_in() else []
+        if not granted:
+            try:
+                with suppress(
+                    Compacted
+                ):  # revision 1 has no keys to count, and permissions are checked first
+                    client.range(wanted.key, wanted.range_end or None, limit=1, keys_only=True, revision=1)
+                granted = [wanted]
+            except PermissionDenied:
+                if not (name and (granted := _granted(client, name, wanted))):
+                    raise
+        if granted != [wanted]:
+            echo(f"Only what {name} may read: {', '.join(map(str, granted))}{consequence}", err=True)
+        return without(granted, self.left_out)
 
     def tell_left_out(self, client: Client, verb: str) -> None:
         """Name the internal prefixes that have keys. verb: what the command would do to them."""
@@ -101,6 +107,16 @@ class Selection:
             echo(
                 f"Warning: {printable(self.prefix)} is a prefix, so this includes {names}; {advice}", err=True
             )
+
+
+def _granted(client: Client, name: str, wanted: Span) -> list[Span]:
+    """The parts of `wanted` that the user's roles let them read."""
+    users = Users(client)
+    names = users.roles_of(name)
+    roles = {ROOT: ()} if ROOT in names else {role: users.permissions_of(role) for role in names}
+    if grants(roles, "read", wanted).gap is None:
+        return [wanted]
+    return readable((each for permissions in roles.values() for each in permissions), wanted)
 
 
 def with_selection(command: Callable[..., None]) -> Callable[..., None]:

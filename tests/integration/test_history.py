@@ -175,3 +175,14 @@ def test_a_user_of_a_prefix_sees_and_reverts_deletions(kind: str, tmp_path) -> N
             ctl("revert", "/app/", *choice, "--yes")
             assert [kv.value for kv in root.get_prefix("/app/").kvs] == [b"db1", b"1"]
             root.delete_prefix("/app/")
+
+
+def test_a_part_is_reverted_with_a_word_and_without_a_refused_request(tmp_path) -> None:
+    flags = ("--bcrypt-cost", "4", "--audit-log", str(audit := tmp_path / "audit.log"))
+    with start_server("etcd-py", tmp_path, flags=flags) as server, Client(server.url, **ROOT) as root:
+        protect(server)
+        revision = root.txn(success=[ops.put("/app/a", "1"), ops.put("/other", "1")]).revision
+        done = run_ctl(server.url, "--user", "app:app's password", "revert", f"--change={revision}", "--yes")
+        assert done.returncode == 0 and "changes of other keys are not undone" in done.stderr
+        assert [kv.key for kv in root.get_prefix("/").kvs] == [b"/other"]
+    assert '"app"' in audit.read_text() and "permission denied" not in audit.read_text()
