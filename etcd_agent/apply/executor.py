@@ -327,7 +327,8 @@ class Executor:
                 self._await_health(resource, replace(applied, changed=files))
             self._note_due(resource, due_after(states))
         absent = dict.fromkeys(str(each) for each in states if not each.is_running)
-        return replace(outcome, service="; ".join(absent))
+        drift = (f"{each.name}: {each.drift}" for each in states if each.drift and resource.drift != "ignore")
+        return replace(outcome, service="; ".join(absent), drift=(*outcome.drift, *drift))
 
     def _due(self, resource: Resource) -> Due:
         """On disk, because ``once`` ends before the service runs."""

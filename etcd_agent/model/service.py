@@ -26,7 +26,7 @@ class ServiceState:
     ``workers``: the processes that take new work, if each reload replaces them. ``outdated``: how it is known
     that the service has not loaded the files on disk. ``is_reloading``: it is reading its files now.
     ``detail``: a hint for an error message. ``new_errors`` returns the errors that the service has logged
-    since this observation.
+    since this observation. ``drift``: what someone has changed in the running service; it is only reported.
     """
 
     name: str
@@ -37,6 +37,7 @@ class ServiceState:
     outdated: str = ""
     is_reloading: bool = False
     detail: str = ""
+    drift: str = ""
     new_errors: Callable[[], str] = field(default=str, compare=False)
 
     @property

@@ -160,8 +160,18 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         needs_new_worker = not marked or not (resource.reload.configured or _others_unchanged(applied))
         workers = frozenset({str(seen[0].pid)}) if needs_new_worker else None
         outdated = "" if is_current else _OTHER_CONFIGURATION
+        if control.listeners(settings.socket) > 1:
+            outdated = "an older process of haproxy still accepts connections"
+        servers = (line for want in marked for line in runtime.differences(want.servers, seen[0].servers))
         return ServiceState(
-            NAME, Activity.RUNNING, master, 0, workers, outdated, is_reloading=is_busy, new_errors=errors
+            NAME,
+            Activity.RUNNING,
+            master,
+            workers=workers,
+            outdated=outdated,
+            is_reloading=is_busy,
+            drift=next(servers, ""),
+            new_errors=errors,
         )
     if master and any(procfs.name(each).startswith(NAME) for each in procfs.children(master)):
         outdated = f"it does not answer on {settings.socket}"  # as between its old and its new worker

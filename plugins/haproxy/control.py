@@ -21,6 +21,7 @@ from . import runtime
 ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")
 _ASK_TIMEOUT_S = 5.0
 _MAX_ANSWER_BYTES = 64 * 1024 * 1024
+_ACCEPTS_CONNECTIONS = "00010000"  # the flags of a listening socket in /proc/net/unix
 _FAILED = re.compile(r"\[failed: (\d+)\]")
 _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
 
@@ -93,7 +94,22 @@ def reload(master_socket: str, pid_file: str, worker: int = 0) -> None:
     pid = master_pid(pid_file, worker)
     if pid is None:
         raise ReloadError(f"no master of haproxy runs under the pid in {pid_file}")
+    if pid == worker:
+        raise ReloadError("haproxy has no master that could reload it: start it with -W, or set [reload]")
     processes.send(pid, signal.SIGUSR2, "haproxy's master")
+
+
+def listeners(path: str) -> int:
+    """How many processes listen on a stats socket of this name. One that stops has closed its own.
+
+    HAProxy binds a socket to a temporary name and renames it; the kernel keeps showing that name.
+    """
+    listening = re.compile(rf" {_ACCEPTS_CONNECTIONS} .* {re.escape(path)}\.\d+\.tmp$", re.MULTILINE)
+    try:
+        with open(f"{procfs.ROOT}/net/unix", encoding="utf-8", errors="replace") as file:
+            return len(set(listening.findall(file.read())))
+    except OSError:
+        return 0
 
 
 def new_errors(master_socket: str, master: int) -> Callable[[], str]:

@@ -190,7 +190,7 @@ def test_a_reload_without_effect_is_rolled_back(world: World, master: bool) -> N
         taken = f"127.0.0.1:{holder.getsockname()[1]}"
         world.put("/frontends/web/bind", json.dumps([f"127.0.0.1:{world.port}", taken]))
         error = world.agent.wait_status("haproxy", state="ROLLED_BACK", reload_pending=False)["error"]
-        assert "has not read the new files" in error
+        assert "has not loaded the new files" in error and "Address already in use" in error
     assert world.output.read_text() == good and world.answer() == "one"
     world.put("/frontends/web/bind", f"127.0.0.1:{world.port}")
     world.serve("two")
