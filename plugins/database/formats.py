@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -18,7 +19,7 @@ from etcd_agent import RenderError
 from .. import envfile
 from . import mysql_drivers, postgresql_drivers
 from .model import MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
-from .option_names import POSTGRESQL_OPTIONS, is_about_security
+from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security
 from .options import CA_ONLY, VERIFY_CA, Driver, flag, refused, standard, translated
 
 _DJANGO = {POSTGRESQL: "django.db.backends.postgresql", MYSQL: "django.db.backends.mysql"}
@@ -60,7 +61,7 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def libpq_uri(database: Database) -> str:
+def libpq_uri(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> str:
     """``postgresql://...`` for libpq and everything built on it (PostgreSQL, "Connection URIs")."""
     database.need("libpq_uri", POSTGRESQL)
     hosts = ",".join(
@@ -68,7 +69,7 @@ def libpq_uri(database: Database) -> str:
         for host, port in database.hosts
     )
     path = f"{hosts}/{encoded(database.database)}"
-    options = translated(database, postgresql_drivers.LIBPQ)
+    options = translated(database, driver)
     return f"postgresql://{_credentials(database)}{path}{query(options.items())}"
 
 
@@ -112,12 +113,14 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
     driver = driver or _DRIVERS[database.engine]
     if not _DRIVER.fullmatch(driver):
         raise RenderError(f"sqlalchemy_url: expected a driver such as postgresql+psycopg, not {driver!r}")
-    # SQLAlchemy's versions differ in whether they decode the path.
-    if encoded(database.database) != database.database:
-        database.refuse(f"SQLAlchemy's URL cannot hold the database name {database.database!r}")
     tables = mysql_drivers if database.engine == MYSQL else postgresql_drivers
     table = tables.SQLALCHEMY.get(driver.partition("+")[2], tables.OTHER_SQLALCHEMY)
     pairs = list(translated(database, table).items())
+    path = database.database
+    if encoded(path) != path:
+        # SQLAlchemy's versions differ in whether they decode the path. Parameters go to the driver.
+        pairs.insert(0, ("dbname" if table.takes_standard else "database", path))
+        path = ""
     first, port = database.hosts[0]
     where = f"{bracketed(first)}:{port}"
     if first.startswith("/") and len(database.hosts) == 1:
@@ -131,7 +134,7 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
             database.only_host("sqlalchemy_url")
         where = ""
         pairs[:0] = [("host", f"{bracketed(host)}:{number}") for host, number in database.hosts]
-    return f"{driver}://{_credentials(database)}{where}/{database.database}{query(pairs)}"
+    return f"{driver}://{_credentials(database)}{where}/{path}{query(pairs)}"
 
 
 def jdbc_url(database: Database) -> str:
@@ -310,7 +313,8 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
 def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
     forms: Mapping[str, Callable[[Database], str]] = {
-        POSTGRESQL: libpq_uri, MYSQL: mysql_url, REDIS: redis_url, MONGODB: mongodb_url,
+        POSTGRESQL: partial(libpq_uri, driver=postgresql_drivers.ANY_URL),
+        MYSQL: mysql_url, REDIS: redis_url, MONGODB: mongodb_url,
     }  # fmt: skip
     fields = {
         "URL": forms[database.engine](database),
@@ -395,7 +399,12 @@ def mongodb_url(database: Database, group: str = "") -> str:
         for host, port in database.hosts
     )
     # Lists and pairs, as in "dc:east,rack:1", are split before they are decoded.
-    parameters = query(options.items()).replace("%2C", ",").replace("%3A", ":")
+    pairs = [
+        (name, each)
+        for name, value in options.items()
+        for each in (value.split(";") if name.lower() == REPEATABLE else [value])
+    ]
+    parameters = query(pairs).replace("%2C", ",").replace("%3A", ":")
     scheme = database.variant or MONGODB
     return f"{scheme}://{_credentials(database)}{hosts}/{encoded(database.database)}{parameters}"
 

@@ -61,11 +61,18 @@ _MYSQLCLIENT: Mapping[str, Translation] = {
     "local-infile": switch("local_infile"),
 }
 
+_OF_PYTHON = (
+    "host|port|user|password|passwd|database|db|unix_socket|auth_plugin|autocommit|binary_prefix|client_flag"
+    "|collation|local_infile_dir|multi_statements|read_default_(?:file|group)|(?:read|write)_timeout"
+    r"|server_public_key\w*|sql_mode|use_unicode|ssl_\w+"
+)
+
 # "ssl.ca" is the entry "ca" of the dictionary "ssl".
 DJANGO = Driver(
     "Django",
     "django",
     {**_MYSQLCLIENT, **_files("ssl.", *_ALL_FILES)},
+    known_others=rf"{_OF_PYTHON}|isolation_level|ssl\.\w+",
     checked_modes=(REQUIRED,),
     takes_statements=True,
 )
@@ -75,6 +82,7 @@ _MYSQLDB = Driver(
     "SQLAlchemy with mysqlclient",
     "sqlalchemy",
     {**_MYSQLCLIENT, **_files("ssl_", *_ALL_FILES)},
+    known_others=_OF_PYTHON,
     own_tls="ssl_check_hostname",
     checked_modes=(REQUIRED,),
     takes_statements=True,
@@ -108,6 +116,7 @@ SQLALCHEMY = {
             "local-infile": switch("local_infile"),
         },
         own_tls=_PYTHON_TLS,
+        known_others=f"{_OF_PYTHON}|bind_address|max_allowed_packet|program_name",
         # Its earlier versions go on without TLS in every mode.
         checked_modes=(REQUIRED, VERIFY_CA, VERIFY_IDENTITY),
         modes_with_ca=(VERIFY_CA, VERIFY_IDENTITY),

@@ -27,6 +27,8 @@ MYSQL_OPTIONS = (
     "ssl", "ssl-ca", "ssl-capath", "ssl-cert", "ssl-cipher", "ssl-crl", "ssl-crlpath", "ssl-key", "ssl-mode",
     "ssl-verify-server-cert", "tls-ciphersuites", "tls-version",
 )  # fmt: skip
+REPEATABLE = "readpreferencetags"
+"""A URL of MongoDB can have this option several times. Semicolons separate its values."""
 _SECURITY = re.compile(
     r"(?:use|require|skip|direct)?[-_]?(?:ssl|tls).*|(?:verify|trust)ServerCertificate|encrypt"
     r"|channel_binding|gssencmode|require_auth|requirepeer",

@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NoReturn
 
+from etcd_agent import tables, warn
+
 from .model import MYSQL, POSTGRESQL, Database
 from .option_names import MYSQL_OPTIONS, POSTGRESQL_OPTIONS, is_about_security, standard_name
 
@@ -50,6 +52,8 @@ class Driver:
     """Whether it reads the standard options that are not in the table under their own names."""
     takes_others: bool = True
     """Whether options that are not standard are passed to it."""
+    known_others: str = ".*"
+    """A pattern for those of them that it is known to read, if it fails on any other."""
     own_tls: str = ""
     """A pattern for its own options about TLS."""
     checked_modes: tuple[str, ...] = ()
@@ -96,6 +100,8 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
         parameters = _parameters(database.engine, driver, name, value)
         if parameters is not None:
             found |= parameters
+            if name not in own and name not in driver.table and not is_standard(database.engine, name):
+                _warn_if_unknown(database, driver, name)
             own.pop(name, None)
         elif name not in own or (is_standard(database.engine, name) and is_about_security(name)):
             _refuse(database, driver, "ssl-ca" if value == CA_ONLY else name)
@@ -182,6 +188,19 @@ def _parameters(engine: str, driver: Driver, name: str, value: str) -> Mapping[s
         return {name: value} if driver.takes_standard else None
     is_known = not is_about_security(name) or re.fullmatch(driver.own_tls, name)
     return {name: value} if driver.takes_others and is_known else None
+
+
+def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:
+    """No refusal, because a later version of the driver may know the option."""
+    if not re.fullmatch(driver.known_others, name):
+        near = tables.nearest(
+            name, list(POSTGRESQL_OPTIONS if database.engine == POSTGRESQL else MYSQL_OPTIONS)
+        )
+        cure = f"give it an empty value under {driver.group}" if driver.group else "remove it"
+        warn(
+            f"/databases/{database.name}: the option {name!r} is not known to {driver.title}, so every "
+            f"login may fail; {f'did you mean {near!r}?' if near else cure}"
+        )
 
 
 def _refuse(database: Database, driver: Driver, name: str) -> NoReturn:

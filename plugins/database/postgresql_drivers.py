@@ -22,8 +22,13 @@ def _utf8_only(value: str) -> Mapping[str, str] | None:
     return {} if value.upper().replace("-", "") == "UTF8" else None
 
 
-def _on_libpq(title: str, group: str) -> Driver:
-    return Driver(title, group, {"sslmode": _mode("sslmode")}, takes_standard=True)
+# libpq's key words that are fields here, or that no other driver has.
+_OF_LIBPQ = r"host|port|dbname|user|password|servicefile|(?:min|max)_protocol_version|(?:oauth|scram)_\w+"
+_OF_PSYCOPG = f"{_OF_LIBPQ}|autocommit|prepare_threshold"
+
+
+def _on_libpq(title: str, group: str, known_others: str) -> Driver:
+    return Driver(title, group, {"sslmode": _mode("sslmode")}, takes_standard=True, known_others=known_others)
 
 
 def with_implied_mode(database: Database) -> Database:
@@ -38,17 +43,18 @@ def with_implied_mode(database: Database) -> Database:
 
 
 # Many programs other than libpq read its URI, each with options of its own.
-LIBPQ = Driver("libpq", takes_standard=True, own_tls=".*")
+ANY_URL = Driver("a URL", takes_standard=True, own_tls=".*")
+LIBPQ = replace(ANY_URL, title="libpq", known_others=f"{_OF_LIBPQ}|ssl")
 ENVIRONMENT = Driver(
     "libpq's environment variables",
     table={name: renamed(variable) for name, variable in POSTGRESQL_OPTIONS.items() if variable},
     takes_others=False,
 )
-DJANGO = _on_libpq("Django", "django")
-PDO = _on_libpq("PDO", "php")
-RAILS = _on_libpq("Rails", "rails")
+DJANGO = _on_libpq("Django", "django", f"{_OF_PSYCOPG}|assume_role|isolation_level|pool|server_side_binding")
+PDO = _on_libpq("PDO", "php", _OF_LIBPQ)
+RAILS = _on_libpq("Rails", "rails", ".*")
 
-_PSYCOPG = _on_libpq("SQLAlchemy with psycopg", "sqlalchemy")
+_PSYCOPG = _on_libpq("SQLAlchemy with psycopg", "sqlalchemy", _OF_PSYCOPG)
 SQLALCHEMY = {
     **dict.fromkeys(("", "psycopg", "psycopg_async", "psycopg2", "psycopg2cffi"), _PSYCOPG),
     "asyncpg": Driver(

@@ -10,7 +10,7 @@ import re
 from typing import Any
 from urllib.parse import unquote
 
-from .option_names import POSTGRESQL_OPTIONS, is_about_security, standard_name
+from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security, standard_name
 
 # The scheme of a URL, or the field "engine" -> the engine and its default port.
 ENGINES = {
@@ -83,9 +83,10 @@ def _parameters(query: str, *, is_plus_a_space: bool) -> dict[str, str]:
         if not (parameter := _PARAMETER.fullmatch(pair)):
             raise ValueError(_FORM)
         name, value = parameter.groups()
-        if name in found:
+        if name in found and name.lower() != REPEATABLE:
             raise ValueError("expected each parameter of the URL only once")
-        found[name] = _decoded(value.replace("+", " ") if is_plus_a_space else value)
+        value = _decoded(value.replace("+", " ") if is_plus_a_space else value)
+        found[name] = f"{found[name]};{value}" if name in found else value
     return found
 
 

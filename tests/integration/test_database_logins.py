@@ -23,6 +23,7 @@ from tests.servers import free_ports
 from tests.tls import Issuer
 
 PASSWORD = "p@ss:'w\"${o}#/\\d"
+NAME = "my db+1"
 TLS, PLAIN, FAILED, REFUSED = "TLS", "plain", "failed", "refused"
 SERVERS = ("good", "other name", "other CA", "no TLS")
 MAY_FAIL = f"{TLS} or {FAILED}"  # a driver may be stricter than the mode
@@ -73,7 +74,8 @@ def maria() -> Iterator[Site]:
             stack.callback(server.stop)
             server.start(*flags)
             server.execute(
-                f"CREATE DATABASE app; GRANT ALL ON app.* TO app IDENTIFIED BY '{password}';"
+                f"CREATE DATABASE app; CREATE DATABASE `{NAME}`;"
+                f"GRANT ALL ON *.* TO app IDENTIFIED BY '{password}';"
                 f"GRANT ALL ON app.* TO certified IDENTIFIED BY '{password}' REQUIRE X509"
             )
         query = (
@@ -101,6 +103,7 @@ def postgresql() -> Iterator[Site]:
             stack.callback(cluster.stop)
             cluster.start()
             password = PASSWORD.replace("'", "''")
+            cluster.execute(f'CREATE DATABASE "{NAME}"')
             cluster.execute("CREATE DATABASE app", f"CREATE ROLE app LOGIN PASSWORD '{password}'")
         plain.execute("ALTER ROLE app SET default_transaction_read_only = on")
         query = (
@@ -238,3 +241,14 @@ def test_two_hosts_of_postgresql(name: str, postgresql: Site, tmp_path: Path) ->
     }
     found = logins(OF_POSTGRESQL[name], postgresql.tls_query, databases, tmp_path)
     assert found == {"in order": PLAIN, "the first is down": TLS, "the first cannot write": TLS}
+
+
+@pytest.mark.parametrize("name", ["pymysql", "mysqlclient", "psycopg", "asyncpg"])
+def test_sqlalchemy_reaches_a_database_of_any_name(
+    name: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    is_maria = name in OF_MARIADB
+    site = request.getfixturevalue("maria" if is_maria else "postgresql")
+    query = "SELECT database()" if is_maria else "SELECT current_database()"
+    databases = {name: site.fields("good", {}, database=NAME)}
+    assert logins((OF_MARIADB | OF_POSTGRESQL)[name], query, databases, tmp_path) == {name: NAME}

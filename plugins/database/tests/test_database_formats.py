@@ -95,8 +95,7 @@ def test_sqlalchemy_and_sockets_ipv6_and_several_hosts() -> None:
     assert url(hosts=(("a", 1), ("::1", 2))).query["host"] == ("a:1", "[::1]:2")
     with pytest.raises(RenderError, match="knows one host"):
         url(hosts=(("a", 1), ("b", 2)), engine="mysql")
-    with pytest.raises(RenderError, match="cannot hold the database name"):
-        url(name="a b")
+    assert dict(url(name="a b").query) == {"dbname": "a b"}
 
 
 def test_mysql_reads_its_option_file(tmp_path: Path) -> None:

@@ -200,3 +200,19 @@ def test_an_included_file_warns_if_its_tls_cannot_be_verified(monkeypatch: pytes
     assert warnings == []
     pool_of(VERIFIED)
     assert len(warnings) == 1 and "'sslmode' has no effect unless" in warnings[0]
+
+
+def test_an_option_that_would_fail_every_login_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr(plugin_module("database.options"), "warn", warnings.append)
+    for form in ("env", "rails.yml"):
+        text_of(form, "postgres", {"schema": "public"})
+    text_of("django.py", "postgres", {"pool": True}, django={"new": 1})
+    text_of("django.py", "mysql", {"read_timeout": 1, "charset": "utf8mb4"})
+    assert warnings == []
+    for form in ("libpq.uri", "php", "django.py", "sqlalchemy.url"):
+        text_of(form, "postgres", {"conect_timeout": 1})
+        assert warnings.pop().endswith("every login may fail; did you mean 'connect_timeout'?")
+    for form in ("django.py", "sqlalchemy.url"):
+        text_of(form, "mysql", {"pool": 5})
+        assert "'pool' is not known" in warnings.pop()

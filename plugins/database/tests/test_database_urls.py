@@ -65,6 +65,7 @@ def test_a_written_url_is_read_back(engine: str, user: str, password: str, name:
     "url",
     [
         "mongodb://u:p%40%2B@a:1,b:27017/d?authSource=admin&readPreferenceTags=dc:e,rack:1&readPreference=nearest",
+        "mongodb://a/d?readPreference=secondary&readPreferenceTags=dc:ny&readPreferenceTags=",
         "mongodb://u:p@a:1/?replicaSet=r",
         "mongodb://%2Frun%2Fmongo.sock/d",
     ],
