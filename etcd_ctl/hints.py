@@ -20,7 +20,7 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     ),
     (errors.NotFound, "lease not found", "`etcd-pyctl lease list` shows the leases"),
     (errors.NotFound, "member not found", "`etcd-pyctl member list` shows the members"),
-    (errors.PermissionDenied, "", "`etcd-pyctl auth can USER write KEY` shows what a user may do"),
+    (errors.PermissionDenied, "", "`etcd-pyctl auth can USER read KEY`, or write, shows what a user may do"),
     (errors.Unauthenticated, "user name is empty", "give --user NAME, or ETCDCTL_USER"),
     (errors.Unauthenticated, "common name", ""),
     (errors.Unauthenticated, "", "check --user and --password"),

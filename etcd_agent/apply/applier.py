@@ -38,6 +38,7 @@ from etcd_agent.errors import (
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles
 from etcd_agent.model.results import (
+    APPLIED,
     DRIFTED,
     HELD,
     RESUMED,
@@ -388,6 +389,11 @@ class ResourceApplier:
             present = self.plan(resource, snapshot, force=True).target if snapshot else None
         plan = go_back(resource, generation.content, states, disk, before)
         outcome = self._executor.roll_back(resource, generation.number, plan, present)
+        if outcome.kind == APPLIED:
+            removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
+            outcome = replace(
+                outcome, detail=f"restored generation {generation.number}{removed}; {outcome.detail}"
+            )
         took_s = time.monotonic() - started_s
         self._tell(
             resource, cleaned(outcome), outcome.revision, replace(before, target=plan.target), None, took_s

@@ -137,9 +137,13 @@ def go_back(
     }
     files: list[RenderedFile] = []
     actions: list[Action] = []
+    records = dict(content.files)
     for dest, after in sorted(states.items()):
         before = disk[dest]
         template = owned[dest].template if dest in owned else 0
+        if before and after and dest in records and _leaves_access_alone(resource, template):
+            after = FileState(after.content, before.mode, before.uid, before.gid)
+            records[dest] = replace(records[dest], mode=before.mode, uid=before.uid, gid=before.gid)
         if after is not None:
             files.append(
                 RenderedFile(
@@ -160,7 +164,17 @@ def go_back(
     for dest in sorted(manifest.owned.keys() - states.keys()):
         if disk[dest] is not None:  # a later apply created it
             actions.append(Action(ActionKind.REMOVE, dest, disk[dest], None, sensitive.get(dest, False)))
+    if records != content.files:
+        content = replace(content, files=records, hash=content_hash(records))
     return Plan(resource.name, content, tuple(files), tuple(actions), manifest.reload_pending)
+
+
+def _leaves_access_alone(resource: Resource, number: int) -> bool:
+    """Whether owner, mode and ACL of the template's files are the administrator's, and not the agent's."""
+    if number >= len(resource.templates):
+        return False
+    template = resource.templates[number]
+    return not template.sensitive and (template.mode, template.owner, template.group) == (None, None, None)
 
 
 def awaits_trigger(resource: Resource, snapshot: Snapshot, manifest: Manifest) -> bool:

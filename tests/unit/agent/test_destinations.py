@@ -72,6 +72,16 @@ def test_an_open_file_follows_through_applies_and_rollbacks(tmp_path):
     assert {each.name for each in touched if each.parent == tmp_path} <= {"a.conf", "state"}
 
 
+def test_a_rollback_keeps_the_access_that_an_administrator_has_set_since(tmp_path):
+    path, host = existing(tmp_path), host_of(tmp_path, "")
+    path.chmod(0o644)
+    assert (host.apply("one"), host.apply("two")) == (APPLIED, APPLIED)
+    path.chmod(0o600)
+    assert host.applier.roll_back(host.resource, None).detail.startswith("restored generation 2;")
+    assert (path.read_text(), path.stat().st_mode & 0o777) == ("one\n", 0o600)
+    assert host.applier.intact(host.resource)
+
+
 def test_files_of_for_each_keep_their_inodes_back_to_before_the_first_apply(tmp_path):
     resource = f"""[resource]\nkeys = ["/app"]\n[[template]]\ncontents = "{{{{ item.value }}}}"
 for_each = "/app/*"\ndest = "{tmp_path}/{{{{ item.name }}}}.conf"\n{IN_PLACE}"""
