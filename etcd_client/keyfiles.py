@@ -139,6 +139,8 @@ def _doubt(written: str, has_only_crlf: bool) -> str | None:
         return f"the value begins or ends with {look_alike(edge)}"
     if any(part[0] == "\\" and part[1].isalnum() for part in _PART.findall(written)):
         return "a backslash outside of quotes is dropped; if it is text, put the value in 'single quotes'"
+    if written[:1] in ("{", "[") and any(part[0] in "'\"" for part in _PART.findall(written)):
+        return "the quotes within the value are dropped; if it is JSON, put all of it in 'single quotes'"
     if has_only_crlf and "\r\n" in written:
         return "the lines of the value end with CRLF, as those of the file do"
     return None

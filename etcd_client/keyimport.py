@@ -61,6 +61,8 @@ def whole_keys(
         is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, store, warn))
         if kind is None and not is_whole and (doubt := _two_slashes(keys, prefix)):
             warn(f"{file}: {doubt}")
+        if kind is None and not is_whole and (doubt := _no_slash(file, keys, prefix, store)):
+            warn(f"{file}: {doubt}")
         for key, value in keys.items():
             name = key if is_whole else prefix + key
             if not name.startswith(prefix):
@@ -81,6 +83,20 @@ def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
     return (
         f"{printable(key)} becomes {printable(prefix + key)}, with two slashes; "
         "give --prefix without its last slash, or --keys relative if that is meant"
+    )
+
+
+def _no_slash(file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup) -> str | None:
+    """That happens when the last slash of the prefix is forgotten."""
+    key = next((key for key in keys if key[:1].isalnum() or not key[:1].isascii()), None)
+    if key is None or not (prefix.startswith(b"/") and (prefix[-1:].isalnum() or not prefix[-1:].isascii())):
+        return None
+    # `export --as env /app` writes /appNAME as NAME.
+    if form_of(file) == "env" and not store.has_prefix(prefix + b"/"):
+        return None
+    return (
+        f"{printable(key)} becomes {printable(prefix + key)}, without a slash; "
+        "end --prefix with one, or give --keys relative if that is meant"
     )
 
 

@@ -16,7 +16,8 @@ MASK = b"***"
 _QUOTED_MASK = b'"***"'
 _DECODER = json.JSONDecoder()
 _JSON_STRING = re.compile(r'("(?:[^"\\]|\\.)*+")(\s*:\s*)?', re.ASCII)
-_WORD = re.compile(rb"\S+")
+_WORD = re.compile(rb"\S+|\n")
+_PORT = re.compile(rb"[0-9]+/")
 _SETTING = re.compile(rb"""([ \t]*+)((?:- |export )?["']?[^\s=:"'#;]++["']?)[ \t]*+[=:][ \t]*+(.*)""", re.S)
 _OTHER_LINE = re.compile(rb"[ \t]*+(?:[#;\[].*|- .*|---)?", re.S)
 _COMPLETE = re.compile(rb"""(?:"[^"\\]*+"|'[^']*+'|[^"'`|>\[{(<&!*#$][^"'`]*+)(?<![\\,])""")
@@ -113,10 +114,20 @@ def _in_lines(value: bytes, fields: Fields) -> list[Place] | None:
 
 
 def _in_urls(text: bytes, offset: int) -> Iterator[Place]:
-    """The password of user:password@host, with or without a scheme. People do not escape its @ and /."""
+    """The password of user:password@host, with or without a scheme.
+
+    People do not escape its @ and /, nor its spaces; those are recognised after a scheme, within a line.
+    """
+    begun = None
     for word in _WORD.finditer(text) if b"@" in text else ():
-        login = word[0].rpartition(b"@")[0]
+        login, at_sign, _ = word[0].rpartition(b"@")
+        login = login if at_sign else word[0]
         scheme = login.find(b"://")
-        colon = login.find(b":", 0 if scheme < 0 else scheme + 3)
-        if 0 <= colon < len(login) - 1:
-            yield Place(offset + word.start() + colon + 1, offset + word.start() + len(login))
+        start = login.find(b":", 0 if scheme < 0 else scheme + 3) + 1
+        if scheme >= 0 or word[0] == b"\n":
+            begun = word.start() + start if start and not _PORT.match(login, start) else None
+        if at_sign:
+            first = begun or (start and word.start() + start)
+            if 0 < first < word.start() + len(login):
+                yield Place(offset + first, offset + word.start() + len(login))
+            begun = None

@@ -41,6 +41,16 @@ class Secrets:
             for pattern, fields in self.declared.items()
         ]
 
+    def including(self, keys: Mapping[bytes, bytes]) -> Secrets:
+        """With the declarations among these keys too, such as those of a file. It never masks less."""
+        declared = dict(self.declared)
+        for key, value in keys.items():
+            if key.startswith(PREFIX.encode()):
+                pattern, fields = _pattern(key), _names(value)
+                known = declared.get(pattern, fields)
+                declared[pattern] = sorted({*known, *fields}) if known and fields else []
+        return Secrets(declared)
+
     def masked(self, key: bytes, value: bytes) -> bytes:
         """The value as it may be shown."""
         shown: list[bytes] = []
@@ -110,8 +120,11 @@ def read_secrets(client: Client) -> Secrets:
         found = capabilities.call(client, Capability.SECRETS, {}, RangeResult.from_json)
     except Unsupported:
         found = client.get_prefix(PREFIX)
-    patterns = (kv.key.decode("utf-8", "surrogateescape")[len(PREFIX) - 1 :] for kv in found.kvs)
-    return Secrets({pattern: _names(kv.value) for pattern, kv in zip(patterns, found.kvs, strict=True)})
+    return Secrets({_pattern(kv.key): _names(kv.value) for kv in found.kvs})
+
+
+def _pattern(key: bytes) -> str:
+    return key.decode("utf-8", "surrogateescape")[len(PREFIX) - 1 :]
 
 
 def _names(value: bytes) -> list[str]:

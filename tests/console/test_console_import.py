@@ -74,6 +74,13 @@ def test_files_have_the_results_of_apply(
         assert take_values() == applied, content
 
 
+def test_the_declarations_of_a_file_mask_its_secrets(site: Site) -> None:
+    page = site.open()
+    compare(page, "all.yaml", b"/_secrets/n/token: '[]'\n/n/token: hunter2\n")
+    expect(page.get_by_text("***")).to_be_visible()
+    expect(page.get_by_text("hunter2")).to_have_count(0)
+
+
 def test_an_export_is_imported_as_it_was(site: Site, client: Client) -> None:
     values = {b"/e/bytes": b"\xff\0", b"/e/null": b"null", b"/e/lines": b"!a\r\n", "/e/预".encode(): b""}
     client.txn(success=[ops.put(*each) for each in values.items()])

@@ -16,7 +16,7 @@ const MASK = "***";
 const QUOTED_MASK = '"***"';
 // \s would also match the byte A0, which is a part of other characters.
 const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")([ \t\r\n]*:[ \t\r\n]*)?|[{}[\]]|[^ \t\r\n{}[\],"]+/gs;
-const WORD = /[^ \t-\r]+/g;
+const WORD = /[^ \t-\r]+|\n/g;
 const SETTING = /^([ \t]*)((?:- |export )?["']?[^ \t-\r=:"'#;]+["']?)[ \t]*[=:][ \t]*(.*)$/s;
 const OTHER_LINE = /^[ \t]*(?:[#;[].*|- .*|---)?$/s;
 const COMPLETE = /^(?:"[^"\\]*"|'[^']*'|[^"'`|>[{(<&!*#$][^"'`]*)(?<![\\,])$/;
@@ -104,14 +104,20 @@ function inLines(value: Bytes, areIn: Fields): Place[] | undefined {
   return found;
 }
 
-/** The password of user:password@host, with or without a scheme. People do not escape its @ and /. */
+/** The password of user:password@host. People do not escape its @ and /, nor its spaces after a scheme. */
 function inUrls(text: string, offset: number): Place[] {
-  if (!text.includes("@")) return [];
-  return [...text.matchAll(WORD)].flatMap(({ 0: word, index }) => {
-    const login = word.slice(0, Math.max(0, word.lastIndexOf("@")));
+  const found: Place[] = [];
+  let begun = 0;
+  for (const { 0: word, index } of text.includes("@") ? text.matchAll(WORD) : []) {
+    const hasAtSign = word.includes("@");
+    const login = hasAtSign ? word.slice(0, word.lastIndexOf("@")) : word;
     const scheme = login.indexOf("://");
-    const colon = login.indexOf(":", scheme < 0 ? 0 : scheme + 3);
-    if (colon < 0 || colon === login.length - 1) return [];
-    return [{ start: offset + index + colon + 1, end: offset + index + login.length, mask: MASK }];
-  });
+    const start = login.indexOf(":", scheme < 0 ? 0 : scheme + 3) + 1;
+    if (scheme >= 0 || word === "\n") begun = start && !/^\d+\//.test(login.slice(start)) ? index + start : 0;
+    if (!hasAtSign) continue;
+    const [first, end] = [begun || (start && index + start), index + login.length];
+    if (first && first < end) found.push({ start: offset + first, end: offset + end, mask: MASK });
+    begun = 0;
+  }
+  return found;
 }

@@ -67,7 +67,7 @@ function Kind({ change: { value, seen } }: { change: KeyChange }) {
 /** What a confirmation is about. */
 export function Changes({ changes }: { changes: KeyChange[] }) {
   const [most, setMost] = useState(PAGE_CHANGES);
-  const masking = useMasking();
+  const masking = useMasking(changes);
   return (
     <Wait of={masking}>
       {({ mask }) => (

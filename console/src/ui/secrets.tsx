@@ -3,6 +3,8 @@
 import { useMemo } from "preact/hooks";
 import { call } from "../api/gateway";
 import { Cell } from "../model/cell";
+import type { KeyChange } from "../model/changeSet";
+import { SECRETS } from "../model/internalKeys";
 import { type Mask, maskOf } from "../model/secrets";
 import { t } from "../strings";
 import { type Loaded, useCell, useLoad } from "./hooks";
@@ -17,13 +19,19 @@ export const readMask = async () => maskOf(await readDeclarations());
 /** `isHiding`: whether anything is declared and masked. */
 export type Masking = { mask: Mask; isHiding: boolean };
 
-export function useMasking(): Loaded<Masking> {
+const NONE: KeyChange[] = [];
+
+/** The declarations that `changes` would write count too. */
+export function useMasking(changes = NONE): Loaded<Masking> {
   const declared = useLoad(readDeclarations, []);
   const isShown = useCell(isRevealed);
   const value = useMemo(() => {
-    const hidden = isShown ? [] : declared.value;
+    const planned = changes.flatMap(({ key, value }) =>
+      key.startsWith(SECRETS) && value !== undefined ? [{ key, value }] : [],
+    );
+    const hidden = isShown ? [] : declared.value && [...declared.value, ...planned];
     return hidden && { mask: maskOf(hidden), isHiding: hidden.length > 0 };
-  }, [declared.value, isShown]);
+  }, [declared.value, isShown, changes]);
   return { ...declared, value };
 }
 

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from etcd_server.api.encoding import split_header
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.keys import prefix_end
-from etcd_server.api.proto import election_pb2, lock_pb2, rpc_pb2
+from etcd_server.api.proto import election_pb2, history_pb2, lock_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.runtime.logs import json_line
 from etcd_server.services.turn.caller import Caller
@@ -159,6 +159,8 @@ def _ranges(request: Any, response: rpc_pb2.TxnResponse | None = None) -> Iterab
         yield request.key, b""
     elif isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.WatchCreateRequest):
         yield request.key, request.range_end
+    elif isinstance(request, history_pb2.ChangesRequest):
+        yield from ((each.key, each.range_end) for each in request.ranges)
     elif isinstance(request, V2Request):
         yield request.path.encode() or b"/", b""
     elif isinstance(request, _Named):

@@ -57,6 +57,17 @@ def test_a_secret_setting_is_masked_among_any_lines() -> None:
         assert b"hunter" not in secrets.masked(b"/k", draw.choice(("\n", "\r\n")).join(lines).encode())
 
 
+def test_further_declarations_never_mask_less() -> None:
+    secrets = Secrets({"/a": ["x"], "/b": [], "/c": ["x"]})
+    more = {b"/_secrets/a": b'["y"]', b"/_secrets/b": b'["y"]', b"/_secrets/c": b"", b"/_secrets/d": b'["y"]'}
+    assert secrets.including(more | {b"/e": b""}).declared == {
+        "/a": ["x", "y"],
+        "/b": [],
+        "/c": [],
+        "/d": ["y"],
+    }
+
+
 def test_placeholders() -> None:
     assert expanded("/a/%{env}/%H/5%%", "web/1", {"env": "%H"}) == "/a/%25H/web%2F1/5%"
     for wrong, text in (

@@ -14,7 +14,7 @@ import pytest
 from etcd_server.api import errors
 from etcd_server.api.errors import EtcdError
 from etcd_server.api.methods import METHODS
-from etcd_server.api.proto import election_pb2, lock_pb2, rpc_pb2
+from etcd_server.api.proto import election_pb2, history_pb2, lock_pb2, rpc_pb2
 from etcd_server.api.proto.v2_pb2 import V2Request
 from etcd_server.runtime.audit.records import MAX_KEYS, READS, Record, is_change, line
 from etcd_server.runtime.audit.trail import AuditTrail, Level, is_refusal
@@ -66,10 +66,11 @@ def test_a_line_has_the_keys_of_nested_transactions() -> None:
     assert (len(shown["keys"]), shown["keys_omitted"]) == (MAX_KEYS, 7)
 
 
-def test_a_line_has_the_keys_of_locks_and_elections() -> None:
+def test_a_line_has_the_keys_of_locks_elections_and_histories() -> None:
     leader = election_pb2.LeaderKey(name=b"e", key=b"e/1")
     for method, request, keys in (
         ("v3lockpb.Lock/Lock", lock_pb2.LockRequest(name=b"job"), [["job/", "job0"]]),
+        ("etcdpy.History/Changes", history_pb2.ChangesRequest(ranges=[{"key": b"a"}]), ["a"]),
         ("v3lockpb.Lock/Unlock", lock_pb2.UnlockRequest(key=b"job/1"), ["job/1"]),
         ("v3electionpb.Election/Campaign", election_pb2.CampaignRequest(name=b"e"), [["e/", "e0"]]),
         ("v3electionpb.Election/Resign", election_pb2.ResignRequest(leader=leader), ["e/1"]),

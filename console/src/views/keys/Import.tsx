@@ -40,8 +40,8 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
   const [done, onProgress] = useProgress();
   const change = (changes: Partial<Input>) => setInput((last) => ({ ...last, ...changes }));
   const plan = compared?.input === input ? compared : undefined;
-  const changes = plan?.parts.flat() ?? [];
-  const mask = useMasking().value?.mask;
+  const changes = useMemo(() => plan?.parts.flat() ?? [], [plan]);
+  const mask = useMasking(changes).value?.mask;
   const hasSecrets = useMemo(
     () => changes.some(({ key, value }) => value && mask?.parts(key, value).length),
     [plan, mask],
