@@ -27,7 +27,7 @@ _HOST = re.compile(r"(\[[^\]]+\]|[^:\[\]]*)(?::([0-9]{1,5}))?")
 _PARAMETER = re.compile(r"([A-Za-z][A-Za-z0-9_.-]{0,99})=(.*)")
 _FIELDS = {
     "user": "user", "password": "password", "host": "host", "port": "port", "dbname": "database",
-    "db": "database", "socket": "host", "unix_socket": "host",
+    "database": "database", "db": "database", "socket": "host", "unix_socket": "host",
 }  # fmt: skip
 _ENCODE = "in user and password, write / ? # % as %2F %3F %23 %25"
 _FORM = f"expected a URL of the form ENGINE://USER:PASSWORD@HOST:PORT/DATABASE?OPTION=VALUE; {_ENCODE}"
@@ -54,8 +54,12 @@ def fields_of(text: str) -> dict[str, Any]:
         fields["password"] = _decoded(password)
     if url["path"]:
         fields["database"] = _decoded(url["path"])
-    options = _parameters(url["query"] or "", is_plus_a_space=engine != "postgresql" or bool(url["jdbc"]))
+    # Only libpq takes a "+" in a parameter as it is, and it reads only these two schemes.
+    is_of_libpq = scheme in ("postgresql", "postgres") and not url["jdbc"]
+    options = _parameters(url["query"] or "", is_plus_a_space=not is_of_libpq)
     fields |= {_FIELDS[each]: options.pop(each) for each in list(options) if each in _FIELDS}
+    if re.search(r"(?:^|,)(?:\[[^\]]+\]|[^:,/]+):[0-9]+(?:,|$)", fields.get("host", "")):
+        fields |= _servers(fields["host"], default_port)  # SQLAlchemy's form: host=a:1&host=b:2
     if scheme == "rediss":
         options["ssl"] = "true"
     if url["jdbc"]:
@@ -83,10 +87,10 @@ def _parameters(query: str, *, is_plus_a_space: bool) -> dict[str, str]:
         if not (parameter := _PARAMETER.fullmatch(pair)):
             raise ValueError(_FORM)
         name, value = parameter.groups()
-        if name in found and name.lower() != REPEATABLE:
+        if name in found and name.lower() not in (REPEATABLE, "host"):
             raise ValueError("expected each parameter of the URL only once")
         value = _decoded(value.replace("+", " ") if is_plus_a_space else value)
-        found[name] = f"{found[name]};{value}" if name in found else value
+        found[name] = f"{found[name]}{',' if name == 'host' else ';'}{value}" if name in found else value
     return found
 
 

@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 import pytest
+import sqlalchemy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -115,3 +116,17 @@ def test_any_text_is_read_or_refused() -> None:
         except RenderError:
             results.add("refused")
     assert results == {"postgresql", "redis", "mysql", "refused"}
+
+
+@pytest.mark.parametrize("host", ["a", "::1", "/run/pg", "a,::1"])
+@pytest.mark.parametrize("engine", ["postgresql", "mysql"])
+def test_a_url_of_sqlalchemy_keeps_its_meaning(engine: str, host: str) -> None:
+    host = host.partition(",")[0] if engine == "mysql" else host
+    fields = {"engine": engine, "host": host, "user": "u +", "password": "p +", "database": "d +"}
+    database = read({**fields, "options": {"options": "-c a=b+c"}})
+    url = sqlalchemy.make_url(plugin_module("database.formats").sqlalchemy_url(database))
+    assert read(url.render_as_string(hide_password=False)) == database
+
+
+def test_libpq_keeps_a_plus_sign() -> None:
+    assert read("postgres://u@a/d?options=a+b").options == {"options": "a+b"}
