@@ -16,6 +16,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,8 @@ from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
-from etcd_agent.daemon.passes import applier_of, builtin_plugins
+from etcd_agent.daemon.http import order
+from etcd_agent.daemon.passes import applier_of, builtin_plugins, limit_s
 from etcd_agent.daemon.status import read_status
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock
@@ -278,9 +280,8 @@ class _Adopter:
         assert found.plan is not None
         # agent.toml stays at --undo: other resources may have come to need it.
         own = {path: os.fsencode(text) for path, text in settings.items() if path != self._place.path}
-        rendered = {
-            each.dest: each.content for each in found.plan.files if each.dest in plan.adoption.templates
-        }
+        new = plan.adoption.templates.keys() - {each.dest for each in self._resource.templates}
+        rendered = {each.dest: each.content for each in found.plan.files if each.dest in new}
         return Backup(
             folder=adopt_backup.next_folder(self._config.state_dir, plan.resource.name),
             source=plan.resource.source,
@@ -323,8 +324,12 @@ class _Adopter:
     def _say_what_follows(self, plan: _Plan, backup: Backup) -> None:
         place = self._place
         agent_setup.warn_of_hidden(place, self._config, plan.adoption.writable)
-        is_running = _tell_agent(self._config)
-        if place.is_packaged or not is_running:
+        answer = _tell_agent(self._config, plan.resource)
+        if answer is not None and "error" in answer:
+            _warn(f"the running agent does not follow the keys yet: {answer['error']}")
+        elif answer is not None:
+            echo(f"The running agent has loaded the resource: {answer['message']}", "")
+        if place.is_packaged or answer is None:
             _section("Next, so that the files follow their keys:", list(place.start_commands()))
         _section("To go back:", [self._undo_command(), f"# the old files are below {backup.folder}/files"])
 
@@ -370,7 +375,7 @@ def _undo(draft: Draft, name: str, options: Mapping[str, Any]) -> None:
         for path, old in backup.originals(backup.settings_files).items():
             _restore(path, old)
         echo("", f"Restored: {detail}")
-        _tell_agent(config)
+        _tell_agent(config, resource)  # first, or it would write the removed files again
         # Without an edit of ours the administrator's files included these before.
         _remove_rendered(list(backup.rendered_files) if backup.service_files else [])
         backup.remove()
@@ -465,21 +470,26 @@ def _changing(config: AgentConfig) -> Iterator[None]:
         yield
 
 
-def _tell_agent(config: AgentConfig) -> bool:
-    """Let the running agent load its configuration again. False if none was reached."""
+def _tell_agent(config: AgentConfig, resource: Resource) -> Mapping[str, Any] | None:
+    """Let the running agent load its configuration again, and apply the resource if it still has that.
+
+    Returns its answer, or None if no agent was reached.
+    """
     if not is_locked(config.state_dir):
-        return False
+        return None
     try:
         pid = read_status(config.state_dir).pid
         # The lock may be that of `once`, or of an agent in a container, where the pid means another process.
         if not _holds_lock(pid, config.state_dir):
             raise AgentError("its process is not known")
         os.kill(pid, signal.SIGHUP)
+        with progress("waiting for the running agent"):
+            ask = partial(order, config.state_dir, "/apply", {"resource": resource.name}, limit_s(resource))
+            ask()  # it may overtake the signal; the second order cannot
+            return ask()
     except (AgentError, OSError) as error:
         _warn(f"the running agent could not be told ({error}); restart it")
-        return False
-    echo(f"The running agent (pid {pid}) loads its configuration again.")
-    return True
+        return None
 
 
 def _holds_lock(pid: int, state_dir: str) -> bool:

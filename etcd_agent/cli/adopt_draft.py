@@ -50,7 +50,10 @@ def extended(text: str, resource: Resource, plugin: str, adoption: Adoption) -> 
     settings = {f"plugins.{plugin}.{name}": value for name, value in adoption.settings.items()}
     if new := [key for key in adoption.watched if not resource.covers(key)]:
         settings["resource.keys"] = [*resource.keys, *new]
-    templates = (_template(dest, contents) for dest, contents in adoption.templates.items())
+    present = {template.dest for template in resource.templates}  # if a site has lost its include
+    templates = (
+        _template(dest, contents) for dest, contents in adoption.templates.items() if dest not in present
+    )
     return with_settings(text, settings, resource.source).rstrip("\n") + "\n" + "".join(templates)
 
 

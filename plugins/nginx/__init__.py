@@ -38,7 +38,7 @@ from etcd_agent import (
 )
 
 from .. import certificates, key_reader, processes, web_service
-from . import adoption, blocks, fields, model, names, process, references, stream, tree
+from . import adoption, blocks, fields, inclusion, model, names, process, references, stream, tree
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -118,7 +118,11 @@ def agent_adapt(
 ) -> Adapted | None:
     """Neither an upstream without keys nor a host name that does not resolve may stop the other servers."""
     settings = settings_of(resource)
-    return None if settings is None else references.adapt(resource, settings.conf, files, previous)
+    if settings is None:
+        return None
+    adapted = references.adapt(resource, settings.conf, files, previous)
+    unread = (each.message for each in inclusion.unread(settings.conf, files)) if settings.check else ()
+    return Adapted(adapted.files, (*adapted.warnings, *unread))
 
 
 @hookimpl
@@ -152,6 +156,11 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
     settings = settings_of(resource)
     if settings is None:
         return None
+    # At the end of a pass, so that the other files of the resource have been applied.
+    if settings.check and not applied.changed:
+        for each in inclusion.unread(settings.conf, inclusion.on_disk(applied.files)):
+            if each.is_fault:
+                raise CheckError(each.message)
     # Only a file that the agent would have repaired is known to have the agent's content.
     files = applied.files if resource.drift == "repair" and not applied.changed else ()
     try:

@@ -191,8 +191,8 @@ class _Proposal:
             raise _CannotMoveError("a key needs a name of letters, digits, '_', '.' and '-'")
         if not upstream.servers:
             raise _CannotMoveError("it has no server line")
-        if os.path.realpath(upstream.dest) in (*self._generated, *self._configuration.files):
-            raise _CannotMoveError(f"{upstream.dest} is in use for something else")
+        if os.path.realpath(upstream.dest) in self._configuration.files:
+            raise _CannotMoveError(f"{upstream.dest} is included elsewhere")
         for server in upstream.servers:
             if server.file.real in self._generated:
                 raise _CannotMoveError(f"a resource of the agent writes {server.file.path}")

@@ -19,7 +19,7 @@ from pathlib import Path
 from etcd_agent import CheckError, Staged
 
 from .. import certificates, resolver
-from . import grammar
+from . import grammar, inclusion
 from .configuration import Configuration, File
 
 _VARIABLE = re.compile(r"\$\{\w+\}|\$\w+")
@@ -70,6 +70,8 @@ def copy_tree(conf: str, staged: Staged, directory: str) -> Tree:
         tree.originals[copies[real]] = file.path
     tree.originals |= data.originals
     for dest, content in contents.items():
+        if inclusion.servers_key(content) is not None:
+            continue  # one site without its include must not stop the servers of the others
         if content.startswith(resolver.HEADER) or not data.is_used(dest):
             tree.to_include[dest] = copies.get(os.path.realpath(dest))
     _link_neighbours(configuration.folder, directory)

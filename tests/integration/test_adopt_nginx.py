@@ -124,6 +124,7 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     with HttpLoad(host.port, threads=1) as http, HttpLoad(host.tcp_port, threads=1) as tcp:
         status, said = host.adopt(answers="y\n")
         assert status == 0 and "adopt nginx --undo" in said, said
+        assert "The running agent has loaded the resource: unchanged" in said
         line = f"server {backends.address('one')} fail_timeout=0;".encode()
         servers = host.etc / "etcd-py-agent/upstreams/shop.conf"
         assert host.site.read_bytes() == site.replace(line, f"include {servers};".encode())
@@ -156,6 +157,30 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     assert status == 0 and "have changed since" in said, said
     host.wait_for("one")
     assert host.files() == before
+
+
+def test_a_site_that_loses_its_include_stops_no_other(new_host, client: Client, backends: Backends) -> None:
+    host = new_host("a")
+    site = host.site.read_bytes()
+    assert host.adopt("--yes")[0] == 0
+    adopted = host.files()
+    host.site.write_bytes(site)
+    assert "upstream shop" in (plan := host.command("plan")[1]) and "does not follow its keys" in plan
+    client.put(KEY.replace("upstreams", "streams"), backends.address("two"))
+    status, said = host.command("once")
+    assert status == 3 and f"({host.etc}/enabled/shop:2) does not follow its keys" in said
+    host.wait_for("one", "two")
+
+    client.put(
+        KEY.replace("upstreams", "streams"), f'{{"address": "{backends.address("one")}", "max_fails": 3}}'
+    )
+    assert host.adopt("--yes")[0] == 0 and host.command("once")[0] == 0
+    assert host.files() == adopted
+
+    (host.etc / "enabled/shop").unlink()
+    client.put(KEY, backends.address("two"))
+    status, said = host.command("once")
+    assert status == 0 and "no site includes" in said
 
 
 def test_further_hosts_use_the_keys_unless_they_differ(new_host, client: Client) -> None:

@@ -321,7 +321,7 @@ def test_no_value_can_add_a_directive_to_an_own_upstream(value: str) -> None:
 
 def test_an_own_upstream_takes_only_servers_from_keys() -> None:
     file = included_servers({"/streams/db/method": "least_conn"}, "/streams/db")
-    assert file.content.endswith(b".\n    server 127.0.0.1:1 down;\n")
+    assert file.content.endswith(b"/streams/db\n    server 127.0.0.1:1 down;\n")
     assert "db has no servers" in file.warnings[0] and "/streams/db/method has no effect" in file.warnings[1]
     with pytest.raises(RenderError, match='expected "/upstreams/NAME" or "/streams/NAME"'):
         included_servers({}, "db")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent import Staged, StagedFile
+from etcd_agent import Applied, CheckError, Staged, StagedFile
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.servers import free_ports
@@ -142,6 +142,13 @@ def test_an_adopted_block_replaces_the_block_of_its_keys(tmp_path: Path) -> None
     write_tree(tmp_path, {"servers": f"{HEADER}    server 10.0.0.1:80;\n"})
     host = Host(tmp_path, "upstream shop { include servers; } fastcgi_pass shop;")
     assert host.upstreams_after("blog", "shop", "wiki") == ["blog", "wiki"]
+
+
+def test_a_file_of_whole_upstreams_that_is_no_longer_included_is_a_fault(tmp_path: Path) -> None:
+    write_tree(tmp_path, {"nginx.conf": "http { }", "keys.conf": HEADER})
+    resource = resource_of("nginx", {"conf": f"{tmp_path}/nginx.conf"})
+    with pytest.raises(CheckError, match=r"nginx does not read \S+/keys.conf: nothing includes it"):
+        plugin_module("nginx").agent_observe(resource, Applied(1, (f"{tmp_path}/keys.conf",), ()))
 
 
 def problem(folder: Path, server: str, files: Mapping[str, str], removed: tuple[str, ...] = ()) -> str:

@@ -1,0 +1,69 @@
+"""Finds the plugin's files that nginx no longer includes, because someone has changed a site. Reads files.
+
+A site that was switched off is no fault, and must not stop the servers of the other sites. But an upstream
+that is still there without its ``include``, as after a run of Ansible, serves other servers than the keys.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from etcd_agent import CheckError
+
+from .. import resolver
+from . import fields
+from .configuration import Configuration
+
+_SERVERS = re.compile(rb".*\n# The servers of (\S+)\n")
+
+
+@dataclass(frozen=True, slots=True)
+class Unread:
+    """``is_fault``: nginx serves something else than the keys say."""
+
+    message: str
+    is_fault: bool
+
+
+def servers_key(content: bytes) -> str | None:
+    """For a file of the template ``servers.inc``, the key of its upstream."""
+    found = _SERVERS.match(content) if content.startswith(resolver.HEADER) else None
+    return os.fsdecode(found[1]) if found else None
+
+
+def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
+    """``files`` are those of a resource. A configuration that cannot be read is for the check to report."""
+    ours = {dest: content for dest, content in files.items() if content.startswith(resolver.HEADER)}
+    if not ours:
+        return
+    try:
+        configuration = Configuration(conf, files)
+    except CheckError:
+        return
+    missing = [dest for dest in ours if os.path.realpath(dest) not in configuration.files]
+    blocks = {
+        f"{fields.FOLDERS.get(each.context)}/{each.arguments[0]}": each
+        for each in (configuration.directives() if missing else ())
+        if each.is_upstream
+    }
+    for dest in missing:
+        key = servers_key(ours[dest])
+        if key is None:
+            yield Unread(f"nginx does not read {dest}: nothing includes it, starting from {conf}", True)
+        elif block := blocks.get(key):
+            yield Unread(
+                f"upstream {block.arguments[0]} ({block.where}) does not follow its keys, because it does "
+                f"not include {dest}; put the include back, or run `etcd-py-agent adopt nginx` again",
+                True,
+            )
+        else:
+            yield Unread(f"no site includes {dest}, so the keys of {key} have no effect", False)
+
+
+def on_disk(paths: Iterable[str]) -> dict[str, bytes]:
+    """The contents of those of the files that exist."""
+    return {path: Path(path).read_bytes() for path in paths if os.path.isfile(path)}
