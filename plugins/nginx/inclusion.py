@@ -61,7 +61,8 @@ def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
                 True,
             )
         else:
-            yield Unread(f"no site includes {dest}, so the keys of {key} have no effect", False)
+            remedy = "if the site is gone for good, remove this [[template]] from the resource"
+            yield Unread(f"no site includes {dest}, so the keys of {key} have no effect; {remedy}", False)
 
 
 def on_disk(paths: Iterable[str]) -> dict[str, bytes]:
