@@ -74,11 +74,19 @@ def test_files_have_the_results_of_apply(
         assert take_values() == applied, content
 
 
-def test_the_declarations_of_a_file_mask_its_secrets(site: Site) -> None:
+def test_a_pasted_text_with_its_own_secrets_stays_hidden(site: Site, client: Client) -> None:
     page = site.open()
-    compare(page, "all.yaml", b"/_secrets/n/token: '[]'\n/n/token: hunter2\n")
+    button(page, "Import").click()
+    page.get_by_label("as one mapping").fill("/_secrets/n/token: '[]'\n/n/token: hunter2\n")
+    button(page, "Compare").click()
     expect(page.get_by_text("***")).to_be_visible()
     expect(page.get_by_text("hunter2")).to_have_count(0)
+    client.put("/n/token", "theirs")
+    button(page, "Write").click()
+    expect(page.get_by_role("alert")).to_contain_text("Changed since the comparison")
+    expect(page.get_by_label("as one mapping")).to_have_count(0)
+    button(page, "Edit").click()
+    expect(page.get_by_label("as one mapping")).to_have_value(re.compile("hunter2"))
 
 
 def test_an_export_is_imported_as_it_was(site: Site, client: Client) -> None:

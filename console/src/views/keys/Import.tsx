@@ -1,6 +1,6 @@
 /** The dialog that does what `etcd-pyctl apply` does. It shows the changes before it makes them. */
 
-import { useMemo, useState } from "preact/hooks";
+import { useEffect, useMemo, useState } from "preact/hooks";
 import { transactionsOf, writeAll } from "../../api/changeSet";
 import { planImport } from "../../api/keyFile";
 import { type Bytes, fromText, unescaped } from "../../model/bytes";
@@ -47,6 +47,11 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
     [plan, mask],
   );
 
+  // The text stays hidden when a conflict has ended the plan.
+  const [wasHidden, setHidden] = useState(false);
+  useEffect(() => void (plan && setHidden(hasSecrets)), [plan, hasSecrets]);
+  const isHidden = plan ? hasSecrets : wasHidden;
+
   async function compare() {
     const options = { prefix: unescaped(input.prefix), keys: input.keys || undefined };
     const { changes, warnings } = await planImport({ ...fileOf(input), ...options });
@@ -82,10 +87,10 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
             {t("Remove")}
           </button>
         </p>
-      ) : hasSecrets ? (
+      ) : isHidden ? (
         <p class="note">
           {t("The text has secrets, and is hidden.")}
-          <button type="button" onClick={() => setCompared(undefined)}>
+          <button type="button" onClick={() => (setCompared(undefined), setHidden(false))}>
             {t("Edit")}
           </button>
         </p>
