@@ -40,6 +40,8 @@ def show_plan(changes: Sequence[KeyChange]) -> None:
 def show_values(client: Client, changes: Sequence[KeyChange], source: str, *, show_secrets: bool) -> None:
     """source: where the new values come from."""
     secrets = secrets_of(client, show_secrets)
+    if not show_secrets:  # an export brings its declarations with it
+        secrets = secrets.including({each.key: each.value for each in changes if each.value is not None})
     for each in changes:
         echo_diff(difference(each.key, (each.old_value, each.value), ("now", source), secrets))
 
