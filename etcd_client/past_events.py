@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from time import monotonic
 
@@ -50,6 +49,8 @@ def events(client: Client, spans: Sequence[Span], first: int, last: int) -> list
         # Only a watch of all keys is sure to get an event of the last revision.
         found = _until(client, EVERYTHING.span, first, last)
         return [event for event in found if any(event.kv.key in span for span in spans)]
+    from concurrent.futures import ThreadPoolExecutor  # agents import this module, and rarely get here
+
     with ThreadPoolExecutor(_MOST_WATCHES) as threads:
         parts = threads.map(lambda span: list(_until_silent(client, span, first, last)), spans)
         return [event for part in parts for event in part]
