@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 from contextlib import suppress
 from pathlib import Path
+from zlib import crc32
 
 import click
 
 from etcd_client import changeset
+from etcd_client.errors import OutOfRange
+from etcd_client.secrets import Secrets
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
 from etcd_common.textfiles import MARK
@@ -19,6 +23,8 @@ from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
+
+_KEPT = re.compile(r"etcd-pyctl-(?P<key>[0-9a-f]{8})-rev(?P<revision>[0-9]{1,18})-")
 
 
 @click.command()
@@ -45,8 +51,13 @@ def edit(
     with settings.client() as client:
         before = client.get(key)
         old = _text(before)
+        if begun and (seen := _seen_revision(key, begun)) not in (None, _revision(before)):
+            then = None
+            with suppress(OutOfRange):  # compacted: all of the present value is shown
+                then = client.get(key, revision=seen) if seen else None
+            raise _conflict(key, then, before, begun, secrets_of(client, show_secrets))
         with tempfile.NamedTemporaryFile(
-            prefix="etcd-pyctl-", suffix=Path(key).suffix, mode="wb", delete=False
+            prefix=_file_prefix(key, before), suffix=Path(key).suffix, mode="wb", delete=False
         ) as file:
             first = begun.read_bytes() if begun else old.encode()
             file.write(first)
@@ -73,11 +84,32 @@ def edit(
             else:
                 path.unlink(missing_ok=True)
             raise
-    values = (before.value if before else None, now.value if now else None)
+    raise _conflict(key, before, now, path, secrets)
+
+
+def _revision(kv: KeyValue | None) -> int:
+    return kv.mod_revision if kv else 0
+
+
+def _file_prefix(key: str, seen: KeyValue | None) -> str:
+    """The name of a kept text says which version of which key its author has seen."""
+    return f"etcd-pyctl-{crc32(to_bytes(key)):08x}-rev{_revision(seen)}-"
+
+
+def _seen_revision(key: str, file: Path) -> int | None:
+    """None if the file is no kept text of this key."""
+    found = _KEPT.match(file.name)
+    return int(found["revision"]) if found and int(found["key"], 16) == crc32(to_bytes(key)) else None
+
+
+def _conflict(key: str, then: KeyValue | None, now: KeyValue | None, file: Path, secrets: Secrets) -> Failure:
+    """Shows the other change, and renames the file because its author has seen that now."""
+    values = (then.value if then else None, now.value if now else None)
     for line in difference(to_bytes(key), values, ("when you began", "now"), secrets):
         echo(line, err=True)
-    text = f"{key} has changed meanwhile, nothing was written; your text is in {path}"
-    raise Failure(f"{text}: `etcd-pyctl edit {key} --file {path}` continues with it")
+    file = file.rename(file.with_name(_KEPT.sub(_file_prefix(key, now), file.name, count=1)))
+    text = f"{key} has changed meanwhile, nothing was written; your text is in {file}"
+    return Failure(f"{text}: `etcd-pyctl edit {key} --file {file}` continues with it")
 
 
 def edited(old: str, content: bytes) -> bytes:
