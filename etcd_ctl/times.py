@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
 import click
 
+from etcd_client.admin.permissions import Span
 from etcd_client.client import Client
 from etcd_client.errors import NotFound, Unsupported
+from etcd_common.display.streams import echo
 from etcd_common.times import TimeError, local_time, parse_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 
@@ -48,10 +52,37 @@ def revision_of(client: Client, moment: datetime) -> int:
     raise Failure(f"{reason}; give a revision: `etcd-pyctl history KEY` shows the revisions of a key")
 
 
-def chosen(client: Client, revision: int, moment: datetime | None) -> int:
+def revision_for(
+    client: Client, moment: datetime, spans: Sequence[Span], *, option: str = "--rev", by_log: bool = False
+) -> int:
+    """A revision at which these keys were as at this time. Raises Failure if that is unknown.
+
+    The log has whole seconds, and a time that it shows includes its change. A member's own record is finer,
+    but lags by up to a second, and does not survive a restore. by_log: prefer the log also for a time with a
+    fraction, because only the log shows that a clock was set. option: the one that takes a revision.
+    """
+    from etcd_client import changelog  # Imported here, because most commands do not need them.
+    from etcd_ctl.chronology import last_until
+
+    if moment.microsecond and not by_log:
+        with suppress(Failure):
+            return revision_of(client, moment)
+    if not changelog.records_authors(client):
+        return revision_of(client, moment)
+    last, following = last_until(changelog.log(client, spans, keys_only=True), moment, option)
+    if following and following.time and following.time > datetime.now(UTC) + timedelta(seconds=2):
+        text = f"revision {following.revision} has a time in the future, {local_time(following.time)}"
+        echo(f"Warning: {text}: the clock of this host or of a member is wrong", err=True)
+    if last:
+        return last.revision
+    recorded = revision_of(client, moment)
+    return min(recorded, following.revision - 1) if following else recorded
+
+
+def chosen(client: Client, revision: int, moment: datetime | None, spans: Sequence[Span]) -> int:
     """The revision for `--rev` and `--at`; 0: the present one. Raises Failure if both are given."""
     if moment is None:
         return revision
     if revision:
         raise Failure("--rev and --at exclude each other", ARGUMENTS)
-    return revision_of(client, moment)
+    return revision_for(client, moment, spans)

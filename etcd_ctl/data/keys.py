@@ -7,6 +7,7 @@ uses the same options and functions for its lines.
 from __future__ import annotations
 
 import sys
+from base64 import b64decode
 from datetime import datetime
 from threading import Event
 from typing import Any
@@ -15,6 +16,7 @@ import click
 
 from etcd_client import ops
 from etcd_client.admin.gateway import call
+from etcd_client.admin.permissions import Span
 from etcd_client.types import Json, to_bytes
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
@@ -98,7 +100,8 @@ def get(settings: Settings, /, **options: Any) -> None:
     request = range_request(**options)
     with settings.client() as client, waiting("reading"):
         if moment is not None:
-            request["revision"] = str(chosen(client, options["revision"], moment))
+            span = Span(b64decode(request.get("key", "")), b64decode(request.get("range_end", "")))
+            request["revision"] = str(chosen(client, options["revision"], moment, [span]))
         found = call(client, "RangeStream" if options["stream"] else "Range", request)
     show(settings, "Range", found, value_only=value_only, count_only=count_only)
 

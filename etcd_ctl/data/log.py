@@ -21,9 +21,9 @@ from etcd_client.types import Event, EventKind
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, joined, styled
 from etcd_common.times import local_time
+from etcd_ctl.chronology import Period
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.chronology import Period
 from etcd_ctl.data.confirmation import COLOURS, PATCH
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.selection import EXACT, Selection, with_selection

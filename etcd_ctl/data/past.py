@@ -30,7 +30,7 @@ from etcd_ctl.formats import show, write
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, revision_of
+from etcd_ctl.times import PastTime, revision_for
 
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
@@ -146,7 +146,7 @@ def diff(
     if len(revisions) + len(times_given) not in (1, 2):
         raise Failure("expected --rev or --at, once or twice", ARGUMENTS)
     with settings.client() as client, waiting("reading the keys"):
-        of_times = tuple(revision_of(client, moment) for moment in times_given)
+        of_times = tuple(revision_for(client, moment, selection.spans) for moment in times_given)
         given = list(click.get_current_context().params)  # in the order of the command line
         is_time_first = given.index("times_given") < given.index("revisions")
         revisions = of_times + revisions if is_time_first else revisions + of_times

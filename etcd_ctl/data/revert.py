@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 
 import click
 
@@ -20,13 +20,12 @@ from etcd_common.display.streams import echo
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.chronology import last_until
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.log import byline
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, revision_of
+from etcd_ctl.times import PastTime, revision_for
 
 _NAMED = 20
 """Of the keys that are left as they are."""
@@ -113,18 +112,9 @@ def _revision(client: Client, spans: Sequence[Span], target: str) -> int:
             raise Failure(f"--to {target}: expected a revision from 1 to {now}, or a time", ARGUMENTS)
         return int(target)
     moment: datetime = PastTime().convert(target, None, None)
-    last = following = None
-    if changelog.records_authors(client):
-        with waiting("reading the times"):
-            last, following = last_until(changelog.log(client, spans, keys_only=True), moment)
-    revision = last.revision if last else revision_of(client, moment)
-    if following and following.revision <= revision:
-        revision = following.revision - 1  # a member's own record is less exact than the log
-    about = f" ({byline(last)})" if last else ""
-    echo(f"{local_time(moment)} is revision {revision}{about}", err=True)
-    if following and following.time and following.time > datetime.now(UTC) + timedelta(seconds=2):
-        text = f"revision {following.revision} has a time in the future, {local_time(following.time)}"
-        echo(f"Warning: {text}: the clock of this host or of a member is wrong", err=True)
+    with waiting("reading the times"):
+        revision = revision_for(client, moment, spans, option="--to", by_log=True)
+    echo(f"{local_time(moment)} is revision {revision} of these keys", err=True)
     return revision
 
 

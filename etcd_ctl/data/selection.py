@@ -56,6 +56,10 @@ class Selection:
         known = internal_keys.RECORDS if self.include_declarations else internal_keys.PREFIXES
         return internal_keys.left_out(self.prefix, (*known, *self.internal_prefixes))
 
+    @property
+    def spans(self) -> list[Span]:
+        return without([self.span], self.left_out)
+
     def values(self, client: Client, revision: int = 0) -> RangeResult:
         """The keys at one revision; 0 is now."""
         found = client.range(self.span.key, self.span.range_end or None, revision=revision)

@@ -57,7 +57,7 @@ def export(
     selection = replace(selection, include_declarations=True)
     with settings.client() as client:
         with waiting("reading the keys"):
-            found = selection.values(client, chosen(client, revision, moment))
+            found = selection.values(client, chosen(client, revision, moment, selection.spans))
         selection.tell_left_out(client, "exports them too")
     cut = len(selection.prefix) if form == "env" else 0
     keys = {kv.key[cut:]: kv.value for kv in found.kvs}

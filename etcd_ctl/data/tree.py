@@ -9,6 +9,7 @@ from typing import TypeAlias
 import click
 
 from etcd_client import ops
+from etcd_client.admin.permissions import Span
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -39,9 +40,8 @@ def tree(settings: Settings, *, prefix: str, depth: int, revision: int, moment: 
       etcd-pyctl tree /app/ --at 10m-ago
     """
     with settings.client() as client, waiting("reading the keys"):
-        found = client.range(
-            *ops.prefix_of(prefix), keys_only=True, revision=chosen(client, revision, moment)
-        )
+        revision = chosen(client, revision, moment, [Span(*ops.prefix_of(prefix))])
+        found = client.get_prefix(prefix, keys_only=True, revision=revision)
     names = [printable(kv.key) for kv in found.kvs]
     echo(prefix or "(all keys)")
     for line in lines(

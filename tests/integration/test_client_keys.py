@@ -132,7 +132,10 @@ def test_keys_as_they_were_at_a_time(store: Store) -> None:
         moment = wait_until(recorded, "the time of a revision")
         revision = revision_at(client, moment)
     store.put("/at/a", "last")
-    at, then = ("--at", moment.isoformat()), ("--rev", str(revision))
+    at, then = (
+        ("--at", moment.replace(microsecond=moment.microsecond + 1).isoformat()),
+        ("--rev", str(revision)),
+    )
     assert store("get", "/at/a", *at) == store("get", "/at/a", *then) != store("get", "/at/a")
     assert store("export", "/at/", *at) == store("export", "/at/", *then)
     assert store("diff", "/at/", *at) == store("diff", "/at/", *then) != ""
@@ -184,6 +187,10 @@ def test_a_change_during_the_edit_is_not_overwritten(store: Store, tmp_path: Pat
     done = store.run("edit", "/e/b", EDITOR=editor(tmp_path, f"{change}; printf mine > $1"))
     assert done.returncode == 1 and "-old\n+theirs\n" in done.stderr
     assert store("get", "/e/b") == "/e/b\ntheirs\n"
+    path = Path(done.stderr.rpartition("--file ")[2].partition("`")[0])
+    store.put("/e/b", "theirs again")
+    done = store.run("edit", "/e/b", "--file", str(path), EDITOR="true")
+    assert done.returncode == 1 and "-theirs\n+theirs again\n" in done.stderr
     path = Path(done.stderr.rpartition("--file ")[2].partition("`")[0])
     assert path.read_text() == "mine"
     assert "saved" in store("edit", "/e/b", "--file", str(path), EDITOR="true")

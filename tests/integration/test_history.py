@@ -186,3 +186,22 @@ def test_a_part_is_reverted_with_a_word_and_without_a_refused_request(tmp_path) 
         assert done.returncode == 0 and "changes of other keys are not undone" in done.stderr
         assert [kv.key for kv in root.get_prefix("/").kvs] == [b"/other"]
     assert '"app"' in audit.read_text() and "permission denied" not in audit.read_text()
+
+
+def test_a_time_of_the_log_means_the_same_to_each_command(ours: Store, monkeypatch) -> None:
+    """These times are before the member's own record begins, as after a restore."""
+    with_times(ours, monkeypatch, 300, 200, 100)
+    shown = re.findall(r"^revision \d+  (.*)", ours.ctl("log", "~/").stdout, re.MULTILINE)[1]
+    for moment in (shown, "150m-ago"):
+        assert ours.ctl("get", "~/a", "--at", moment).stdout == "~/a\n200\n"
+        assert "200" in ours.ctl("export", "~/", "--at", moment).stdout
+        assert "-200\n+100\n" in ours.ctl("diff", "~/", "--at", moment).stdout
+        assert "-100\n+200\n" in ours.ctl("revert", "~/", "--to", moment, "-p", "--dry-run").stdout
+        assert ours.ctl("tree", "~/", "--at", moment).stdout.endswith("1 key\n")
+
+
+def test_a_plan_masks_the_secrets_that_it_declares(store: Store, tmp_path) -> None:
+    keys = {f"{store.top}pw": "hunter2", f"/_secrets{store.top}pw": "[]"}
+    (file := tmp_path / "keys.json").write_text(json.dumps(keys))
+    assert "hunter2" not in store.ctl("apply", file, "-p", "--dry-run").stdout
+    assert "hunter2" in store.ctl("apply", file, "-p", "--dry-run", "--show-secrets").stdout

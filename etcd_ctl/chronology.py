@@ -53,10 +53,13 @@ class Period:
             self._warn(f"{untimed} changes are left out, because they have no recorded time")
 
 
-def last_until(newest_first: Iterable[Change], moment: datetime) -> tuple[Change | None, Change | None]:
+def last_until(
+    newest_first: Iterable[Change], moment: datetime, option: str
+) -> tuple[Change | None, Change | None]:
     """The last change until `moment`, and the first one after it; None if the times tell of none.
 
-    Raises Failure if an older change has a later time: one of the two times is then wrong.
+    Raises Failure if an older change has a later time: one of the two times is then wrong. It advises to
+    give `option` a revision.
     """
     changes = iter(newest_first)
     following = None
@@ -71,8 +74,8 @@ def last_until(newest_first: Iterable[Change], moment: datetime) -> tuple[Change
             too_late = [each for each in later if each.time and each.time > moment]
             other = too_late[-1].revision - 1 if too_late else later[0].revision
             raise Failure(
-                f"{_contradiction(later[0], found)}; nothing was changed; "
-                f"see `etcd-pyctl log`, and give a revision, such as --to {found.revision} or --to {other}"
+                f"{_contradiction(later[0], found)}; see `etcd-pyctl log`, and give a revision, "
+                f"such as {option} {found.revision} or {option} {other}"
             )
         return found, following
     return None, following
