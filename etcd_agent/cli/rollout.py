@@ -127,13 +127,15 @@ def _rollout_lines(one: Progress, view: GroupView) -> Iterator[str | Styled]:
     if one.started:
         when = f"started {age(now - one.started)} ago" if one.is_open else f"ended {age(now - one.ended)} ago"
         to = f" to revision {one.revision}" if one.keys else ""
-        yield f"hosts    {one.done} of {one.hosts} have changed{to}; {when}"
-    exposed = [
-        f"{host} (not alive)" if host in one.dead else host for host in sorted({*one.exposed, *one.dead})
-    ]
+        what = "still have the undone version" if one.is_undone else f"have changed{to}"
+        yield f"hosts    {one.done} of {one.hosts} {what}; {when}"
+    exposed = one.exposed if one.is_open and not one.is_undone else ()
+    dead = [f"{host} (not alive, and may still run the undone version)" for host in one.dead if one.is_undone]
+    dead = dead or [f"{host} (not alive)" for host in one.dead if one.is_open]
     lists = {
         "author": [one.author], "note": [one.note], "keys": _changed(one),
-        "exposed": exposed if one.is_open else [], "waits for": one.waiting, "failed": one.failed,
+        "exposed": [*(host for host in exposed if host not in one.dead), *dead],
+        "waits for": one.waiting, "failed": one.failed,
     }  # fmt: skip
     for title, names in lists.items():
         if any(names):
@@ -150,17 +152,8 @@ def _changed(one: Progress) -> list[str]:
 
 
 def _document(one: Progress) -> dict[str, Any]:
-    internal = (
-        "followers",
-        "mark",
-        "copies",
-        "targets",
-        "revisions",
-        "ended_revision",
-        "undo_revision",
-        "inherited",
-        "known_hosts",
-    )
+    internal = {"followers", "mark", "copies", "targets", "revisions", "ended_revision", "undo_revision"}
+    internal |= {"inherited", "known_hosts", "stage_hosts", "has_all_keys"}
     return {name: value for name, value in asdict(one).items() if name not in internal}
 
 

@@ -139,6 +139,14 @@ class Census:
         is_decided = status.state in (HostState.READY, HostState.REFUSED)
         return member in self.current and is_decided and status.request == ApplyKind.CHANGE
 
+    def is_catching_up(self, member: str) -> bool:
+        """Whether the present version is the last good one on this host, and it runs another."""
+        is_good = (
+            self.targets.keys().isdisjoint(self.statuses[member].subtrees)
+            and member not in self.new_templates
+        )
+        return is_good and self.state.is_away(member)
+
     def is_changing(self, member: str) -> bool:
         exposure = self.exposures.get(member)
         return exposure is not None and exposure.is_baking and exposure.ticket == self.statuses[member].ticket
@@ -178,10 +186,14 @@ class Census:
                 found.refusing.append(member)
             elif status.state != HostState.DONE:
                 (found.ready if self.wants_change(member) else found.pending).append(member)
-            elif exposure and exposure.has_baked:
-                found.tested.append(member)
+            elif member in awaited:
+                found.pending.append(member)
             else:
-                (found.pending if member in awaited else found.untouched).append(member)
+                (found.tested if exposure and exposure.has_baked else found.untouched).append(member)
+        # What hosts have baked before a newer change says nothing about those that it affects.
+        is_tested = any(self.exposures[each].rollout == number for each in found.tested)
+        if not is_tested and not self.exposures.keys().isdisjoint([*found.ready, *found.changing]):
+            found.tested, found.untouched = [], [*found.untouched, *found.tested]
         found.dead = [
             name
             for name, each in self.exposures.items()

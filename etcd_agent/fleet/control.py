@@ -18,7 +18,7 @@ from etcd_agent.fleet.last_good import LastGoodStore, read_all
 from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Version, dump, load
 from etcd_agent.fleet.subtrees import differing, subtree_of
 from etcd_agent.fleet.undo import versions_after_undo
-from etcd_agent.fleet.versions import KeysAt, revisions_of, values_of, with_urgent
+from etcd_agent.fleet.versions import KeysAt, is_leased, revisions_of, values_of, with_urgent
 from etcd_agent.model.results import Entry
 from etcd_client import Client, PermissionDenied, RangeResult, ops
 from etcd_client.changeset import KeyChange
@@ -156,7 +156,8 @@ def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
 def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
     """What makes the keys those of rollout ``to``. Raises GuardError if the values are gone.
 
-    Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves.
+    Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
+    and what was written after the rollouts without changing a file.
     """
     goods = undone_subtrees(group, resource, to)
     store = LastGoodStore(client, group.paths, resource, group.resources[resource].progress.copies)
@@ -169,14 +170,20 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     subtrees = [subtree_of(each.subtree) for each in goods.values()]
     patterns = tuple(sorted(pattern for each in subtrees for pattern in each.urgent))
     first = KeysAt(min((each.revision for each in goods.values()), default=0), old)
-    good = with_urgent(
-        first, revisions_of(old), KeysAt(revision, present), patterns, partial(store.history, goods)
-    )
+    read = partial(store.history, goods)
+    good = with_urgent(first, revisions_of(old), KeysAt(revision, present), patterns, read, Progress())
     keys = [
-        key
-        for key in differing(values_of(good), values_of(present))
-        if not any(key in each and each[key].leased for each in (good, present))
+        key for key in differing(values_of(good), values_of(present)) if not is_leased(key, good, present)
     ]
+    undone = [each for each in history(client, group.paths) if each.resource == resource and each.number > to]
+    if undone and all(each.has_all_keys for each in undone):
+        keys = [key for key in keys if any(key in each.keys for each in undone)]
+    elif (
+        undone
+        and not undone[-1].is_open
+        and (tested := read(undone[-1].ended_revision or revision)) is not None
+    ):
+        keys = sorted({*keys} & {*differing(values_of(good), values_of(tested))})
     # Without a put of its trigger the hosts would not follow.
     keys += {each.trigger for each in subtrees if keys and each.trigger in good} - {*keys}
     return [

@@ -9,6 +9,7 @@ from itertools import product
 from etcd_agent.fleet.definitions import template_name
 from etcd_agent.fleet.group import ResourceState
 from etcd_agent.fleet.last_good import LastGoodStore
+from etcd_agent.fleet.records import Progress
 from etcd_agent.fleet.subtrees import patterns_of, split, subtree_of, subtrees_of, templates_top, within
 from etcd_agent.fleet.versions import HostVersion, KeysAt, VersionFile, revisions_of, with_urgent
 from etcd_agent.model.gate import ApplyKind, HostFiles
@@ -33,6 +34,7 @@ class HostVersions:
         self.is_good_gone = False
         self.store = store
         self._good_names: dict[str, str] = {}
+        self._rollout = Progress()
 
     def see_keys(self, resource: Resource, snapshot: Snapshot) -> None:
         entries, seen, own = snapshot.entries, revisions_of(snapshot.entries), self.saved.current
@@ -61,9 +63,11 @@ class HostVersions:
 
     def read(self, member: str) -> ResourceState:
         """Find the last good version. Returns the records that concern this host."""
-        present, own, saved = self.present, self.own(), self.saved
-        tops = {*present.resource.ranges, *(own.resource.ranges if own else ()), templates_top(member)}
-        state = self.store.records(tops, ("exposed", member), *([("state",)] if saved.is_new else ()))
+        present, saved = self.present, self.saved
+        tops = {*present.resource.ranges, *(saved.current or present).resource.ranges, templates_top(member)}
+        state = self.store.records(tops, ("exposed", member), ("state",))
+        self._rollout = state.progress if state.progress.is_open else Progress()
+        own = self.own()
         template = state.good_template(member)
         resource = (
             present.resource if template == present.template else saved.resource(template, present.resource)
@@ -77,11 +81,14 @@ class HostVersions:
         names = {top: state.good_name(top) for top in resource.ranges if top in state.last_good}
         is_known, names[templates_top(member)] = names or not resource.ranges, template
         if self.good and names == self._good_names and self.good.revision <= present.revision:
-            self.good = self.with_urgent(self.good)
+            self.follow_urgent_keys()
         else:
             self.good = self._last_good(resource, template, state, own) if is_known else None
         self._good_names, self.is_good_gone = names, bool(is_known) and self.good is None
         return state
+
+    def follow_urgent_keys(self) -> None:
+        self.good = self.good and self.with_urgent(self.good)
 
     def _recovered(self, resource: Resource, template: str) -> HostVersion | None:
         """The version of files without a record: after an upgrade, or a rollback by hand."""
@@ -132,7 +139,7 @@ class HostVersions:
         if is_of_v2(self.snapshot):  # it has no transactions
             seen = {**split(seen, patterns)[1], **revisions_of(split(now, patterns)[0])}
         old, new = KeysAt(version.revision, version.entries), KeysAt(present.revision, now)
-        entries = with_urgent(old, seen, new, patterns, partial(self.store.history, tops))
+        entries = with_urgent(old, seen, new, patterns, partial(self.store.history, tops), self._rollout)
         return replace(version, entries=entries, revision=present.revision, seen=present.seen)
 
     def kind_of(self, version: HostVersion) -> ApplyKind:

@@ -153,7 +153,7 @@ class Membership:
         """The store may have lost what was written."""
         self._is_listed = False
         for one in self.tracked.values():
-            one.copied, one.reconciler.has_read = set(), False
+            one.copied, one.reconciler.read_for = set(), ()
 
     # --- what passes call ---------------------------------------------------------------------------------
 
@@ -207,7 +207,7 @@ class Membership:
         try:
             is_taken = self._take_slot(one.resource, grant, revision, exposure)
         except EtcdError:
-            reconciler.has_read = False
+            reconciler.read_for = ()
             records.move(HostState.PENDING, anew=True)
             raise
         if not is_taken:
@@ -280,7 +280,7 @@ class Membership:
                 self.id = f"{member_id(config)}~{self._about.session:x}"
                 self.take_assignment(None)
                 for one in self.tracked.values():
-                    one.reconciler.member, one.reconciler.has_read = self.id, False
+                    one.reconciler.member, one.reconciler.read_for = self.id, ()
                     self._wake(one.resource.name)
             else:
                 self._revoke(self._client.existing_lease(kv.lease))

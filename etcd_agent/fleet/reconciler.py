@@ -43,7 +43,8 @@ class Reconciler:
         self.records, self.member = records, member
         self.grant: Grant | None = None
         self.kind = ApplyKind.REPAIR  # of the step that is being applied
-        self.is_interrupted = self.has_read = False
+        self.is_interrupted = False
+        self.read_for: tuple[str, ...] = ()  # the version for which it has read the records
         self.restore_at = 0.0
         self._load, self._clock = load, clock
         self._versions: HostVersions | None = None
@@ -98,6 +99,8 @@ class Reconciler:
         base, may_restore = self._base(is_undo)
         is_allowed = base is not None and base.equals(present)
         records.update(is_change=not is_allowed or self._must_bake)
+        if self._is_held(force or is_undo) and not versions.files.is_held_by_hand:
+            return (yield from self._hold(ApplyKind.RESTORE if is_allowed else ApplyKind.CHANGE))
         has_grant = records.active or (self._has_slot and records.status.request == ApplyKind.CHANGE)
         if not (force or has_grant or versions.files.is_held_by_hand):
             for kind, version in self._steps_to(base, may_restore, is_present=is_allowed):
@@ -122,6 +125,26 @@ class Reconciler:
             records.conclude(present, kind, result)
         return _combined(earlier, result)
 
+    def _is_held(self, is_overruled: bool) -> bool:
+        """A rollback by hand holds until a staged key or a template changes."""
+        saved, name = self.versions.saved, f"{self.records.status.change} {self.records.status.template}"
+        is_held = self.versions.files.is_held_by_hand or (
+            saved.held == name and saved.current and not is_overruled
+        )
+        saved.held = name if is_held else ""
+        return bool(is_held)
+
+    def _hold(self, kind: ApplyKind) -> Steps:
+        earlier = []
+        for step in self._urgent_step():
+            earlier.append((yield from self._apply(*step)))
+            if _is(earlier[-1], WRITTEN):
+                return earlier[-1]
+        present = self.versions.present
+        held = PassOutcome(HELD, present.revision, error="rolled back by hand", hash=self.versions.files.hash)
+        self.records.conclude(present, kind, held)
+        return _combined(earlier, held)
+
     @property
     def _has_slot(self) -> bool:
         return self.answer is not None and self.answer.verdict != Verdict.WAIT
@@ -135,16 +158,23 @@ class Reconciler:
         )
 
     def _base(self, is_undo: bool) -> tuple[HostVersion | None, bool]:
-        """Also whether it is the last good state. A host that runs the present version needs no records."""
-        records, versions, own = self.records, self.versions, self.versions.own()
+        """Also whether it is the last good state. The records are read again for each new version, and when
+        the coordinator says that they have changed."""
+        records, versions, status = self.records, self.versions, self.records.status
         is_unfinished = versions.files.is_unfinished or (records.exposure and records.exposure.is_baking)
-        must_read = not self.has_read or is_unfinished or (self.grant and self.grant.last_good)
-        if own and own.equals(versions.present) and not must_read:
+        is_known = self.read_for == (status.change, status.template) and not (
+            self.grant and self.grant.last_good
+        )
+        own = versions.own() if is_known and not is_unfinished else None
+        if own and own.equals(versions.present):
             return own, False
-        state = versions.read(self.member)
-        own, self.has_read = versions.own(), True
-        if records.active is None:
-            records.exposure = state.exposures.get(self.member) or self._inherited(state.progress, own)
+        if own and versions.good:
+            versions.follow_urgent_keys()
+        else:
+            state = versions.read(self.member)
+            own, self.read_for = versions.own(), (status.change, status.template)
+            if records.active is None:
+                records.exposure = state.exposures.get(self.member) or self._inherited(state.progress, own)
         records.compare(versions.present, versions.good or own)
         if versions.is_good_gone:
             records.update(restore_error="the store no longer has the last good keys")
@@ -154,7 +184,7 @@ class Reconciler:
 
     def _inherited(self, progress: Progress, own: HostVersion | None) -> Exposure | None:
         """The exposure of a host that has taken the open rollout with an agent of 0.2.0."""
-        if own and progress.is_open and progress.inherited != 0:
+        if own and self.versions.saved.is_new and progress.is_open and progress.inherited != 0:
             names = {each.name for each in own.subtrees.values()}
             if any(each.name in names for each in progress.targets.values()):
                 self.records.inherited = Exposure(self.records.host, rollout=progress.number, has_baked=True)
@@ -207,9 +237,10 @@ class Reconciler:
         error = error_of(result, version.resource)
         if isinstance(result, AgentError) and records.status.state == HostState.PENDING:
             self.rendered("")
+        # A change of no file is not the host's version until the group has accepted it, unless it is exposed.
+        runs_change = records.exposure and not versions.is_good(saved.current)
+        is_accepted = kind is not ApplyKind.CHANGE or records.active or runs_change or not saved.current
         records.end_attempt(result, version.resource)
-        # Until the group has accepted a change, it is not the version of a host that is not exposed.
-        is_accepted = kind is not ApplyKind.CHANGE or records.exposure or not (versions.good or saved.current)
         if not error and is_accepted:
             if (
                 version.resource.trigger

@@ -321,6 +321,7 @@ class Progress:
     result: str = ""
     revision: int = 0
     keys: tuple[str, ...] = ()
+    has_all_keys: bool = False
     author: str = ""
     note: str = ""
     started: float = 0.0
@@ -347,6 +348,8 @@ class Progress:
     """Of the request for the undo that is in force."""
     followers: int = 0
     """The most living hosts that it has had."""
+    stage_hosts: int = 0
+    """The hosts that lived when the stage began. Those that join later do not widen it."""
     known_hosts: int = 0
     """The most that have had the resource since the rollout before. While some are missing, pauses hold."""
     inherited: int | None = None

@@ -49,17 +49,17 @@ def _follow_changes(out: Decision) -> None:
     asking = [member for member in census.statuses if census.wants_change(member)]
     exposed = census.exposures.keys() & census.statuses.keys()
     templates = tuple(sorted({*map(text_of, census.new_templates.values())})[:MOST_NAMES])
-    if before.is_undone if before.is_open else not (asking or exposed):
+    # One that has not seen the end of the rollout yet asks for what is now the last good state.
+    is_needed = exposed or any(not census.is_catching_up(member) for member in asking)
+    if before.is_undone if before.is_open else not is_needed:
         return
     if not before.is_open or _is_replaced(out, asking, templates):
         _begin(out, asking)
     elif not exposed <= census.current:
         return  # they will show whether the newer keys change a file
-    keys = {
-        *out.progress.keys,
-        *(key for member in asking[:MOST_NAMES] for key in census.statuses[member].keys),
-    }
+    keys = {*out.progress.keys, *(key for member in asking for key in census.statuses[member].keys)}
     out.update(keys=tuple(sorted(keys)[:MOST_NAMES]), targets=census.targets)
+    out.update(has_all_keys=out.progress.has_all_keys and len(keys) < MOST_NAMES and not census.old)
     out.update(templates=templates or out.progress.templates)
 
 
@@ -93,7 +93,8 @@ def _begin(out: Decision, asking: list[str]) -> None:
         out.resource, before.number + 1, revision=revision, author=author, note=note, started=out.context.now,
         revisions=(*(before.revisions if before.is_open else ()), revision)[-MOST_NAMES:],
         inherited=before.inherited if before.is_open else 0, known_hosts=before.known_hosts,
-        copies=out.policy.last_good_prefix,
+        stage_hosts=before.stage_hosts if before.is_open else 0, copies=out.policy.last_good_prefix,
+        has_all_keys=True,
     )  # fmt: skip
 
 
@@ -101,13 +102,15 @@ def _advance(out: Decision) -> None:
     """Set the state of an open rollout, and admit hosts to its stage."""
     census, policy = out.census, out.policy
     stalled_s = out.context.stalled_s if out.progress.number == out.state.progress.number else 0.0
+    if undo.hold(out):
+        return
     tally = _count(out, stalled_s)
-    if undo.hold(out) or failures.hold(out, tally) or _promote(out, tally):
+    if failures.hold(out, tally) or _promote(out, tally):
         return
     pauses = out.progress.keys or not out.progress.templates or policy.pause_templates
     has_more = tally.left or len(census.statuses) < out.progress.known_hosts
     while (stage := _stage(out, tally)).is_over and has_more and not (stage.wave.pause and pauses):
-        out.update(stage=out.progress.stage + 1)
+        out.update(stage=out.progress.stage + 1, stage_hosts=len(census.statuses))
     obstacle, at_fault = stage.obstacle()
     if not (tally.left or obstacle or (has_more and stage.is_over)):
         if acceptance.finish(out, tally):
@@ -148,6 +151,7 @@ def _count(out: Decision, stalled_s: float) -> Tally:
     out.update(
         stage=min(progress.stage, stages - 1),
         stages=stages,
+        stage_hosts=progress.stage_hosts or len(census.statuses),
         hosts=tally.hosts,
         done=len(tally.tested),
         followers=max(progress.followers, tally.followers),
@@ -182,6 +186,7 @@ def _promote(out: Decision, tally: Tally) -> bool:
     for member in tally.lost:
         out.write("exposed", member, document=replace(out.census.exposures[member], is_baking=False))
     tally.lost = []
+    out.update(stage_hosts=len(out.census.statuses))
     out.update(
         followers=tally.followers,
         known_hosts=0,
@@ -212,6 +217,9 @@ def _list_stragglers(out: Decision) -> None:
     ready = (name for name, each in left.items() if each.state == HostState.READY)
     waiting = census.hosts(each for each in ready if census.members[each].host not in out.failures)
     out.update(reason=reason, failed=tuple(sorted(failed)[:MOST_NAMES]), waiting=waiting)
+    if progress.dead:
+        living = {census.members[member].host for member in census.statuses}
+        out.update(dead=tuple(host for host in progress.dead if host not in living))
 
 
 def _tidy(out: Decision) -> None:

@@ -88,8 +88,9 @@ class Stage:
         policy, stages = census.policy, stages_of(census.policy)
         self.wave, self.is_last = stages[progress.stage], progress.stage == len(stages) - 1
         self.is_canary = progress.stage == 0 and bool(policy.canary or policy.canaries)
+        hosts = tally.hosts if self.is_last else min(tally.hosts, progress.stage_hosts)
         self.quota = max(
-            1, math.ceil(self.wave.hosts * tally.hosts / 100) if self.wave.is_percent else self.wave.hosts
+            1, math.ceil(self.wave.hosts * hosts / 100) if self.wave.is_percent else self.wave.hosts
         )
         # A host may use its grant until the withdrawal is in the store.
         self._granted = {

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from etcd_agent.fleet.acceptance import record
 from etcd_agent.fleet.decision import Decision
 from etcd_agent.fleet.definitions import is_rolling_out, may_differ, text_of
-from etcd_agent.fleet.records import HostState, Phase, Progress, Result, Version
+from etcd_agent.fleet.records import MOST_NAMES, HostState, Phase, Progress, Result, Version
 
 
 def versions_after_undo(known: Sequence[Version], to: int) -> Sequence[Version]:
@@ -32,6 +32,8 @@ def begin(out: Decision) -> bool:
         kept = versions_after_undo(known, progress.number - 1 if request.to is None else request.to)
         if len(kept) < len(known):
             record(out, known, kept)
+            if known[len(known) - len(kept) - 1].rollout != progress.number:
+                out.update(has_all_keys=False)
             if top.startswith("@"):
                 templates.add(text_of(known[0].name))
             else:
@@ -66,10 +68,11 @@ def hold(out: Decision) -> bool:
     for failure in list(out.failures.values())[:1]:
         reason += f", because {failure.host} rolled it back: {failure.error}"
     stuck = sorted(member for member, status in census.statuses.items() if status.restore_error)
+    out.update(done=len(out.sent_back), hosts=max(progress.hosts, len(out.sent_back)), failed=())
+    out.update(dead=census.hosts(census.exposures.keys() - census.statuses.keys()))
     if returning := out.sent_back.difference(stuck):
         reason += f"; hosts on their way back: {len(returning)}"
-        out.update(done=len(returning))
-        is_late = out.context.stalled_s > out.policy.deadline_s and len(returning) == out.state.progress.done
+        is_late = out.context.stalled_s > out.policy.deadline_s and out.progress.done == progress.done
         out.report(Phase.BLOCKED if is_late else Phase.IN_PROGRESS, reason, waiting=census.hosts(returning))
         return True
     end = "all hosts are in the last good state"
@@ -91,15 +94,20 @@ def end(out: Decision) -> bool:
         out.update(is_undone=False, stage=0)
         return True
     is_back = statuses and all(statuses[each].restore_error for each in away)
-    is_put_back = (
-        _is_done(out, name) or (name in census.current and not each.is_change)
-        for name, each in statuses.items()
-    )
-    if not is_back or not (all(is_put_back) or _is_revised(out)):
+    if not is_back or not (all(_is_put_back(out, each) for each in statuses) or _is_revised(out)):
         return False
     out.clear_exposures(census.exposures)
-    out.end(Result.UNDONE)
+    out.update(done=len(away), dead=census.hosts(census.exposures.keys() - statuses.keys()))
+    out.end(Result.UNDONE, f"undone by {out.state.undo.by}")
     return True
+
+
+def _is_put_back(out: Decision, member: str) -> bool:
+    """Whether nothing of what was undone is left in the host's present version."""
+    census, status = out.census, out.census.statuses[member]
+    if census.wants_change(member) and member not in census.new_templates and out.progress.has_all_keys:
+        return len(status.keys) < MOST_NAMES and {*status.keys}.isdisjoint(out.progress.keys)
+    return _is_done(out, member) or (member in census.current and not status.is_change)
 
 
 def _is_done(out: Decision, member: str) -> bool:
@@ -122,13 +130,15 @@ def _away(out: Decision) -> set[str]:
 
 
 def _is_revised(out: Decision) -> bool:
-    """Whether the undone subtrees or templates have changed since, with an effect on a file, and not back."""
+    """Whether the undone subtrees or templates have changed since, with an effect on a file."""
     census, progress = out.census, out.progress
     for member in census.current:
         status, exposure = census.statuses[member], census.exposures.get(member)
+        # Keys that are put back do not release the templates that were undone with them.
+        keys = {*status.keys} & {*progress.keys} if member in census.new_templates else status.keys
         for key, version in status.subtrees.items():
             undone = progress.targets.get(key, version)
-            if status.keys and undone.name != version.name and version.since > progress.undo_revision:
+            if keys and undone.name != version.name and version.since > progress.undo_revision:
                 return True
         if progress.templates and may_differ(
             out.state.good_template(member) or status.template, status.template

@@ -8,12 +8,19 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import compress
 from typing import Any, NamedTuple, Protocol
 
 from etcd_agent.fleet.definitions import Definition, definition_of, with_definition
-from etcd_agent.fleet.records import Version
-from etcd_agent.fleet.subtrees import Revisions, differing, patterns_of, split, subtrees_of
+from etcd_agent.fleet.records import Progress, Version
+from etcd_agent.fleet.subtrees import (
+    Revisions,
+    differing,
+    patterns_of,
+    split,
+    subtree_of,
+    subtrees_of,
+    within,
+)
 from etcd_agent.model.results import Entry
 from etcd_agent.model.settings import Resource
 
@@ -90,35 +97,35 @@ def with_urgent(
     new: KeysAt,
     patterns: tuple[str, ...],
     read: Callable[[int], Entries | None],
+    rollout: Progress,
 ) -> Entries:
     """The keys ``old`` after those transactions up to ``new`` that changed only urgent keys.
 
     ``seen``: the store's keys at the old revision. ``read`` gives them at a revision, or None after a
     compaction; it is called only if staged keys have changed meanwhile, to find the transactions that did so.
     """
-    first, entries, later = old.revision, dict(old.entries), [new]
+    first, compacted, entries, later = old.revision, old.revision, dict(old.entries), [new]
     while later and patterns:
         last, after = later[-1]
-        (staged, urgent), (now_staged, now_urgent) = (
-            split(seen, patterns),
-            split(revisions_of(after), patterns),
-        )
-        keys = differing(urgent, now_urgent)
+        staged, urgent = split(seen, patterns)
+        now_staged, now_urgent = split(revisions_of(after), patterns)
+        keys, changed = differing(urgent, now_urgent), differing(staged, now_staged)
         if not keys and (first, last) == (old.revision, new.revision):
             break
-        if changed := differing(staged, now_staged):
-            put = max((at for key in changed if first < (at := now_staged.get(key, 0)) <= last), default=0)
-            middle = min(put, last - 1) if put else (first + last) // 2
-            if middle > first and (found := read(middle)) is not None:
-                later.append(KeysAt(middle, found))
-                continue
-            # Without the history, only a lease or a later revision shows that a key changed by itself.
-            newest = put if now_staged.keys() >= {*changed} else last
-            is_alone = (
-                _is_leased(after, key) or _is_leased(entries, key) or now_urgent.get(key, 0) > newest
-                for key in keys
-            )
-            keys = list(compress(keys, is_alone)) if middle > first else []
+        put = max((at for key in changed if first < (at := now_staged.get(key, 0)) <= last), default=0)
+        if changed and last > (known := max(first, compacted)) + 1:
+            middle = min(put, last - 1) if put > known else (known + last) // 2
+            found = read(middle)
+            later += [] if found is None else [KeysAt(middle, found)]
+            compacted = middle if found is None else compacted
+            continue
+        newest = put if now_staged.keys() >= {*changed} else last
+        if changed and last <= first + 1:
+            keys = []
+        elif changed and _lists_keys(rollout, changed, after):  # the history is gone, but hosts have seen it
+            keys = [key for key in keys if key not in rollout.keys]
+        elif changed:  # only a lease or a later revision shows that a key has changed by itself
+            keys = [key for key in keys if is_leased(key, after, entries) or now_urgent.get(key, 0) > newest]
         for key in keys:
             entries.pop(key, None)
         entries.update({key: after[key] for key in keys if key in after})
@@ -126,8 +133,15 @@ def with_urgent(
     return entries
 
 
-def _is_leased(entries: Entries, key: str) -> bool:
-    return key in entries and entries[key].leased
+def _lists_keys(rollout: Progress, changed: list[str], entries: Entries) -> bool:
+    """Whether the rollout is of exactly these staged keys, and names all keys that belong to it."""
+    subtrees = ((subtree_of(key), each.name) for key, each in rollout.targets.items())
+    tops = [each.top for each, name in subtrees if each.version(revisions_of(entries)).name == name]
+    return rollout.has_all_keys and len(within(dict.fromkeys(changed), tops)) == len(changed)
+
+
+def is_leased(key: str, *versions: Entries) -> bool:
+    return any(key in each and each[key].leased for each in versions)
 
 
 class StateFile(Protocol):
@@ -141,19 +155,21 @@ class StateFile(Protocol):
 class VersionFile:
     """``current``: the version of the files ``files_hash``. ``target``: the one that was last begun.
 
+    ``held`` names the version that an operator has rolled back.
     ``keeps_values`` False: the values of the keys are not written to the disk.
     """
 
     def __init__(self, file: StateFile, resource: Resource, *, keeps_values: bool) -> None:
         self.current: HostVersion | None = None
         self.target: HostVersion | None = None
-        self.files_hash = ""
+        self.files_hash = self.held = ""
         self._file, self._keeps_values = file, keeps_values
         self._definitions: dict[str, Definition] = {}
         self._written = file.read()
         self.is_new = not self._written
         try:
             saved = json.loads(self._written or b"{}")
+            self.held = saved.get("held", "")
             self._definitions, self.files_hash = saved.get("definitions", {}), saved.get("hash", "")
             self.current, self.target = (
                 self._loaded(saved.get(each), resource) for each in ("current", "target")
@@ -178,7 +194,7 @@ class VersionFile:
         )
 
     def save(self) -> None:
-        saved: dict[str, Any] = {"hash": self.files_hash}
+        saved: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
         for name, one in (("current", self.current), ("target", self.target)):
             if one is None:
                 continue

@@ -52,6 +52,7 @@ class Disk:
     current: Content | None = None
     target: Content | None = None
     held: tuple = ()
+    is_held_by_hand: bool = False
     version: bytes = field(default=b"", repr=False)
 
     def read(self):
@@ -64,8 +65,9 @@ class Disk:
         current, is_unfinished = self.current, self.target is not None
         if current is None:
             return HostFiles(is_unfinished=is_unfinished)
+        is_missing, keys = self.files is None, current.keys
         return HostFiles(
-            repr(current.files), current.keys, current.revision, is_unfinished, self.files is None
+            repr(current.files), keys, current.revision, is_unfinished, is_missing, self.is_held_by_hand
         )
 
 
@@ -76,7 +78,7 @@ class Host:
         self.world, self.name, self.label, self.template = world, name, name, template
         self.zone = world.random.choice("ab")
         self.disks = {each: Disk() for each in world.resources}
-        self.clock_offset_s = 0
+        self.clock_offset_s, self.joined_at = 0, world.now
         self.is_service_running = True
         self.member = None
         self.configure(urgent)
@@ -266,7 +268,9 @@ class Host:
             if step.is_present or step.kind is not ApplyKind.REPAIR:
                 disk.current, disk.held = content, ()
             return PassOutcome(UNCHANGED, snapshot.revision, service=service)
-        if disk.held == (files, content.keys) and not step.force:
+        if (
+            disk.held == (files, content.keys) or (disk.is_held_by_hand and step.is_present)
+        ) and not step.force:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
         if has(files, "invalid"):
             return CheckError("invalid")

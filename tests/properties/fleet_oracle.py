@@ -50,6 +50,7 @@ class Oracle:
         self.baking = {}  # since when a host has had its files
         self.stage = self.promotions = self.bakes = 0
         self.promoted_at = []
+        self.widened_at = 0.0  # hosts that join later do not count for a wave's share
         self.is_undoing = self.is_unbounded = False
 
     # --- what it is told ----------------------------------------------------------------------------------
@@ -63,7 +64,7 @@ class Oracle:
 
     def promoted(self, now, *, to_all=False):
         self.promoted_at.append((now, to_all))
-        self.promotions += 1
+        self.promotions, self.widened_at = self.promotions + 1, now
         self.is_unbounded |= to_all
 
     def undone(self):
@@ -74,7 +75,7 @@ class Oracle:
         self.proven |= {("template", template, host), ("a", own)}
 
     def ran(self, host, files, now, hosts):
-        """The files of a host have changed."""
+        """The files of a host have changed. `hosts`: when each has joined."""
         assert files.get("servers", True), f"a transaction is torn on {host}"
         before, _ = self.baking.get(host, (None, now))
         self.look(now)
@@ -84,15 +85,16 @@ class Oracle:
             if self.is_undoing:
                 self.exposed.discard(host)
         elif host not in self.exposed and self.good:
+            self.widened_at = self.widened_at if self.exposed else now
             self.exposed.add(host)
-            self._allow(len(hosts))
+            self._allow(sum(at <= self.widened_at + DELAY_S for at in hosts))
 
     def look(self, now):
         """Count the bake times that have ended well."""
         for host, (files, since) in self.baking.items():
             if now - since >= self.policy.bake_s and not has(files, "bad"):
                 self.baking[host] = (files, math.inf)
-                self.bakes += 1
+                self.bakes, self.widened_at = self.bakes + 1, max(self.widened_at, since + self.policy.bake_s)
                 is_template = self._untested(host, files) <= {("template", files["template"])}
                 self.promotions += is_template and host in self.exposed and not self.policy.pause_templates
 

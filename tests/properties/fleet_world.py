@@ -90,7 +90,7 @@ class World:
             oracle.converge({host.name: host.disks[name].files for host in hosts}, self.now)
 
     def ran(self, host, resource, files):
-        self.oracles[resource].ran(host.name, files, self.now, self.hosts)
+        self.oracles[resource].ran(host.name, files, self.now, [each.joined_at for each in self.hosts])
         self.converge()
 
     def rolled_back(self, resource):

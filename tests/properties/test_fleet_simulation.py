@@ -24,7 +24,7 @@ def one_slot_more(group, decisions, before):
     return ORIGINAL_ASSIGNMENTS(group, decisions, before)
 
 
-def all_urgent_keys(old, seen, new, patterns, read):
+def all_urgent_keys(old, seen, new, patterns, *_):
     return {**versions.split(old.entries, patterns)[0], **versions.split(new.entries, patterns)[1]}
 
 

@@ -236,9 +236,10 @@ def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     assert len(having(world, "good")) == 4, "neither another subtree nor a write without effect ends the undo"
     world.undo(keys=True)
     world.settle()
-    assert {key for key in world.keys if "/servers/" not in key} == {"/app/a", "/app/site"}
-    assert world.operator.is_applied() and control.history(world.client, PATHS)[-1].result == "undone"
-    assert not world.operator.undo(keys=True), "a pipeline that runs twice does not go further back"
+    assert (world.keys["/app/a"], "/app/added" in world.keys) == ("good 1", False)
+    assert having(world, "own") == ["h1"] and "/app/unread" in world.keys, "later writes are no part of it"
+    results = [each.result for each in control.history(world.client, PATHS)]
+    assert world.operator.is_applied() and results[-2:] == ["undone", "completed"]
 
 
 def test_a_correction_ends_an_undo_and_begins_with_the_first_stage():
@@ -267,6 +268,18 @@ def test_undo_to_goes_further_back_in_each_resource_of_the_change():
     world.settle()
     assert having(world, "good") == having(world, "good", resource="second") == ["h0", "h1"]
     assert world.operator.is_applied()
+
+
+def test_an_undo_that_is_repeated_does_not_go_further_back():
+    world = group(hosts=2)
+    for value in ("second", "third"):
+        world.put("/app/a", value)
+        world.roll_out()
+    world.undo(keys=True)
+    world.settle()
+    assert len(having(world, "second")) == 2 and not world.operator.undo(keys=True)
+    undone = world.operator.rollout()
+    assert (undone.reason, undone.done, undone.hosts, undone.exposed) == ("undone by ann", 0, 2, ("h0", "h1"))
 
 
 def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
@@ -351,6 +364,83 @@ def test_an_undo_holds_the_templates_when_only_the_keys_are_put_back():
         host.deploy(world.template)
     world.run(10)
     assert world.operator.is_applied()
+
+
+def test_hosts_that_join_do_not_widen_a_paused_share():
+    world = group(hosts=4, waves=(Wave(50, is_percent=True, pause=True),))
+    world.put("/app/a", "new")
+    world.run(40)
+    for _ in range(3):
+        world.join(has_layer=False)
+        world.run(10)
+    world.put("/app/a", "newer")
+    world.run(20)
+    assert (len(having(world, "new")), world.operator.rollout().state) == (2, Phase.PAUSED)
+
+
+@pytest.mark.parametrize("compacts_first", [False, True])
+@pytest.mark.parametrize("is_completed", [False, True])
+@pytest.mark.parametrize("keys", [1, 12])
+def test_an_undo_leaves_what_was_no_part_of_the_change(compacts_first, is_completed, keys):
+    """A server that was removed by hand, and a key of a colleague."""
+    world = group(hosts=3, waves=PAUSE)
+    world.client.put(server := f"/app/servers/{world.keys['/app/site']}/dead", "")
+    world.run(5)
+    world.client.txn(success=[ops.put(f"/app/{name}", "new") for name in "acdefghijklm"[:keys]])
+    world.changed()
+    world.roll_out() if is_completed else world.run(10)
+    if compacts_first:
+        world.compact()
+    world.client.delete_prefix(server)
+    if is_completed and keys == 1:
+        world.run(5)
+        world.put("/app/later", "unread")
+    world.run(5)
+    if keys == 1:
+        world.compact()
+    for host in world.hosts:
+        host.start()
+    world.join(has_layer=False)
+    world.run(20)
+    world.undo(keys=True)
+    world.run(20)
+    assert world.operator.is_applied() and len(having(world, "good")) == 4
+    assert server not in world.keys and ("/app/later" in world.keys) == (is_completed and keys == 1)
+
+
+def test_a_rollback_by_hand_outlasts_urgent_keys_and_begins_no_rollout():
+    world = group(hosts=2)
+    disk = world.hosts[0].disks["app"]
+    before = disk.current
+    world.put("/app/a", "new")
+    world.roll_out()
+    disk.current, disk.files, disk.is_held_by_hand = before, before.files, True
+    world.hosts[0].wake("app")
+    world.run(5)
+    disk.is_held_by_hand = False  # the manifest's hold ends with any key
+    world.hosts[0].start()
+    world.change_urgent()
+    assert having(world, "good") == ["h0"] and disk.files["services"]
+    assert world.operator.rollout().number == 2 and not world.operator.is_applied()
+    world.put("/app/a", "newer")
+    world.run(20)
+    assert len(having(world, "newer")) == 2
+
+
+def test_an_undo_of_templates_ends_when_they_are_back_and_names_a_dead_host():
+    world = group(hosts=4, waves=(Wave(2, pause=True),), pause_templates=True)
+    world.deploy("new")
+    world.run(10)
+    dead = next(each for each in world.hosts if each.name in having(world, "new", "template"))
+    dead.is_alive = False
+    world.undo(keys=False)
+    world.put("/app/b", "colleague")
+    world.run(40)
+    assert (world.operator.rollout().state, world.operator.rollout().dead) == (Phase.HALTED, (dead.name,))
+    for host in world.hosts:
+        host.deploy("template 0")
+    world.run(20)
+    assert (world.operator.rollout().state, world.operator.rollout().keys) == (Phase.PAUSED, ("/app/b",))
 
 
 def test_an_exposed_host_that_has_died_still_counts():
