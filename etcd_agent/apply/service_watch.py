@@ -1,6 +1,6 @@
 """Notices that a service has started or stopped since the last pass of its resource.
 
-A running service with a known process costs one read in /proc. The plugins are asked only about the others.
+The end of a known process shows in /proc. Otherwise the plugins are asked, less often.
 """
 
 from __future__ import annotations
@@ -60,10 +60,11 @@ class ServiceWatch:
             ]
 
     def _has_changed(self, seen: _Seen, alive: set[int]) -> bool:
-        if all(state.is_running and state.pid in alive for state in seen.states):
+        is_quiet = all(state.is_running and (not state.pid or state.pid in alive) for state in seen.states)
+        # A master outlives the workers that serve, as long as old connections last.
+        if is_quiet and all(state.pid and state.workers is None for state in seen.states):
             return False
         seen.unasked_s += INTERVAL_S
-        is_quiet = all(state.is_running and not state.pid for state in seen.states)
         if seen.unasked_s < (_ASK_RUNNING_S if is_quiet else _ASK_NOT_RUNNING_S):
             return False
         seen.unasked_s = 0.0

@@ -27,7 +27,9 @@ class Daemon:
     @hookimpl
     def agent_observe(self) -> ServiceState:
         workers, known = frozenset({str(self.reloads)}), len(self.log)
-        return ServiceState("web", self.activity, workers=workers, new_errors=lambda: self.log[known:])
+        return ServiceState(
+            "web", self.activity, os.getpid(), workers=workers, new_errors=lambda: self.log[known:]
+        )
 
     @hookimpl
     def agent_reload(self, applied: Applied) -> str:
@@ -106,7 +108,9 @@ def test_a_service_that_is_not_to_be_observed(tmp_path: Path, setting: str) -> N
     assert world.run("new").service == ""
 
 
-def test_a_stop_is_noticed_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stop_is_noticed_once_even_if_the_master_lives_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(service_watch, "INTERVAL_S", 60.0)
     world = World(tmp_path)
     assert world.applier.changed_services() == []

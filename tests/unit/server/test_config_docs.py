@@ -56,4 +56,4 @@ def test_the_example_of_a_file_is_valid(tmp_path: Path) -> None:
     config = load(parse_command_line(["--config-file", str(path)]), {}).config
     assert config.listen_client_urls == ("http://10.0.0.1:2379", "http://127.0.0.1:2379")
     assert (config.name, config.watch_progress_notify_interval_s) == ("host1", 5.0)
-    assert config.auto_compaction_retention == 3600.0
+    assert config.auto_compaction_retention == 30 * 86400.0
