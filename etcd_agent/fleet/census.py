@@ -121,7 +121,7 @@ class Census:
                 )
             elif known is not None or status.took == number:
                 known = known or Exposure(host, 0, number, status.change)
-                has_baked = (known.has_baked or status.took > 0) and state.is_away(member)
+                has_baked = (known.has_baked or status.took > 0) and status.returned != number
                 found[member] = replace(known, is_baking=False, has_baked=has_baked)
         return found
 

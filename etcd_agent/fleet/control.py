@@ -134,10 +134,25 @@ def _can_reach(group: Group, rollout: Progress) -> bool:
 
 
 def request_undo(client: Client, group: Group, targets: Mapping[str, int], *, by: str) -> None:
-    requests = {
-        name: Request(group.resources[name].progress.number, by=by, to=to) for name, to in targets.items()
-    }
-    read_all(client, [ops.put(group.paths.key("undo", name), dump(each)) for name, each in requests.items()])
+    """For all resources in one transaction."""
+    writes = []
+    for name, to in targets.items():
+        keys = _keys_of(_after(client, group, name, to)) or ()
+        request = Request(group.resources[name].progress.number, by=by, to=to, keys=keys)
+        writes.append(ops.put(group.paths.key("undo", name), dump(request)))
+    read_all(client, writes)
+
+
+def _after(client: Client, group: Group, resource: str, number: int) -> list[Progress]:
+    return [
+        each for each in history(client, group.paths) if each.resource == resource and each.number > number
+    ]
+
+
+def _keys_of(rollouts: list[Progress]) -> tuple[str, ...] | None:
+    """None if their records do not have them all."""
+    is_known = rollouts and all(each.has_all_keys for each in rollouts)
+    return tuple(sorted({key for each in rollouts for key in each.keys})) if is_known else None
 
 
 def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
@@ -171,18 +186,14 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     patterns = tuple(sorted(pattern for each in subtrees for pattern in each.urgent))
     first = KeysAt(min((each.revision for each in goods.values()), default=0), old)
     read = partial(store.history, goods)
-    good = with_urgent(first, revisions_of(old), KeysAt(revision, present), patterns, read, Progress())
+    good = with_urgent(first, revisions_of(old), KeysAt(revision, present), patterns, read)
     keys = [
         key for key in differing(values_of(good), values_of(present)) if not is_leased(key, good, present)
     ]
-    undone = [each for each in history(client, group.paths) if each.resource == resource and each.number > to]
-    if undone and all(each.has_all_keys for each in undone):
-        keys = [key for key in keys if any(key in each.keys for each in undone)]
-    elif (
-        undone
-        and not undone[-1].is_open
-        and (tested := read(undone[-1].ended_revision or revision)) is not None
-    ):
+    undone = _after(client, group, resource, to)
+    if (listed := _keys_of(undone)) is not None:
+        keys = [key for key in keys if key in listed]
+    elif undone and not undone[-1].is_open and (tested := read(undone[-1].ended_revision or revision)):
         keys = sorted({*keys} & {*differing(values_of(good), values_of(tested))})
     # Without a put of its trigger the hosts would not follow.
     keys += {each.trigger for each in subtrees if keys and each.trigger in good} - {*keys}

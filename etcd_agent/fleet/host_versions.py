@@ -34,7 +34,6 @@ class HostVersions:
         self.is_good_gone = False
         self.store = store
         self._good_names: dict[str, str] = {}
-        self._rollout = Progress()
 
     def see_keys(self, resource: Resource, snapshot: Snapshot) -> None:
         entries, seen, own = snapshot.entries, revisions_of(snapshot.entries), self.saved.current
@@ -66,7 +65,6 @@ class HostVersions:
         present, saved = self.present, self.saved
         tops = {*present.resource.ranges, *(saved.current or present).resource.ranges, templates_top(member)}
         state = self.store.records(tops, ("exposed", member), ("state",))
-        self._rollout = state.progress if state.progress.is_open else Progress()
         own = self.own()
         template = state.good_template(member)
         resource = (
@@ -126,10 +124,10 @@ class HostVersions:
         good = HostVersion(resource, template, entries, revision, revisions_of(entries))
         if own and (own.template, own.staged) == (template, good.staged) and revision <= own.revision:
             good = own  # it has followed the urgent keys, and needs no history for that
-        return self.with_urgent(good)
+        return self.with_urgent(good, state.progress if state.progress.is_open else None)
 
-    def with_urgent(self, version: HostVersion) -> HostVersion:
-        """Only subtrees that the present version has too can be followed."""
+    def with_urgent(self, version: HostVersion, rollout: Progress | None = None) -> HostVersion:
+        """Only subtrees that the present version has too can be followed. ``rollout``: from this version."""
         present, patterns = self.present, patterns_of(version.resource)
         if not patterns or version.seen == present.seen:
             return version
@@ -139,7 +137,7 @@ class HostVersions:
         if is_of_v2(self.snapshot):  # it has no transactions
             seen = {**split(seen, patterns)[1], **revisions_of(split(now, patterns)[0])}
         old, new = KeysAt(version.revision, version.entries), KeysAt(present.revision, now)
-        entries = with_urgent(old, seen, new, patterns, partial(self.store.history, tops), self._rollout)
+        entries = with_urgent(old, seen, new, patterns, partial(self.store.history, tops), rollout)
         return replace(version, entries=entries, revision=present.revision, seen=present.seen)
 
     def kind_of(self, version: HostVersion) -> ApplyKind:

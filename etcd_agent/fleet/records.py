@@ -240,6 +240,8 @@ class Request:
     by: str = ""
     to_all: bool = False
     to: int | None = None
+    keys: tuple[str, ...] = ()
+    """All that these rollouts have changed, if that is known."""
 
 
 class Verdict(StrEnum):

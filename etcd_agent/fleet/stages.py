@@ -124,7 +124,7 @@ class Stage:
         """How many further hosts may be exposed."""
         exposed = self._census.exposures
         taken = max(len(exposed), self._progress.inherited or 0) + len(self._granted.keys() - exposed.keys())
-        return max(0, self.quota - taken)
+        return self.quota if self.is_last else max(0, self.quota - taken)
 
     def _admit(self) -> list[str]:
         """The ready members that fit into the quota: first those that are exposed already."""

@@ -47,6 +47,8 @@ def begin(out: Decision) -> bool:
             out.resource, progress.number + 1, started=out.context.now, copies=progress.copies
         )
     out.update(result="", ended=0.0, stage=0, is_undone=True, undo_revision=revision, inherited=0)
+    if request.keys:
+        out.update(keys=request.keys, has_all_keys=True)
     out.update(targets=targets, templates=tuple(sorted(templates)))
     out.report(Phase.IN_PROGRESS, f"being undone by {request.by}")
     return True

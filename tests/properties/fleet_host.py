@@ -7,7 +7,7 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.errors import AgentError, CheckError, StoreError
+from etcd_agent.errors import AgentError, CheckError, GuardError, StoreError
 from etcd_agent.fleet import control, status
 from etcd_agent.fleet.coordinator import Coordinator
 from etcd_agent.fleet.member import Membership
@@ -349,8 +349,12 @@ class Operator:
         except AgentError:
             return False
         control.request_undo(client, group, targets, by="ann")
-        planned = (control.keys_to_put_back(client, group, *pair) for pair in targets.items() if keys)
-        changes = {each.key: each.value for found in planned for each in found}
+        changes = {}
+        for pair in targets.items() if keys else ():
+            with suppress(GuardError):  # the oracle sees what follows from it
+                changes.update(
+                    {each.key: each.value for each in control.keys_to_put_back(client, group, *pair)}
+                )
         client.txn(
             success=[
                 ops.delete(key) if value is None else ops.put(key, value) for key, value in changes.items()

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from etcd_agent.fleet import grants, last_good, reconciler, stages, status, undo, versions
+from etcd_agent.fleet import grants, host_versions, last_good, stages, status, undo, versions
 from tests.properties.fleet_world import simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
@@ -32,8 +32,8 @@ BUGS = {
     "too many hosts at once": (grants, "assignments_of", one_slot_more),
     "exposed beyond": (stages.Stage, "_admit", lambda stage: stage._tally.ready),
     "no files|not back": (last_good.LastGoodStore, "_copy", lambda *_: None),
-    "torn": (reconciler, "with_urgent", all_urgent_keys),
-    "urgent keys have not arrived": (reconciler, "with_urgent", lambda old, *_: old.entries),
+    "torn": (host_versions, "with_urgent", all_urgent_keys),
+    "urgent keys have not arrived": (host_versions, "with_urgent", lambda old, *_: old.entries),
     "not back after the undo": (undo, "versions_after_undo", lambda known, to: known),
     "exit status 0": (status, "doubts", lambda *_: ()),
 }

@@ -34,6 +34,8 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
             wait_until(lambda: not client.get_prefix("/_agents/rollout/web/slot/").kvs, "free slots")
 
         all_get("first")
+        # A host without files needs no slot for its reload.
+        wait_until(lambda: all(("stop", name) in fleet.events for name in fleet.names), "the first reloads")
         before = len(fleet.events)
         client.put("/app/value", "BAD")
         wait_until(lambda: client.get("/_agents/rollout/web/halt"), "the halt")

@@ -19,6 +19,7 @@ import pytest
 from etcd_agent.disk.files import FileSystem, temporary_path
 from etcd_agent.errors import CheckError, GuardError, RenderError
 from etcd_agent.hooks.specs import hookimpl
+from etcd_agent.model.gate import ApplyKind, ApplyStep
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Applied, PassOutcome, Problem, State
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout
 from etcd_client import Compacted
@@ -342,9 +343,14 @@ class OneAtATime:
         self.holder = "another host"
         self.log: list[str] = []
 
-    def observe(self, *_: object) -> None: ...
+    def reconcile(self, resource, snapshot, observe, apply, *, force):
+        result = apply(ApplyStep(resource, snapshot, ApplyKind.CHANGE, is_present=True))
+        if self.holder == resource.name:
+            self.holder = ""
+            self.log.append("release")
+        return result
 
-    def detour(self, resource: Resource) -> None: ...
+    def rendered(self, resource: Resource, files_hash: str) -> None: ...
 
     def bake(self, resource: Resource, baked_s: float) -> float:
         self.baked_s = self.baked_s + baked_s if baked_s else 0.0
@@ -356,11 +362,6 @@ class OneAtATime:
             return "slot: 1 of 1 taken"
         self.holder = resource.name
         return None
-
-    def release(self, resource: Resource, outcome: object) -> None:
-        self.log.append("release")
-        if self.holder == resource.name:
-            self.holder = ""
 
     def close(self) -> None: ...
 

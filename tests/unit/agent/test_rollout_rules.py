@@ -270,6 +270,20 @@ def test_undo_to_goes_further_back_in_each_resource_of_the_change():
     assert world.operator.is_applied()
 
 
+def test_undo_to_keeps_the_urgent_changes_between_the_rollouts_after_a_compaction():
+    world = group(hosts=2)
+    for value in ("second", "third"):
+        world.put("/app/a", value)
+        world.roll_out()
+        world.client.put(f"/app/servers/{world.keys['/app/site']}/{value}", "")
+        world.run(5)
+    world.compact()
+    assert world.operator.undo(keys=True, to=1)
+    world.run(20)
+    assert world.operator.is_applied() and world.operator.rollout().result == "undone"
+    assert [(each["a"], len(each["servers"])) for each in world.files("app").values()] == [("good 1", 3)] * 2
+
+
 def test_an_undo_that_is_repeated_does_not_go_further_back():
     world = group(hosts=2)
     for value in ("second", "third"):
