@@ -1,0 +1,127 @@
+"""Two real agents that pause after the first, with settings that change how a resource is applied."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from etcd_agent.disk.locks import is_locked
+from etcd_agent.fleet import control, status
+from etcd_agent.fleet.records import Paths
+from etcd_client import Client, changeset
+from tests.integration.fleet_support import AgentFleet
+from tests.live import wait_until
+from tests.servers import start_server
+
+PATHS = Paths("/_agents/rollout", "web")
+TEMPLATE = "{% include 'part.j2' %} {{ getv('/app/value') }} {{ ls('/app/servers') | join }}"
+
+
+class Pair:
+    def __init__(self, fleet, client):
+        self.fleet, self.client = fleet, client
+
+    def edit(self, path, old, new):
+        for name in self.fleet.names:
+            file = self.fleet.folder / name / path
+            text = file.read_text() if old else ""
+            assert old in text
+            file.write_text(text.replace(old, new) if old else new)
+
+    def start(self):
+        self.fleet.start(*self.fleet.names)
+
+        def is_done():
+            control.promote(self.client, control.read_group(self.client, PATHS), by="ann", to_all=True)
+            return all(map(self.fleet.content, self.fleet.names)) and self.is_applied()
+
+        wait_until(is_done, "the first rollout")
+
+    def restart(self, name):
+        self.fleet.kill(name)
+        wait_until(lambda: not is_locked(str(self.fleet.folder / name / "state")), "its end")
+        self.fleet.start(name)
+
+    def is_applied(self):
+        stored, group = status.StoredKeys(self.client, PATHS.halt), control.read_group(self.client, PATHS)
+        stored.read(group)
+        return not any(status.doubts(group, stored, {}))
+
+    def reach(self, state, first, second):
+        def look():
+            progress = control.read_group(self.client, PATHS).resources["app"].progress
+            return progress.state, *map(self.fleet.content, self.fleet.names)
+
+        try:
+            wait_until(lambda: look() == (state, first, second), f"{state}: {first}, {second}")
+        except AssertionError as error:
+            raise AssertionError("\n".join([str(look()), *map(self.fleet.log, self.fleet.names)])) from error
+
+    def undo(self):
+        group = control.read_group(self.client, PATHS)
+        targets = control.plan_undo(self.client, group)
+        control.request_undo(self.client, group, targets, by="ann")
+        if changes := control.keys_to_put_back(self.client, group, "app", targets["app"]):
+            changeset.write(self.client, changes)
+
+
+@pytest.fixture
+def pair(tmp_path):
+    with ExitStack() as stack:
+        (tmp_path / "hosts").mkdir()
+        server = stack.enter_context(start_server("etcd-py", tmp_path))
+        fleet = stack.enter_context(AgentFleet(tmp_path / "hosts", 2, [server.url]))
+        made = Pair(fleet, stack.enter_context(Client(server.url, timeout_s=30)))
+        made.client.put("/app/value", "one")
+        made.client.put("/app/servers/a", "")
+        waves = "waves = [{ hosts = 1, pause = true }]\npause_templates = true"
+        made.edit("agent.toml", "max_failures = 0", waves)
+        made.edit("templates/app.j2", "", TEMPLATE)
+        made.edit("templates/part.j2", "", "old")
+        yield made
+
+
+def test_a_trigger(pair):
+    pair.edit("conf.d/app.toml", 'keys = ["/app"]', 'keys = ["/app", "/go"]\ntrigger = "/go"')
+    pair.client.put("/go", "")
+    pair.start()
+    pair.client.put("/app/value", "two")
+    pair.client.compact(pair.client.put("/go", "").revision)
+    pair.reach("paused", "old two a", "old one a")
+    pair.undo()
+    pair.reach("done", "old one a", "old one a")
+    assert pair.client.get("/app/value").value == b"one"
+    wait_until(pair.is_applied, "the proof")
+
+
+@pytest.mark.parametrize("is_secret", [False, True])
+def test_an_included_template_with_restarts_and_delayed_reloads(pair, is_secret):
+    """A resource without backups keeps no values on the disk."""
+    pair.edit(
+        "conf.d/app.toml",
+        "[health]",
+        'min_interval = "300ms"\n[rollout]\nurgent = ["/app/servers"]\n[health]',
+    )
+    if is_secret:
+        pair.edit("conf.d/app.toml", 'src = "app.j2"', 'src = "app.j2"\nsensitive = true')
+        pair.edit("agent.toml", "[report]", "[safety]\nsensitive_backups = false\n[report]")
+    pair.start()
+    first, second = pair.fleet.names
+    (pair.fleet.hold / first).touch()
+    pair.edit("templates/part.j2", "old", "new")
+    for name in pair.fleet.names:
+        pair.fleet.signal(name, signal.SIGHUP)
+    pair.reach("in progress", "new one a", "old one a")
+    for name in (first, second):  # the first one is in its reload
+        pair.restart(name)
+    (pair.fleet.hold / first).unlink()
+    pair.reach("paused", "new one a", "old one a")
+    pair.client.put("/app/servers/b", "")
+    pair.reach("paused", "new one ab", "old one ab")
+    pair.undo()
+    pair.reach("halted", "old one ab", "old one ab")
+    saved = (pair.fleet.folder / first / "state/resources/app/version.json").read_text()
+    assert ('/app/value", ' in saved) != is_secret
+    assert bool(pair.client.get_prefix("/_last_good/").kvs) != is_secret
