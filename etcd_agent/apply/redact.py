@@ -6,7 +6,8 @@ the same thread are masked when they are written.
 
 A message rarely quotes a value as it is stored. It may show a password from a JSON document, the middle of a
 URL, a truncated line, or base64. So each value is split into the parts that a program would read from it, and
-each part is searched in every usual encoding, by pieces of a few characters. Names that are not secret (keys,
+each part is searched in every usual encoding, by pieces of a few characters, also in the text with its
+escapes decoded. Names that are not secret (keys,
 files) stay readable. Parts of fewer than ``_PIECE`` characters are masked only as whole words, and parts
 shorter than ``_SHORTEST`` are not masked: that would hide half of every message and protect nothing.
 
@@ -33,6 +34,7 @@ from urllib.parse import quote, quote_plus, unquote_plus
 
 from etcd_agent.errors import AgentError, unexpected
 from etcd_agent.model.results import PassOutcome
+from etcd_common.display.escapes import readings
 
 MASK = "***"
 _SHORTEST = 3
@@ -68,12 +70,10 @@ class Secrets:
     def masked(self, text: str) -> str:
         """``text`` with a mask in place of each part of a value."""
         hidden = [False] * len(text)
-        pieces, words = self._index
-        for at in range(len(text) - _PIECE + 1):
-            if text[at : at + _PIECE] in pieces:
-                hidden[at : at + _PIECE] = [True] * _PIECE
-        for start, end in words.places(text):
-            hidden[start:end] = [True] * (end - start)
+        for reading, positions in ((text, range(len(text) + 1)), *readings(text)):
+            for first, last in self._places(reading):
+                start, end = positions[first], positions[last]
+                hidden[start:end] = [True] * (end - start)
         if not any(hidden):
             return text
         for start, end in list(_fixed_text(text, hidden)):
@@ -87,6 +87,12 @@ class Secrets:
                 hidden[start:end] = [False] * (end - start)
         runs = itertools.groupby(zip(hidden, text, strict=True), key=lambda pair: pair[0])
         return "".join(MASK if is_hidden else "".join(each for _, each in run) for is_hidden, run in runs)
+
+    def _places(self, text: str) -> Iterator[tuple[int, int]]:
+        pieces, words = self._index
+        starts = range(len(text) - _PIECE + 1)
+        yield from ((at, at + _PIECE) for at in starts if text[at : at + _PIECE] in pieces)
+        yield from words.places(text)
 
     @cached_property
     def _public(self) -> _Words:
