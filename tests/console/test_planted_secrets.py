@@ -211,3 +211,15 @@ def test_a_declaration_that_masks_nothing(
     added = run_ctl(server.url, "secret", "add", *words)
     run_ctl(server.url, "secret", "remove", words[0])
     assert added.returncode == 0 and warning in added.stderr and bool(warning) == bool(added.stderr)
+
+
+def test_an_open_view_obeys_a_new_declaration(site: Site) -> None:
+    site.put("/late/shown", f"{SECRET}1")
+    key, watch = site.open(key="/late/shown"), site.open("watch", prefix="/late/", **{"from": "1"})
+    for page in (key, watch):
+        expect(page.get_by_text(f"{SECRET}1")).to_be_visible()
+    run_ctl(site.urls[0], "secret", "add", "/late")
+    site.put("/late/new", f"{SECRET}2")
+    expect(row(watch, "/late/new")).to_be_visible()
+    for page in (key, watch):
+        assert_masked(page)

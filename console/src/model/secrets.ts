@@ -5,10 +5,11 @@ import type { Pair } from "./files";
 import { LAST_GOOD, SECRETS } from "./internalKeys";
 import { fieldsOf, parsed, type Place, placesIn, whole } from "./secretPlaces";
 
-/** The value as it may be shown. `parts`: what that hides. */
+/** The value as it may be shown. `parts`: what that hides. `covers`: whether the key can have a secret. */
 export interface Mask {
   (key: Bytes, value: Bytes): Bytes;
   parts(key: Bytes, value: Bytes): string[];
+  covers(key: Bytes): boolean;
 }
 
 const PLAN_REQUEST = /\/plan\/request\/[^/]*$/;
@@ -86,5 +87,5 @@ export function maskOf(declarations: Pair[]): Mask {
 
   const parts = (key: Bytes, value: Bytes) =>
     places(key, value).map(({ start, end }) => value.slice(start, end));
-  return Object.assign(mask, { parts });
+  return Object.assign(mask, { parts, covers: (key: Bytes) => declared(key).length > 0 });
 }

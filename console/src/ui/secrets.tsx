@@ -1,7 +1,8 @@
 /** Secrets are masked until the user asks for them, and again on the next page. */
 
-import { useMemo } from "preact/hooks";
+import { useMemo, useRef } from "preact/hooks";
 import { call } from "../api/gateway";
+import type { KeyValue } from "../api/generated";
 import { Cell } from "../model/cell";
 import type { KeyChange } from "../model/changeSet";
 import { SECRETS } from "../model/internalKeys";
@@ -13,8 +14,17 @@ import { place } from "./place";
 export const isRevealed = new Cell(false);
 place.subscribe(() => (isRevealed.value = false));
 
-const readDeclarations = async () => (await call("Secrets", {})).kvs;
-export const readMask = async () => maskOf(await readDeclarations());
+const INTERVAL_S = 5;
+
+let declarations: KeyValue[] = [];
+const versionOf = (kvs: KeyValue[]) => kvs.map(({ key, value }) => `${key}\0${value}`).join("\0");
+
+/** The same list for as long as they are the same. */
+export async function readDeclarations(): Promise<KeyValue[]> {
+  const { kvs } = await call("Secrets", {});
+  if (versionOf(kvs) !== versionOf(declarations)) declarations = kvs;
+  return declarations;
+}
 
 /** `isHiding`: whether anything is declared and masked. */
 export type Masking = { mask: Mask; isHiding: boolean };
@@ -23,7 +33,10 @@ const NONE: KeyChange[] = [];
 
 /** The declarations that `changes` would write count too. */
 export function useMasking(changes = NONE): Loaded<Masking> {
-  const declared = useLoad(readDeclarations, []);
+  const latest = useLoad(readDeclarations, [], INTERVAL_S);
+  // What is on the screen stays there while the store is unreachable.
+  const known = useRef(latest.value);
+  const declared = { ...latest, value: (known.current = latest.value ?? known.current) };
   const isShown = useCell(isRevealed);
   const value = useMemo(() => {
     const planned = changes.flatMap(({ key, value }) =>

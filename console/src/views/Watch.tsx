@@ -2,18 +2,18 @@
 
 import { useEffect, useState } from "preact/hooks";
 import { call } from "../api/gateway";
-import type { Event } from "../api/generated";
+import type { Event, KeyValue } from "../api/generated";
 import { readable } from "../api/keys";
 import { watch } from "../api/watch";
 import { type Bytes, slice, unescaped } from "../model/bytes";
-import type { Mask } from "../model/secrets";
+import { maskOf } from "../model/secrets";
 import { below, type Span, without } from "../model/spans";
 import { count, moment, size } from "../model/units";
 import { t } from "../strings";
 import { useCell, useLoad, useNowS } from "../ui/hooks";
 import { Badge, Literal, Problem, Setting, Table, Wait } from "../ui/parts";
 import { go, keyLink, place } from "../ui/place";
-import { isRevealed, readMask, Reveal } from "../ui/secrets";
+import { isRevealed, readDeclarations, Reveal } from "../ui/secrets";
 import { AgentsChoice } from "./fleet/AgentsChoice";
 import { agentsPrefixes } from "./fleet/hosts";
 
@@ -21,6 +21,7 @@ const KEPT_CHANGES = 1000;
 const SHOWN_BYTES = 100;
 const RATE_WINDOW_S = 5;
 const REDRAW_MS = 150;
+const RETRY_MS = 1000;
 
 /** `next`: the first revision that has not been delivered. */
 type Position = { span: Span; next: bigint };
@@ -44,7 +45,20 @@ class Log {
   total = 0;
   #seconds = new Map<number, Record<Event["type"], number>>();
 
-  add(events: Event[], timeMs: number, mask: Mask) {
+  #declared: KeyValue[] = [];
+
+  add(events: Event[], timeMs: number, declared: KeyValue[]) {
+    const mask = maskOf(declared);
+    // Only the beginnings of earlier values are kept, so a new declaration masks them as a whole.
+    if (declared !== this.#declared) {
+      const added = maskOf(
+        declared.filter(
+          (each) => !this.#declared.some(({ mod_revision }) => mod_revision === each.mod_revision),
+        ),
+      );
+      for (const each of this.changes) if (each.start && added.covers(each.key)) each.masked = "***" as Bytes;
+      this.#declared = declared;
+    }
     const second = Math.floor(timeMs / 1000);
     const counts = this.#seconds.get(second) ?? { PUT: 0, DELETE: 0 };
     this.#seconds.set(second, counts);
@@ -88,7 +102,7 @@ export function Watch() {
     const { revision } = (await call("Range", { key: spans[0].key, count_only: true })).header;
     const next = from ? BigInt(from) : revision + 1n;
     if (next > revision + 1n) throw new Error(t("The store is only at revision {revision}.", { revision }));
-    return { positions: spans.map((span) => ({ span, next })), mask: await readMask() };
+    return { positions: spans.map((span) => ({ span, next })) };
   }, [prefix, from, showsAgents]);
   return (
     <section class="card" aria-label={t("Watch")}>
@@ -114,7 +128,7 @@ export function Watch() {
   );
 }
 
-function Changes({ positions, mask }: { positions: Position[]; mask: Mask }) {
+function Changes({ positions }: { positions: Position[] }) {
   const isShown = useCell(isRevealed);
   const [log, setLog] = useState(() => new Log());
   const [isPaused, setPaused] = useState(false);
@@ -124,20 +138,39 @@ function Changes({ positions, mask }: { positions: Position[]; mask: Mask }) {
 
   useEffect(() => {
     if (isPaused) return;
-    let timer: ReturnType<typeof setTimeout> | undefined;
+    let waiting: { position: Position; events: Event[]; timeMs: number }[] = [];
+    let [isWanted, isShowing] = [true, false];
+    const fail = (failure: Error) => isWanted && (setError(failure), setPaused(true));
+    // The declarations are read after the changes, so that they include every earlier one.
+    async function show() {
+      for (isShowing = true; isWanted && waiting.length;) {
+        const arrived = waiting.splice(0);
+        const declared = await readDeclarations().catch(() => undefined);
+        if (!isWanted) break;
+        if (!declared) waiting = [...arrived, ...waiting];
+        else {
+          for (const { position, events, timeMs } of arrived) {
+            position.next = (events.at(-1) as Event).kv.mod_revision + 1n;
+            log.add(events, timeMs, declared);
+          }
+          redraw({});
+        }
+        await new Promise((resolve) => setTimeout(resolve, declared ? REDRAW_MS : RETRY_MS));
+      }
+      isShowing = false;
+    }
     const ends = positions.map((position) =>
       watch({
         span: position.span,
         from: position.next,
         onEvents(events) {
-          position.next = (events.at(-1) as Event).kv.mod_revision + 1n;
-          log.add(events, Date.now(), mask);
-          timer ??= setTimeout(() => ((timer = undefined), redraw({})), REDRAW_MS);
+          waiting.push({ position, events, timeMs: Date.now() });
+          if (!isShowing) void show();
         },
-        onError: (failure) => (setError(failure), setPaused(true)),
+        onError: fail,
       }),
     );
-    return () => (ends.forEach((end) => end()), clearTimeout(timer));
+    return () => ((isWanted = false), ends.forEach((end) => end()));
   }, [isPaused, log]);
 
   const changes = log.changes.toSorted((one, other) => Number(one.revision - other.revision)).reverse();
