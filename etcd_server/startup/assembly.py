@@ -14,6 +14,7 @@ import random
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
+from functools import partial
 from typing import NoReturn
 
 from etcd_server.api.proto import rpc_pb2
@@ -31,6 +32,7 @@ from etcd_server.runtime.loop import Loop
 from etcd_server.runtime.passwords import Passwords
 from etcd_server.runtime.readers import Readers
 from etcd_server.runtime.releases import KeptReleases
+from etcd_server.runtime.reports import start_thread
 from etcd_server.runtime.scrub import Scrubber
 from etcd_server.runtime.snapshots.backups import Backups
 from etcd_server.runtime.snapshots.exchange import SnapshotExchange
@@ -437,6 +439,8 @@ def build_front(
         frozenset(config.cors), frozenset(config.host_whitelist), client_urls if has_console else tuple
     )
     listener = CLIENT_HTTP if config.listen_client_http_urls else CLIENT
+    start = partial(start_thread, post=readers.post)
+    console = Console(access, readers.run, pages.has_certified_user, audit_tail, start)
     return HttpFront(
         transport,
         SERVED,
@@ -450,7 +454,7 @@ def build_front(
         auth=AuthV2(engine, guard).take if config.enable_v2 else None,
         tokens=DiscoveryPages(engine, guard, keys).take if config.enable_v2 else None,
         guard=guard,
-        console=Console(access, readers.run, pages.has_certified_user, audit_tail) if has_console else None,
+        console=console if has_console else None,
     )
 
 

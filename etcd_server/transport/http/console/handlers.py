@@ -14,7 +14,7 @@ from etcd_server.transport.exchanges import Beside, Exchange
 from etcd_server.transport.http import gateway
 from etcd_server.transport.http.access import AccessRules
 from etcd_server.transport.http.console import files
-from etcd_server.transport.http.console.imports import Imports
+from etcd_server.transport.http.console.imports import Imports, StartThread
 from etcd_server.transport.http.protojson import dump
 from etcd_server.transport.http.routes import Route
 
@@ -34,6 +34,7 @@ class Console:
         beside: Beside,
         has_certified_user: Callable[[Connection], bool],
         audit_tail: Callable[[], bytes] | None,
+        start_thread: StartThread,
     ) -> None:
         """has_certified_user: whether the certificate of a client names its user. audit_tail: returns the
         latest lines of the audit log, in any thread; None if there is no such log."""
@@ -41,7 +42,7 @@ class Console:
         self._beside = beside
         self._has_certified_user = has_certified_user
         self._audit_tail = audit_tail
-        self._imports = Imports()
+        self._imports = Imports(start_thread)
 
     def routes(self, client: str) -> tuple[Route, ...]:
         """client: the name of the listeners that serve clients over HTTP."""

@@ -12,6 +12,9 @@ from pathlib import Path
 import etcd_server
 from etcd_server.transport.answers import JSON, HttpAnswer, error_text
 
+StartThread = Callable[[str, Callable[[], None]], object]
+"""Takes its name and its function."""
+
 LIMIT_S = 60
 _AT_ONCE = 2
 _STATUSES = {0: 200, 2: 400}
@@ -24,7 +27,8 @@ _PROGRAM = (
 class Imports:
     """A thread waits for each process."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_thread: StartThread) -> None:
+        self._start_thread = start_thread
         self._slots = threading.Semaphore(_AT_ONCE)
 
     def start(self, body: bytes, respond: Callable[[HttpAnswer], None]) -> None:
@@ -40,7 +44,7 @@ class Imports:
                 self._slots.release()
             respond(answer)
 
-        threading.Thread(target=run, name="import", daemon=True).start()
+        self._start_thread("import", run)
 
 
 def _answer(body: bytes) -> HttpAnswer:
@@ -50,7 +54,7 @@ def _answer(body: bytes) -> HttpAnswer:
         done = subprocess.run(command, input=body, capture_output=True, timeout=LIMIT_S, check=False)
     except subprocess.TimeoutExpired:
         return error_text(413, f"the file was not read within {LIMIT_S} s; use etcd-pyctl apply")
-    except OSError as error:
+    except (OSError, MemoryError) as error:
         return error_text(500, f"the file could not be read: {error}")
     if done.returncode not in _STATUSES:
         return error_text(500, f"the file could not be read: its process ended with status {done.returncode}")
