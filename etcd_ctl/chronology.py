@@ -53,6 +53,22 @@ class Period:
             self._warn(f"{untimed} changes are left out, because they have no recorded time")
 
 
+def without_future(
+    changes: Iterable[Change], now: datetime, warn: Callable[[str], object]
+) -> Iterator[Change]:
+    """A time that has not come yet is known to be wrong, so it puts no other time in doubt."""
+    has_warned = False
+    for change in changes:
+        if change.time is None or change.time <= now + _SKEW:
+            yield change
+        elif not has_warned:
+            has_warned = True
+            warn(
+                f"revision {change.revision} has a time in the future, {local_time(change.time)}: the clock of "
+                "a member was wrong, or that of this host is; only the times of other changes count"
+            )
+
+
 def last_until(
     newest_first: Iterable[Change], moment: datetime, option: str
 ) -> tuple[Change | None, Change | None]:

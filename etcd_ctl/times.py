@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 import click
 
@@ -62,21 +62,23 @@ def revision_for(
     fraction, because only the log shows that a clock was set. option: the one that takes a revision.
     """
     from etcd_client import changelog  # Imported here, because most commands do not need them.
-    from etcd_ctl.chronology import last_until
+    from etcd_ctl.chronology import last_until, without_future
 
     if moment.microsecond and not by_log:
         with suppress(Failure):
             return revision_of(client, moment)
     if not changelog.records_authors(client):
         return revision_of(client, moment)
-    last, following = last_until(changelog.log(client, spans, keys_only=True), moment, option)
-    if following and following.time and following.time > datetime.now(UTC) + timedelta(seconds=2):
-        text = f"revision {following.revision} has a time in the future, {local_time(following.time)}"
-        echo(f"Warning: {text}: the clock of this host or of a member is wrong", err=True)
+    changes = without_future(changelog.log(client, spans, keys_only=True), datetime.now(UTC), _warn)
+    last, following = last_until(changes, moment, option)
     if last:
         return last.revision
     recorded = revision_of(client, moment)
     return min(recorded, following.revision - 1) if following else recorded
+
+
+def _warn(text: str) -> None:
+    echo(f"Warning: {text}", err=True)
 
 
 def chosen(client: Client, revision: int, moment: datetime | None, spans: Sequence[Span]) -> int:

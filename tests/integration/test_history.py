@@ -122,7 +122,7 @@ def test_since_and_until(ours: Store, monkeypatch) -> None:
     [
         pytest.param((50, 10, 70), [1], 0, id="set back across the time"),
         pytest.param((50, 40, 70), [], 1, id="set back before it"),
-        pytest.param((50, -600, 40), [1], 0, id="ahead for a while"),
+        pytest.param((50, 5, 40), [1], 0, id="ahead for a while"),
     ],
 )
 def test_a_clock_that_jumps_misleads_nobody(ours: Store, monkeypatch, minutes_ago, shown, other) -> None:
@@ -133,6 +133,12 @@ def test_a_clock_that_jumps_misleads_nobody(ours: Store, monkeypatch, minutes_ag
     refused = ours.ctl("revert", "~/", "--to", "30m", "--yes", status=1).stderr
     assert f"--to {revisions[-1]} or --to {revisions[other]}" in refused
     assert ours.values() == {"a": str(minutes_ago[-1])}
+
+
+def test_a_time_in_the_future_is_named_and_passed_over(ours: Store, monkeypatch) -> None:
+    _, wrong, _, _ = with_times(ours, monkeypatch, 50, -600_000, 40, 10)
+    told = ours.ctl("revert", "~/", "--to", "30m", "--yes").stderr
+    assert f"revision {wrong} has a time in the future" in told and ours.values() == {"a": "40"}
 
 
 def test_an_old_jump_does_not_stand_in_the_way(ours: Store, monkeypatch) -> None:
