@@ -26,6 +26,7 @@ _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 _CONNECTIONS_LEFT = "etcdpy_client_connections_left"
+_NO_LEADER = "the cluster has no leader"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -89,7 +90,14 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             replace = f"etcd-pyctl member replace {shlex.quote(name)}"
             start += f"; if its host or its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
-        if status is None:
+        if status is None and cluster.reading and _NO_LEADER in each.error:
+            # Its own message is about a lost quorum, and the advice in that would harm this cluster.
+            fix = (
+                f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
+                f"if it has lost its data, stop it and: etcd-pyctl member replace {shlex.quote(name)}"
+            )
+            yield Finding(level, "member", f"{name} is cut off from the leader", fix)
+        elif status is None:
             if each not in cluster.unasked and each.metrics.get(_CONNECTIONS_LEFT) != 0:
                 text = f"{name} does not answer ({each.error})"
                 yield Finding(level, "member", text, inspect if each.is_stuck else start)

@@ -77,7 +77,15 @@ function* quorum({ hasLostQuorum, members }: Facts): Findings {
 }
 
 /** At most one finding for each member: the cause, not its consequences. */
-function* eachMember({ members, running, unasked, survives, quorum, hasLostQuorum }: Facts): Findings {
+function* eachMember({
+  members,
+  running,
+  reading,
+  unasked,
+  survives,
+  quorum,
+  hasLostQuorum,
+}: Facts): Findings {
   const newest = Math.max(0, ...running.map(({ status }) => status.raftIndex));
   for (const member of members) {
     const { name, status, isVoter, readError } = member;
@@ -88,7 +96,13 @@ function* eachMember({ members, running, unasked, survives, quorum, hasLostQuoru
       start += `; if its host or its data are lost: etcd-pyctl member replace ${quoted(name)}`;
       inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
     }
-    if (!status) {
+    if (!status && reading.length && member.error.includes("the cluster has no leader")) {
+      // Its own message is about a lost quorum, and the advice in that would harm this cluster.
+      const fix =
+        `journalctl -u etcd-py  # on ${name}; if it has moved, run etcd-pyctl member update; ` +
+        `if it has lost its data, stop it and: etcd-pyctl member replace ${quoted(name)}`;
+      yield found("member", t("{name} is cut off from the leader", { name }), fix);
+    } else if (!status) {
       const text = t("{name} does not answer ({error})", { name, error: member.error });
       if (!unasked.includes(member) && member.metrics[CONNECTIONS_LEFT] !== 0)
         yield found("member", text, member.isStuck ? inspect : start);
