@@ -120,7 +120,7 @@ class _Search:
     def _position(self, time_ms: int) -> Position | None:
         """The entry of a time if the clock was ever stepped; None if the times can be taken as they are."""
         timeline = Timeline(self._survey)
-        found = timeline.positions(time_ms) if timeline.has_steps else []
+        found = timeline.positions(time_ms)
         steps = [step for step in timeline.steps if step.covers(time_ms)]
         for doubt in timeline.doubts:
             if doubt.begin_ms <= time_ms < doubt.end_ms:
@@ -129,6 +129,11 @@ class _Search:
                 found = [each for each in found if corrections and each.index >= corrections[0]]
                 if not found:
                     self._offer(str(doubt), [doubt.index, timeline.last_proposed(doubt, time_ms)])
+        if len(found) == 1 and (late_index := timeline.last_late(found[0], time_ms)):
+            if not self._allow_earlier:
+                reason = "the member was stopped or cut off, and received changes from before it only later"
+                self._offer(reason, [found[0].index, late_index])
+            self._is_earlier = True
         if not timeline.has_steps:
             return None
         if len(found) > 1 or (steps and not found):

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
+from itertools import islice, pairwise
 
 from google.protobuf.message import DecodeError
 
@@ -28,6 +29,22 @@ from etcd_server.storage.errors import DiskFailed
 
 _SILENCE_MS = 15_000
 """A member with a leader writes a record at least this often."""
+_LEAST_BOOT_ERROR_MS = 60_000
+"""A smaller step is more likely to correct a drift."""
+_LEAST_DELAY_MS = 3000
+"""An entry's own time is in whole seconds, and its commit takes some time."""
+_FIRST_RECORDS = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Error:
+    """The clock was ahead by so much in the records of a file from the time `since_ms` on."""
+
+    size_ms: int = 0
+    since_ms: int = 0
+
+    def corrected(self, time_ms: int) -> int:
+        return time_ms - self.size_ms if time_ms >= self.since_ms else time_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,60 +118,111 @@ class Timeline:
     def positions(self, time_ms: int) -> list[Position]:
         """Each state that the member had when its clock showed this time, the oldest first."""
         found: dict[int, Position] = {}
-        errors = self._errors_ms()
-        for file, following in zip(self._files, (*self._files[1:], None), strict=True):
-            shown_ms = time_ms + errors.get(file, 0)
-            step = self._steps.get(following) if following else None
-            end_ms = step.before_ms if step else _begin_ms(following) if following else shown_ms + 1
-            if _begin_ms(file) <= shown_ms < end_ms and (position := self._within(file, following, shown_ms)):
-                found[position.index] = replace(position, time_ms=position.time_ms - errors.get(file, 0))
+        for file, following in zip(self._files, (*self._files[1:], None), strict=False):
+            error = self._errors.get(file, _Error())
+            end_ms = time_ms + 1
+            if following is not None:
+                step = self._steps.get(following)
+                end_ms = error.corrected(step.before_ms if step else _begin_ms(following))
+            is_within = error.corrected(_begin_ms(file)) <= time_ms < end_ms
+            if is_within and (position := self._within(file, following, time_ms, error)):
+                found[position.index] = position
         return list(found.values())
 
-    def _errors_ms(self) -> dict[SegmentFile, int]:
-        """By how much the clock was ahead in the files between steps that undo each other."""
-        errors: dict[SegmentFile, int] = {}
+    @cached_property
+    def _errors(self) -> dict[SegmentFile, _Error]:
+        """Of the clock, in the files before a step that has corrected it."""
+        errors: dict[SegmentFile, _Error] = {}
         end = len(self._files)
         # From the end, because the latest setting of the clock is the most likely to be right.
         while (end := end - 1) > 0:
-            between: dict[SegmentFile, int] = {}
-            error_ms = 0
-            for at in range(end, -1, -1):
-                if step := self._steps.get(self._files[at]):
-                    error_ms -= step.size_ms
-                if abs(error_ms) <= LEAST_STEP_MS:
-                    errors, end = errors | between, at
-                    break
-                if at:
-                    between[self._files[at - 1]] = error_ms
+            between = self._since_opposite_steps(end) or self._since_start(end)
+            errors |= between
+            end -= len(between)
         return errors
 
-    def _within(self, file: SegmentFile, following: SegmentFile | None, time_ms: int) -> Position | None:
+    def _since_opposite_steps(self, end: int) -> dict[SegmentFile, _Error]:
+        """The errors of the files before this one, if its step undoes earlier ones."""
+        between: dict[SegmentFile, _Error] = {}
+        error_ms = 0
+        for at in range(end, -1, -1):
+            if step := self._steps.get(self._files[at]):
+                error_ms -= step.size_ms
+            if abs(error_ms) <= LEAST_STEP_MS:
+                return between
+            between[self._files[at - 1]] = _Error(error_ms)
+        return {}
+
+    def _since_start(self, end: int) -> dict[SegmentFile, _Error]:
+        """The same if the step goes back, and a stop before it seems at least as long as the step.
+
+        The machine has then started with a clock that was ahead.
+        """
+        step = self._steps.get(self._files[end])
+        if step is None or (error_ms := -step.size_ms) < _LEAST_BOOT_ERROR_MS:
+            return {}
+        between: dict[SegmentFile, _Error] = {}
+        for file in reversed(self._files[:end]):
+            if not (file.label and file.label.records_steps):
+                break
+            for before, record in pairwise(islice(read(file.path), _FIRST_RECORDS)):
+                if before.time_ms and record.time_ms - before.time_ms >= error_ms - LEAST_STEP_MS:
+                    return between | {file: _Error(error_ms, record.time_ms)}
+            if file in self._steps:
+                break
+            between[file] = _Error(error_ms)
+        return {}
+
+    def _within(
+        self, file: SegmentFile, following: SegmentFile | None, time_ms: int, error: _Error
+    ) -> Position | None:
         last: Record | None = None
-        is_exact = False
+        later: Record | None = None
         for record in (record for run in file.runs for record in file.records(run)):
-            if record.time_ms > time_ms:
-                is_exact = last is not None and record.after_index == last.index
+            if error.corrected(record.time_ms) > time_ms:
+                later = record
                 break
             last = record
-        else:
-            is_continued = (
-                following is not None and last is not None and following.first_index == last.index + 1
-            )
-            is_exact = not file.damage and (is_continued or (last is not None and last.time_ms == time_ms))
         if last is None:
-            return Position(file.first_index - 1, _begin_ms(file), is_exact=False)
-        # The first label of an archive has no time.
-        return Position(last.index, last.time_ms, is_exact) if last.time_ms else None
+            return Position(file.first_index - 1, error.corrected(_begin_ms(file)), is_exact=False)
+        if not last.time_ms:
+            return None  # The first label of an archive has no time.
+        last_ms = error.corrected(last.time_ms)
+        is_continued = following is not None and following.first_index == last.index + 1
+        is_at_end = not file.damage and (is_continued or last_ms == time_ms)
+        return Position(last.index, last_ms, later.after_index == last.index if later else is_at_end)
+
+    def last_late(self, position: Position, time_ms: int) -> int:
+        """The last entry after a position that was proposed until this time, but received much later.
+
+        That happens if the member was stopped or cut off while the others went on. 0 if there is none.
+        """
+        found = others = 0
+        for _, record in self._survey.records(position.index):
+            proposed_ms = _proposed_ms(record)
+            is_late = 0 < proposed_ms < record.time_ms - _LEAST_DELAY_MS
+            if is_late and position.time_ms - _SILENCE_MS <= proposed_ms <= time_ms:
+                found, others = record.index, 0
+            elif (others := others + 1) > _FIRST_RECORDS:
+                break
+        return found
 
     def corrected_ms(self, base: Base) -> int:
         """The time of a base copy by the latest setting of the clock; in doubt the later one."""
-        later = (
-            step
-            for step in self.steps
-            if step.index > base.index
-            or (step.index == base.index and base.time_ms <= step.before_ms < step.after_ms)
-        )
-        return base.time_ms + sum(step.size_ms for step in later)
+        bases = self._survey.known_bases
+        is_ahead = any(each.index > base.index and each.time_ms < base.time_ms for each in bases)
+
+        def is_later(step: Step) -> bool:
+            if step.index != base.index:
+                return step.index > base.index
+            return base.time_ms <= step.before_ms and (step.size_ms > 0 or is_ahead)
+
+        time_ms = base.time_ms
+        for step in filter(is_later, self.steps):
+            # A step back may correct a jump while the server was stopped, which left older copies right.
+            if step.size_ms > 0 or time_ms > step.after_ms:
+                time_ms += step.size_ms
+        return time_ms
 
     @cached_property
     def doubts(self) -> list[Doubt]:

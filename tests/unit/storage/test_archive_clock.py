@@ -206,3 +206,40 @@ def test_a_clock_that_is_ahead_prunes_nothing_more(is_running: bool, tmp_path: P
     if not is_running:
         member.start()
     assert daily() == (4 if is_running else 5)
+    member.set_error(0)
+    assert daily() >= 4
+    assert [daily() for _ in range(4)][-1] == 4
+
+
+@pytest.mark.parametrize("restarts", [0, 1])
+def test_a_member_that_has_started_with_a_clock_that_was_ahead(restarts: int, tmp_path: Path) -> None:
+    member = Drifting(tmp_path)
+    times = [member.work(2)]
+    member.stop()
+    member.now_ms += 60_000
+    member.set_error(2 * HOUR_MS)
+    for _ in range(1 + restarts):
+        member.stop()
+        member.start()
+        times.append(member.work(2))
+    member.set_error(0)
+    times.append(member.work(2))
+    assert [answer(member, each) for each in times] == [member.revision_at(each) for each in times]
+
+
+def test_a_time_at_which_the_others_went_on_without_the_member(tmp_path: Path) -> None:
+    member = Drifting(tmp_path)
+    member.work(2)
+    member.stop()
+    stopped_ms, revision, known = member.now_ms, member.lab.machine.revision, len(member.log)
+    member.start()
+    member.now_ms += 2000
+    member.write(3, is_archived=False)
+    member.now_ms += 8000
+    member.appender.append(
+        [Record(each.index, 1, member.now_ms, 0, each.data) for each in member.log[known:]]
+    )
+    assert answer(member, stopped_ms + 1000) == revision
+    refusal = answer(member, stopped_ms + 4500)
+    assert offers(refusal) == [revision, revision + 8] and "stopped or cut off" in refusal
+    assert answer(member, stopped_ms + 4500, allow_earlier=True) == revision
