@@ -64,8 +64,8 @@ def without_future(
         elif not has_warned:
             has_warned = True
             warn(
-                f"revision {change.revision} has a time in the future, {local_time(change.time)}: the clock of "
-                "a member was wrong, or that of this host is; only the times of other changes count"
+                f"revision {change.revision} has a time in the future, {local_time(change.time)}: the clock "
+                "of a member was wrong, or that of this host is; only the times of other changes count"
             )
 
 
