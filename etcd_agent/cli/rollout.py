@@ -6,7 +6,6 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import asdict, dataclass
 from shlex import quote
 from typing import Any
@@ -206,15 +205,20 @@ def _paths(config: AgentConfig, group: str | None) -> Paths:
 
 def _require_known(client: Client, config: AgentConfig, paths: Paths, *, is_refused: bool = False) -> None:
     """Point out a group that no host has ever joined. A host may halt its own before its first start."""
-    if any(
-        client.get_prefix(paths.key(kind, ""), count_only=True).count for kind in ("member", "state", "good")
-    ):
+    try:
+        if any(
+            client.get_prefix(paths.key(kind, ""), count_only=True).count
+            for kind in ("member", "state", "good")
+        ):
+            return
+        # Agents of 0.1.0 show only in their reports.
+        groups = {
+            str((host.about or {}).get("group") or "") for host in read_hosts(client, config.report.prefix)
+        }
+    except PermissionDenied:  # a user may be allowed to halt a group, and to read nothing
         return
-    groups = set()
-    with suppress(PermissionDenied):  # agents of 0.1.0 show only in their reports
-        groups = {(host.about or {}).get("group") for host in read_hosts(client, config.report.prefix)}
     if paths.group not in groups:
-        known = ", ".join(sorted(str(each) for each in groups if each)) or "none"
+        known = ", ".join(sorted(groups - {""})) or "none"
         message = f"no host has ever joined group {paths.group}; living hosts are in: {known}"
         if is_refused and paths.group != config.rollout.group:
             raise ConfigError(message)

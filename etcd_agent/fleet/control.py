@@ -144,9 +144,8 @@ def request_undo(client: Client, group: Group, targets: Mapping[str, int], *, by
 
 
 def _after(client: Client, group: Group, resource: str, number: int) -> list[Progress]:
-    return [
-        each for each in history(client, group.paths) if each.resource == resource and each.number > number
-    ]
+    found = (each for each in history(client, group.paths) if each.resource == resource)
+    return sorted((each for each in found if each.number > number), key=lambda each: each.number)
 
 
 def _keys_of(rollouts: list[Progress]) -> tuple[str, ...] | None:

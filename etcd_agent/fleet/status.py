@@ -55,19 +55,23 @@ class StoredKeys:
         wanted = {key for each in statuses if not each.is_v2 for key in each.subtrees}
         self._read(sorted(wanted - self._versions.keys() - self.unreadable))
 
-    def _read(self, keys: list[str]) -> None:
-        subtrees = [subtree_of(key) for key in keys]
+    def _read(self, keys: list[str], reads_tops: bool = True) -> None:
+        """A permission for a prefix leaves out the key at its top, which seldom exists."""
+        subtrees, count = [subtree_of(key) for key in keys], 1 + reads_tops
         try:
-            reads = [read for each in subtrees for read in reads_of(each.trigger or each.top, keys_only=True)]
-            parts = read_all(self._client, reads)
+            reads = (reads_of(each.trigger or each.top, keys_only=True)[-count:] for each in subtrees)
+            parts = read_all(self._client, [read for each in reads for read in each])
         except PermissionDenied:
-            if len(keys) == 1:
+            if len(keys) > 1:
+                self._read(keys[: len(keys) // 2])
+                self._read(keys[len(keys) // 2 :])
+            elif reads_tops and not subtrees[0].trigger:
+                self._read(keys, reads_tops=False)
+            else:
                 self.unreadable.update(keys)
-            for half in (keys[: len(keys) // 2], keys[len(keys) // 2 :]) if len(keys) > 1 else ():
-                self._read(half)
             return
         for index, (key, subtree) in enumerate(zip(keys, subtrees, strict=True)):
-            revisions = revisions_of(entries_of(parts[2 * index : 2 * index + 2]))
+            revisions = revisions_of(entries_of(parts[count * index : count * (index + 1)]))
             is_idle = subtree.trigger and subtree.trigger not in revisions
             self._versions[key] = Version() if is_idle else subtree.version(revisions)
 

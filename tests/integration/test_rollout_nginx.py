@@ -200,6 +200,12 @@ def test_a_bad_day(kind, tmp_path):
         site.promote()
         assert site.result() == (0, "done")
         site.serve(*["two: a"] * 4)
+        waited = site.run("rollout", "status", "web", "--wait", user="ann:secret")
+        assert waited.returncode == 6 and "may read none of its keys" in waited.stderr
+        grant = "--user root:secret role grant-permission ann read --prefix /app/"
+        assert run_ctl(server.url, *grant.split()).returncode == 0
+        waited = site.run("rollout", "status", "web", "--wait", user="ann:secret")
+        assert waited.returncode == 0 and "may not read 1 subtree such as /services" in waited.stderr
         lines = site.run("rollout", "history", "web").stdout.splitlines()
         assert "/app/status" in lines[2] and "completed  4/4" in lines[-1], lines
         from_blue_to_green(site, client)
