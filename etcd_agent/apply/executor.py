@@ -36,7 +36,15 @@ from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase, changed_keys, from_json, to_json
 from etcd_agent.disk.ownership import Owners
-from etcd_agent.errors import AgentError, BusyError, FilesError, HealthError, NoEffectError, ReloadError
+from etcd_agent.errors import (
+    AgentError,
+    BusyError,
+    CheckError,
+    FilesError,
+    HealthError,
+    NoEffectError,
+    ReloadError,
+)
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import After, Before, Verdict, judge
 from etcd_agent.model.gate import Gate
@@ -310,7 +318,11 @@ class Executor:
         files = _reloaded_files(resource, manifest)
         applied = Applied(manifest.current.revision, files, (), resources=(resource.name,))
         for reloads in itertools.count():
-            states = self._observer.look(resource, applied) if files else ()
+            try:
+                states = self._observer.look(resource, applied) if files else ()
+            except CheckError:
+                self._note_due(resource, Due.RELOAD)  # it may load a configuration without these files
+                raise
             due = self._due(resource) if states else Due.NOTHING
             if not needs_reload(states, due):
                 break

@@ -177,8 +177,17 @@ def test_a_site_that_loses_its_include_stops_no_other(new_host, client: Client, 
     assert host.adopt("--yes")[0] == 0 and host.command("once")[0] == 0
     assert host.files() == adopted
 
-    (host.etc / "enabled/shop").unlink()
+    # With the include back, nginx still has the servers of the file without it.
+    with_include = host.site.read_bytes()
+    host.site.write_bytes(site)
     client.put(KEY, backends.address("two"))
+    assert host.command("once")[0] == 3
+    host.site.write_bytes(with_include)
+    assert host.command("once")[0] == 0
+    host.wait_for("two")
+
+    (host.etc / "enabled/shop").unlink()
+    client.put(KEY, backends.address("one"))
     status, said = host.command("once")
     assert status == 0 and "no site includes" in said
 
