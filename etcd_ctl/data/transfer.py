@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -15,6 +16,7 @@ from etcd_client.client import Client
 from etcd_client.errors import InputError
 from etcd_client.keyfiles import PARSERS, WRITERS
 from etcd_client.keyimport import Lookup, form_of, keys_of, whole_keys
+from etcd_client.types import KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
@@ -59,6 +61,7 @@ def export(
         with waiting("reading the keys"):
             found = selection.values(client, chosen(client, revision, moment, selection.spans))
         selection.tell_left_out(client, "exports them too")
+    _warn_of_leases(found.kvs, "a file has no leases, so `apply` would create them as permanent keys")
     cut = len(selection.prefix) if form == "env" else 0
     keys = {kv.key[cut:]: kv.value for kv in found.kvs}
     if form == "env" and sys.stdout.isatty():
@@ -113,9 +116,8 @@ def apply(
         )
     files = {str(file): read(file) for file in _files(path)}
     if path.is_dir() and (skipped := _skipped(path)):
-        more = f" and {len(skipped) - _NAMED} more" if len(skipped) > _NAMED else ""
         result = "; --prune deletes the keys that only they have" if prune else ""
-        _warn(f"files in subfolders, and .env, are not read: {', '.join(skipped[:_NAMED])}{more}{result}")
+        _warn(f"files in subfolders, and .env, are not read: {_some(skipped)}{result}")
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
         raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
@@ -143,6 +145,8 @@ def apply(
         if is_directory or not selection.neighbours(wanted):
             deleted = (each.key for each in changes if each.value is None)
             selection.warn_of_neighbours(deleted, "to keep them, end --prefix with a slash")
+        pruned = (present[each.key] for each in changes if each.value is None)
+        _warn_of_leases(pruned, "--prune deletes them, and `revert` will not bring them back")
         if patch:
             show_values(client, changes, "file", show_secrets=show_secrets)
         carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
@@ -179,6 +183,15 @@ def _lookup(client: Client) -> Lookup:
         has_any=lambda keys: bool(stored(client, keys)),
         has_prefix=lambda prefix: bool(client.get_prefix(prefix, count_only=True).count),
     )
+
+
+def _warn_of_leases(kvs: Iterable[KeyValue], consequence: str) -> None:
+    if names := [printable(kv.key) for kv in kvs if kv.lease]:
+        _warn(f"keys with a lease belong to running programs: {_some(names)}; {consequence}")
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
 
 
 def _warn(text: str) -> None:

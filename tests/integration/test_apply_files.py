@@ -173,3 +173,11 @@ def test_files_that_are_not_read_are_named(store: Store, tmp_path: Path) -> None
 def test_a_prefix_without_its_slash_is_pointed_out(store: Store) -> None:
     store.holds({b"/d/a": b"1", b"/d2/x": b"1"})
     assert "includes /d2/x" in store.apply('{"a": "1"}', "--prefix", "/d", "--prune", "--dry-run").stderr
+
+
+def test_keys_with_a_lease_are_pointed_out(store: Store) -> None:
+    store.holds({b"/l/config": b"1", b"/l/old": b"1"})
+    store.client.put("/l/service", "up", lease=store.client.lease(600).lease_id)
+    assert "running programs: /l/service; a file" in run_ctl(store.url, "export", "/l/").stderr
+    told = store.apply('{"config": "2"}', "--prefix", "/l/", "--prune", "--dry-run").stderr
+    assert "running programs: /l/service; --prune" in told
