@@ -119,6 +119,8 @@ def standard(database: Database, given: Mapping[str, str], left_out: set[str]) -
     options: dict[str, str] = {}
     for spelling, value in given.items():
         name = standard_name(database.engine, spelling)
+        if (database.engine, name) == (POSTGRESQL, "ssl") and value in POSTGRESQL_MODES:
+            name = name if name in left_out else "sslmode"  # asyncpg's spelling
         if name not in left_out and options.setdefault(name, value) != value:
             database.refuse(f"the option {name!r} is there twice, in two spellings")
     if database.engine == MYSQL:

@@ -99,6 +99,9 @@ def _of_jdbc(engine: str, options: dict[str, str]) -> dict[str, str]:
     if engine == "postgresql" and options.get("ssl") == "true":
         del options["ssl"]
         options.setdefault("sslmode", "verify-full")  # as in the driver
+    if engine == "postgresql" and re.fullmatch(r"[\w,]+", options.get("currentSchema", "")):
+        search_path = f"-c search_path={options.pop('currentSchema')}"
+        options["options"] = f"{options.get('options', '')} {search_path}".lstrip()
     shared = POSTGRESQL_OPTIONS if engine == "postgresql" else ()
     names = [name for name in options if not is_about_security(name)]
     return {name: options.pop(name) for name in names if standard_name(engine, name) not in shared}

@@ -130,3 +130,14 @@ def test_a_url_of_sqlalchemy_keeps_its_meaning(engine: str, host: str) -> None:
 
 def test_libpq_keeps_a_plus_sign() -> None:
     assert read("postgres://u@a/d?options=a+b").options == {"options": "a+b"}
+
+
+@pytest.mark.parametrize(
+    ("url", "query"),
+    [
+        ("postgresql+asyncpg://u@a/d?ssl=verify-full", "?sslmode=verify-full"),
+        ("jdbc:postgresql://a/d?user=u&currentSchema=t1", "?options=-c%20search_path%3Dt1"),
+    ],
+)
+def test_the_spelling_of_one_driver_reaches_libpq(url: str, query: str) -> None:
+    assert plugin_module("database.formats").libpq_uri(read(url)).endswith(query)
