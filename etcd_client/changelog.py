@@ -10,6 +10,7 @@ its changes are read by a watch of the past, all of them before the first is ret
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import groupby
@@ -19,7 +20,7 @@ from etcd_client import capabilities, past_events
 from etcd_client.admin.permissions import Span
 from etcd_client.capabilities import Capability
 from etcd_client.client import Client
-from etcd_client.errors import Compacted, Unsupported
+from etcd_client.errors import Compacted, EtcdError, Unsupported
 from etcd_client.ops import prefix_of
 from etcd_client.types import BytesLike, Event, Json, base64_text
 
@@ -55,6 +56,15 @@ class Change:
 def records_authors(client: Client) -> bool:
     """Whether the server keeps times, users and notes. etcd does not, nor does etcd-py before 0.2.0."""
     return capabilities.supports(client, Capability.CHANGE_LOG)
+
+
+def note_warning(client: Client, note: str) -> str | None:
+    """What to tell a person if the store has dropped the note of their change. It raises nothing, because the
+    change is made."""
+    with suppress(EtcdError):
+        if note and not records_authors(client):
+            return "Warning: the note was not kept: that needs etcd-py 0.2.0 or newer"
+    return None
 
 
 def log(

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import click
 
 from etcd_client.calls import check_note
 from etcd_client.client import Client
-from etcd_client.errors import EtcdError
 from etcd_common.display.streams import echo
 
 
@@ -24,8 +21,7 @@ NOTE = click.option("-m", "--message", "note", default="", callback=_checked, he
 def warn_of_lost_note(client: Client, note: str) -> None:
     """After a change, which no failure here may put in doubt."""
     if note:
-        from etcd_client.changelog import records_authors  # most commands have no note
+        from etcd_client.changelog import note_warning  # most commands have no note
 
-        with suppress(EtcdError):
-            if not records_authors(client):
-                echo("Warning: the note was not kept: that needs etcd-py 0.2.0 or newer", err=True)
+        if warning := note_warning(client, note):
+            echo(warning, err=True)

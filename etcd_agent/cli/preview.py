@@ -46,6 +46,7 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store, declared_secrets
 from etcd_client import EtcdError, changeset, compare
+from etcd_client.changelog import note_warning
 from etcd_client.changeset import KeyChange
 from etcd_client.compare import Compare
 from etcd_client.errors import InputError
@@ -427,7 +428,10 @@ def _write(
     store: Store, changes: Sequence[KeyChange], note: str, unchanged: Sequence[Compare], *, guarded: bool
 ) -> int:
     with _errors_of_the_agent():
-        return changeset.write(store.client, changes, note=note, conditions=unchanged, guarded=guarded)
+        revision = changeset.write(store.client, changes, note=note, conditions=unchanged, guarded=guarded)
+    if warning := note_warning(store.client, note):
+        echo(warning, err=True)
+    return revision
 
 
 @contextmanager

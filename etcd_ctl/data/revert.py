@@ -85,7 +85,11 @@ def revert(
             raise _not_changed(selection, change)
         if not change:
             selection.tell_left_out(client, "reverts them too")
-        _leave_out(undone, [key for key, each in undone.items() if _has_lease(each, present)], "has a lease")
+        _leave_out(
+            undone,
+            [key for key, each in undone.items() if _has_lease(each, present)],
+            "has a lease, or had one",
+        )
         if changed := [key for key, each in undone.items() if change and _has_changed(each, present)]:
             if not skip_changed:
                 raise _conflict(client, changed, first)
@@ -146,7 +150,7 @@ def _has_changed(event: Event, present: Mapping[bytes, KeyValue]) -> bool:
 def _leave_out(undone: dict[bytes, Event], keys: Sequence[bytes], reason: str) -> None:
     for key in keys:
         del undone[key]
-    _name_some([f"{printable(key)} {reason}: it stays as it is" for key in sorted(keys)], len(keys))
+    _name_some([f"{printable(key)} {reason}: it is not reverted" for key in sorted(keys)], len(keys))
 
 
 def _conflict(client: Client, keys: Sequence[bytes], revision: int) -> Failure:

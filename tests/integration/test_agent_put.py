@@ -13,7 +13,7 @@ from etcd_agent.daemon import logs
 from etcd_agent.errors import GuardError
 from etcd_client import Client, changeset
 from tests.integration.test_agent_operation import KEY, Host
-from tests.servers import start_server
+from tests.servers import available_servers, start_server
 
 UNREAD = "/elsewhere/key"
 READ = [f"/prod/app/n/{number:03}" for number in range(200)]
@@ -60,3 +60,10 @@ def test_many_keys_are_one_revision_also_with_their_old_values(client, put, opti
     assert {kv.mod_revision for kv in client.get_prefix("/prod/app/n/").kvs} == {before + 1}
     refused = put(*options, *(f"/prod/app/m/{number}=1" for number in range(changeset.MAX_CHANGES + 1)))
     assert "at most 1500" in str(refused.exception) and not client.get_prefix("/prod/app/m/").kvs
+
+
+@pytest.mark.parametrize("kind", available_servers())
+def test_a_lost_note_is_warned_of(kind: str, tmp_path) -> None:
+    with start_server(kind, tmp_path) as server:
+        done = Host(tmp_path, server.url).run("put", f"{KEY}=1", "-m", "why")
+    assert done.returncode == 0 and ("the note was not kept" in done.stderr) == (kind != "etcd-py")
