@@ -65,19 +65,17 @@ def _is_json(value: bytes) -> bool:
 def _in_json(document: bytes, fields: Fields) -> list[Place] | None:
     """None if a text names a field, and another one may be its value: ["--password", "x"]."""
     found: list[Place] = []
-    text, at, name = document.decode("latin-1"), 0, ""  # one character for each byte
+    text, at = document.decode("latin-1"), 0  # one character for each byte
     while string := _JSON_STRING.search(text, at):
         at, raw = string.end(), string[1].encode("latin-1")
         content: str = json.loads(raw)
         is_named = fields.are_in(content)
-        if string[2]:
-            name = content.lower()
         if string[2] and is_named:
             at = _DECODER.raw_decode(text, at)[1]
             found.append(Place(string.end(), at, _QUOTED_MASK))
-        elif is_named and re.search(r"[=: \t\n>]", content):  # such as "host=db password=x"
+        elif is_named and re.search(r"[=:>].", content):  # such as "host=db password=x"
             found.append(Place(*string.span(1), _QUOTED_MASK))
-        elif is_named and (content.startswith("-") or name in ("name", "key")):
+        elif is_named:
             return None
         elif b"\\" not in raw:
             found += _in_urls(raw, string.start())

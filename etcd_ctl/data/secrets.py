@@ -63,10 +63,11 @@ def add(settings: Settings, *, pattern: str, fields: tuple[str, ...]) -> None:
 
     \b
     Example:
-      etcd-pyctl secret add /databases --field password --field token
+      etcd-pyctl secret add /databases --field password,token
     """
     if not pattern.strip("/"):
         raise Failure("expected a pattern such as /app/*/token; * is every key", ARGUMENTS)
+    fields = tuple(name.strip() for each in fields for name in each.split(",") if name.strip())
     with settings.client() as client:
         known = read_secrets(client).declared.get(f"/{pattern.strip('/')}")
         # It never unmasks: a whole value stays so, and earlier fields stay.

@@ -202,6 +202,7 @@ def test_views(site: Site, revision: int) -> None:
         (["/shop/app.?son"], "matches no key"),
         (["/shop/app.json", "--field", "passwort"], "has the field passwort"),
         (["/*/**/token"], ""),
+        (["/shop/app.ini", "--field", "token, password"], ""),
         (["/shop/app.env", "--field", "password"], ""),
     ],
 )

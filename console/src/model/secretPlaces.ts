@@ -50,7 +50,7 @@ export function placesIn(value: Bytes, areIn: Fields): Place[] {
 /** Undefined if a text names a field, and another one may be its value: ["--password", "x"]. */
 function inJson(document: Bytes, areIn: Fields): Place[] | undefined {
   const found: Place[] = [];
-  let [name, depth] = ["", 0];
+  let depth = 0;
   let open: Place | undefined;
   for (const { 0: token, 1: raw, 2: colon, index } of document.matchAll(JSON_TOKEN)) {
     if (open) {
@@ -64,10 +64,9 @@ function inJson(document: Bytes, areIn: Fields): Place[] | undefined {
     const content = isEscaped ? fromText(parsed(raw as Bytes) as string) : (raw.slice(1, -1) as Bytes);
     const isNamed = areIn(content);
     const string = { start: index, end: index + raw.length, mask: QUOTED_MASK };
-    if (colon) name = content.toLowerCase();
     if (colon && isNamed) found.push((open = { ...string, start: index + token.length }));
-    else if (isNamed && /[=: \t\n>]/.test(content)) found.push(string);
-    else if (isNamed && (content.startsWith("-") || name === "name" || name === "key")) return undefined;
+    else if (isNamed && /[=:>][^\n]/.test(content)) found.push(string);
+    else if (isNamed) return undefined;
     else if (!isEscaped) for (const place of inUrls(raw, index)) found.push(place);
     else if (inUrls(content, 0).length) found.push(string);
   }

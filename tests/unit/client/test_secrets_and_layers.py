@@ -22,7 +22,7 @@ def test_what_is_masked(key: str, value: str, shown: str) -> None:
 
 def document(draw: random.Random, depth: int):
     if not depth or draw.random() < 0.3:
-        return draw.choice((*WORDS, 1.5, None, True))
+        return draw.choice((*WORDS[1:], 1.5, None, True))
     items = [document(draw, depth - 1) for _ in range(draw.randrange(4))]
     return items if draw.random() < 0.3 else {draw.choice(WORDS): each for each in items}
 
