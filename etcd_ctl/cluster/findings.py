@@ -27,6 +27,7 @@ _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 _CONNECTIONS_LEFT = "etcdpy_client_connections_left"
 _NO_LEADER = "the cluster has no leader"
+_LOST_WRITES = "lost committed writes"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -90,7 +91,14 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             replace = f"etcd-pyctl member replace {shlex.quote(name)}"
             start += f"; if its host or its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
-        if status is None and cluster.reading and _NO_LEADER in each.error:
+        if status is None and _LOST_WRITES in each.error:
+            # It has refused the login, and so it would that of `snapshot save`.
+            fix = (
+                f"etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on {name}, before you replace "
+                f"anything: only {name} has these writes; see docs/recovery.md"
+            )
+            yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
+        elif status is None and cluster.reading and _NO_LEADER in each.error:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
                 f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
@@ -105,7 +113,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             fix = f"df -h /var/lib/etcd-py  # on {name}; free some space, and it accepts writes again"
             yield Finding(CRITICAL, "space", f"the disk of {name} is full: it refuses writes", fix)
         elif errors := errors_of(status):
-            if any("lost committed writes" in error for error in errors):
+            if any(_LOST_WRITES in error for error in errors):
                 inspect = (
                     f"etcd-pyctl snapshot save kept.db --endpoints {shlex.quote(each.url)}"
                     f"  # before you replace anything: only {name} has these writes; see docs/recovery.md"

@@ -141,7 +141,7 @@ class Loop:
                 self._take_disk_state("state", engine.state.state_full)
             if self._signals and not self._handle_signal(self._signals.pop(0)):
                 return self._stop()
-            if not transport.is_serving and (engine.is_ready or "log" in self._full):
+            if not transport.is_serving and (engine.takes_clients or "log" in self._full):
                 transport.is_serving = True
                 self._again_within_s = 0.0
                 self._on_serving()
@@ -323,6 +323,8 @@ class Loop:
             return f"disk full: writes are refused, reads are served (revision {machine.revision})"
         if state.disk_stalled:
             return f"disk stalled: a write to the raft log has not completed (revision {machine.revision})"
+        if state.lost_entries:
+            return f"a disk has lost entries of the log: see endpoint status (revision {machine.revision})"
         if not state.leader_id:
             reached, size = self._links.reached + 1, self._links.size + 1
             return "waiting for a leader" if size == 1 else f"waiting for quorum {reached}/{size}"

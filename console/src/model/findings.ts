@@ -25,6 +25,7 @@ const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
+const LOST_WRITES = "lost committed writes";
 const CONNECTIONS_LEFT = "etcdpy_client_connections_left";
 const LAG_ENTRIES = 5000;
 const QUOTA_SHARE = 0.8;
@@ -96,7 +97,13 @@ function* eachMember({
       start += `; if its host or its data are lost: etcd-pyctl member replace ${quoted(name)}`;
       inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
     }
-    if (!status && reading.length && member.error.includes("the cluster has no leader")) {
+    if (!status && member.error.includes(LOST_WRITES)) {
+      // It has refused the login, and so it would that of `snapshot save`.
+      const fix =
+        `etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on ${name}, before you replace ` +
+        `anything: only ${name} has these writes; see docs/recovery.md`;
+      yield critical("member", t("{name} reports: {error}", { name, error: member.error }), fix);
+    } else if (!status && reading.length && member.error.includes("the cluster has no leader")) {
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
       const fix =
         `journalctl -u etcd-py  # on ${name}; if it has moved, run etcd-pyctl member update; ` +
@@ -114,7 +121,7 @@ function* eachMember({
       const keep =
         `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
         `  # before you replace anything: only ${name} has these writes; see docs/recovery.md`;
-      const hasOnlyCopy = errorsOf(status).some((each) => each.includes("lost committed writes"));
+      const hasOnlyCopy = errorsOf(status).some((each) => each.includes(LOST_WRITES));
       yield hasOnlyCopy ? critical("member", text, keep) : found("member", text, inspect);
     } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {
       continue;

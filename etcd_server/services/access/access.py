@@ -251,6 +251,9 @@ class Access:
                 requirement.validate(call[1])
             except errors.EtcdError as fault:
                 error = fault
+        if self._state.lost_entries and isinstance(error, errors.InvalidAuthToken):
+            # The token may be in an entry that this member lacks, and so would a new one.
+            error = errors.Unhealthy(self._state.lost_entries)
         self._state.answer(call[0], error)
 
     def may_read(self, caller: Caller, span: Interval) -> errors.EtcdError | None:

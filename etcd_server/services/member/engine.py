@@ -231,6 +231,15 @@ class Engine:
         return self._publication.is_published and self.state.leader_id != 0
 
     @property
+    def takes_clients(self) -> bool:
+        """Whether a member that has started should stop holding the calls of clients back.
+
+        One that has noticed lost entries may never become ready. Clients must still get its status, which has
+        the error, and its data, which may be the only copy.
+        """
+        return self.is_ready or bool(self.state.lost_entries)
+
+    @property
     def is_busy(self) -> bool:
         """Whether calls can be answered soon, or entries are still to be applied."""
         state = self.state

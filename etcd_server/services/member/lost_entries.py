@@ -30,7 +30,7 @@ SET_BACK = (
 LEADER_LACKS_COMMITTED = (
     "etcdserver: the cluster has lost committed writes that this member still has: another member's disk was "
     "set back, as by a snapshot of its virtual machine; save them with 'etcd-pyctl snapshot save' at this "
-    "member, then replace it, or restore the cluster from that snapshot"
+    "member or 'etcd-pyutl backup copy' on its machine, then replace it, or restore the cluster from them"
 )
 
 

@@ -83,6 +83,11 @@ class Auth(Service):
     # --- logins -------------------------------------------------------------------------------------------
 
     def authenticate(self, calls: Calls) -> None:
+        if self._state.lost_entries and self._state.machine.auth.enabled:
+            # A login needs a linearizable read, so it would time out and hide the cause.
+            for call_id, _, _ in calls:
+                self._state.answer(call_id, errors.Unhealthy(self._state.lost_entries))
+            return
         self._reads.gathered.extend(
             (self._check_password, call_id, (request, caller)) for call_id, request, caller in calls
         )

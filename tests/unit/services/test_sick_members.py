@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,8 +18,9 @@ from etcd_server.services.rpc.maintenance import DISK_STALLED
 from etcd_server.services.turn.events import Batch, Effects
 from tests.cluster import Cluster, ClusterMember
 from tests.live import GRANT, PUT, RANGE, STATUS
-from tests.member import Member
+from tests.member import CALLER, Member
 
+AUTH = "/etcdserverpb.Auth"
 KEY = rpc_pb2.RangeRequest(key=b"k")
 
 
@@ -97,6 +99,7 @@ def test_a_member_that_was_set_back_does_not_elect_one_that_is_behind(cluster: C
     put(leader, b"acknowledged")
     set_back(member, copy)
     cluster.wait(lambda: SET_BACK in status_errors(member), "the error")
+    assert member.engine.takes_clients
     leader.crash()
     behind.start()
     cluster.pass_time(10)
@@ -123,12 +126,39 @@ def test_the_member_with_the_only_copy_of_a_write_says_so_and_keeps_it(
     for _ in range(later_writes):
         put(member, b"later")
     leader.start()
+    assert not leader.engine.takes_clients
     cluster.wait(lambda: LEADER_LACKS_COMMITTED in status_errors(leader), "the error")
+    assert leader.engine.takes_clients
+    assert not leader.engine.is_ready
     with pytest.raises(errors.TimedOut):
         leader.call(RANGE, KEY)
     assert (
         leader.call(RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=True)).kvs[0].value == b"acknowledged"
     )
+
+
+def test_the_member_with_the_only_copy_tells_those_whom_it_cannot_log_in(cluster: Cluster) -> None:
+    leader, (member, behind) = cluster.leader, cluster.followers
+    login = rpc_pb2.AuthenticateRequest(name="root", password="secret")
+    leader.call(f"{AUTH}/UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password="secret"))
+    leader.call(f"{AUTH}/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="root"))
+    leader.call(f"{AUTH}/UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+    leader.call(f"{AUTH}/AuthEnable", rpc_pb2.AuthEnableRequest())
+    cluster.pass_time(0.3)
+    copy = copy_of(member)
+    behind.crash()
+    for _ in range(3):
+        leader.call(f"{AUTH}/Authenticate", login)  # An entry of the log.
+    leader.crash()
+    set_back(member, copy)
+    behind.start()
+    token = cluster.wait_for_leader().call(f"{AUTH}/Authenticate", login).token
+    leader.start()
+    cluster.wait(lambda: leader.engine.takes_clients, "the end of the start")
+    with pytest.raises(errors.Unhealthy, match="lost committed writes"):
+        leader.call(f"{AUTH}/Authenticate", login)
+    with pytest.raises(errors.Unhealthy, match="lost committed writes"):
+        leader.call(STATUS, rpc_pb2.StatusRequest(), caller=replace(CALLER, token=token))
 
 
 def test_false_heartbeats_between_true_ones_change_nothing(cluster: Cluster) -> None:
