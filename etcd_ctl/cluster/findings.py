@@ -247,10 +247,12 @@ def _descriptors(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         used, limit = (each.metrics.get(f"process_{name}_fds", 0) for name in ("open", "max"))
         fix = f"systemctl edit etcd-py  # on {each.name}; raise LimitNOFILE and restart it"
+        # Clients are turned away before the limit, because the member keeps a reserve.
+        usable = min(limit, used + each.metrics.get(_CONNECTIONS_LEFT, limit))
         if each.metrics.get(_CONNECTIONS_LEFT) == 0:
             text = f"{each.name} turns new clients away: it has too few file descriptors"
             yield Finding(CRITICAL, "descriptors", text, fix)
-        elif 0 < limit * _DESCRIPTOR_SHARE <= used:
+        elif 0 < usable * _DESCRIPTOR_SHARE <= used:
             text = f"{each.name} uses {used:.0f} of its {limit:.0f} file descriptors"
             yield Finding(WARNING, "descriptors", text, fix)
 

@@ -269,13 +269,15 @@ function* descriptors({ members }: Facts): Findings {
   for (const { name, metrics } of members) {
     const { process_open_fds: used = 0, process_max_fds: limit = 0 } = metrics;
     const fix = `systemctl edit etcd-py  # on ${name}; raise LimitNOFILE and restart it`;
+    // Clients are turned away before the limit, because the member keeps a reserve.
+    const usable = Math.min(limit, used + (metrics[CONNECTIONS_LEFT] ?? limit));
     if (metrics[CONNECTIONS_LEFT] === 0)
       yield critical(
         "descriptors",
         t("{name} turns new clients away: it has too few file descriptors", { name }),
         fix,
       );
-    else if (limit > 0 && used >= limit * DESCRIPTOR_SHARE)
+    else if (usable > 0 && used >= usable * DESCRIPTOR_SHARE)
       yield warning(
         "descriptors",
         t("{name} uses {used} of its {limit} file descriptors", { name, used, limit }),
