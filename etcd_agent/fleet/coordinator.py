@@ -112,10 +112,13 @@ class Coordinator:
             self._absent, self._reports_at = {host: self._absent_canary(host) for host in self._canaries}, now
         granted = grants.granted(self._assignments)
         decisions = {}
+        exposed = {member for each in group.resources.values() for member in each.exposures}
+        exposed.update(member for each in granted.values() for member in each if each[member].rollout)
         for name in sorted((self._active | group.changed) & group.resources.keys()):
             stalled_s, out = self._stalled_s(name, now), granted.get(name, {})
-            context = Context(round(wall, 3), stalled_s, out, self._absent, self._author)
+            context = Context(round(wall, 3), stalled_s, out, exposed, self._absent, self._author)
             decisions[name] = rules.decide(group, name, context)
+            exposed.update(decisions[name].admitted)
         group.changed.clear()
         self._active = {name for name, each in decisions.items() if each.progress.is_open or each.grants}
         self._canaries = {host for decision in decisions.values() for host in decision.canaries}

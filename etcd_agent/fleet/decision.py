@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -33,6 +33,8 @@ class Context:
     """Since the rollout's last progress."""
     granted: Mapping[str, Grant]
     """The grants with a slot that are out, by member."""
+    exposed: Set[str]
+    """The members that are exposed or admitted for any resource."""
     absent: Mapping[str, AbsentCanary]
     author: Callable[[str, int], tuple[str, str]]
     """The user and the note of the change of a subtree at a revision."""

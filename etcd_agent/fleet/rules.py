@@ -171,7 +171,7 @@ def _stage(out: Decision, tally: Tally) -> Stage:
         for host in out.canaries:
             if state := out.context.absent.get(host, AbsentCanary()).state(out.resource, out.census.targets):
                 absent[host] = state
-    return Stage(out.census, tally, out.progress, out.context.granted, absent)
+    return Stage(out.census, tally, out.progress, out.context.granted, absent, out.context.exposed)
 
 
 def _promote(out: Decision, tally: Tally) -> bool:

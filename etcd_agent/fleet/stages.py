@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
@@ -74,7 +74,9 @@ def _meet(one: str, other: str) -> bool:
 
 class Stage:
     """The present stage of a rollout. ``granted``: the grants with a slot that are out, by member.
-    ``absent``: the states of the named canaries that follow the change, but are no members."""
+    ``absent``: the states of the named canaries that follow the change, but are no members.
+    ``preferred``: hosts that other resources have chosen, so that one change exposes the same ones in each.
+    """
 
     def __init__(
         self,
@@ -83,8 +85,10 @@ class Stage:
         progress: Progress,
         granted: Mapping[str, Grant],
         absent: Mapping[str, str],
+        preferred: Set[str],
     ) -> None:
         self._census, self._tally, self._progress, self._absent = census, tally, progress, absent
+        self._preferred = preferred
         policy, stages = census.policy, stages_of(census.policy)
         self.wave, self.is_last = stages[progress.stage], progress.stage == len(stages) - 1
         self.is_canary = progress.stage == 0 and bool(policy.canary or policy.canaries)
@@ -144,7 +148,11 @@ class Stage:
             for each in self._busy
         )
         new = [each for each in others if each not in exposed] if tally.tested or all(is_on_it) else []
-        return [*kept, *[*(each for each in others if each in exposed), *new[: self._seats]][:room]]
+        expected = set() if self.is_last else self._preferred & {*tally.pending} - exposed.keys()
+        chosen = [each for each in new if each in self._preferred]
+        rest = [each for each in new if each not in self._preferred]
+        new = [*chosen, *rest[: max(0, self._seats - len(chosen) - len(expected))]][: self._seats]
+        return [*kept, *[*(each for each in others if each in exposed), *new][:room]]
 
     @property
     def _busy(self) -> list[str]:

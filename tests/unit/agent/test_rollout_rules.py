@@ -457,6 +457,17 @@ def test_an_undo_of_templates_ends_when_they_are_back_and_names_a_dead_host():
     assert (world.operator.rollout().state, world.operator.rollout().keys) == (Phase.PAUSED, ("/app/b",))
 
 
+@pytest.mark.parametrize("late", range(3))
+def test_two_resources_on_one_key_expose_the_same_host(late):
+    world = group(hosts=3, resources=("app", "second"), waves=PAUSE)
+    world.put("/app/a", "new")
+    for number, host in enumerate(world.hosts):
+        host._read_keys()
+        host.due_at["second" if number == late else "app"] = world.now + 4
+    world.run(30)
+    assert len(having(world, "new")) == 1 and having(world, "new") == having(world, "new", resource="second")
+
+
 def test_an_exposed_host_that_has_died_still_counts():
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
