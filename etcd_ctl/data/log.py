@@ -75,6 +75,8 @@ def log(
         secrets = secrets_of(client, show_secrets or not patch)
         period, first, last = Period(since, until, _warn), 0, 0
         if not changelog.records_authors(client):
+            if author:
+                raise Failure("--author: this server records no users; etcd-py 0.2.0 does")
             _warn("this server records no time, user or note; etcd-py 0.2.0 does")
             period = Period(None, None, _warn)
             first = revision_of(client, since) + 1 if since else 0

@@ -211,3 +211,8 @@ def test_a_plan_masks_the_secrets_that_it_declares(store: Store, tmp_path) -> No
     (file := tmp_path / "keys.json").write_text(json.dumps(keys))
     assert "hunter2" not in store.ctl("apply", file, "-p", "--dry-run").stdout
     assert "hunter2" in store.ctl("apply", file, "-p", "--dry-run", "--show-secrets").stdout
+
+
+def test_an_author_is_not_looked_for_where_none_is_recorded(store: Store) -> None:
+    done = store.ctl("log", "~/", "--author", "alice", status=0 if store.is_ours else 1)
+    assert ("records no users" in done.stderr) != store.is_ours
