@@ -121,8 +121,23 @@ def agent_adapt(
     if settings is None:
         return None
     adapted = references.adapt(resource, settings.conf, files, previous)
-    unread = (each.message for each in inclusion.unread(settings.conf, files)) if settings.check else ()
-    return Adapted(adapted.files, (*adapted.warnings, *unread))
+    warnings = list(adapted.warnings)
+    if settings.check:
+        warnings += (each.message for each in inclusion.unread(settings.conf, files))
+        if all(previous.get(dest) == each for dest, each in {**files, **adapted.files}.items()):
+            warnings += _unloaded_edits(settings, files)  # otherwise a reload follows
+    return Adapted(adapted.files, tuple(warnings))
+
+
+def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]:
+    """Only a warning: a reload would put an edit into force that the administrator may not have finished."""
+    sites = inclusion.including(settings.conf, files)
+    try:
+        outdated = _nginx(settings).observe(sites).outdated if sites else ""
+    except process.HiddenError:
+        return []
+    doubt = "so it may run without the include of the agent's file; reload nginx when your edit is finished"
+    return [f"nginx has not loaded an edit ({outdated}), {doubt}"] if outdated else []
 
 
 @hookimpl

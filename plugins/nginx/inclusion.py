@@ -65,6 +65,20 @@ def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
             yield Unread(f"no site includes {dest}, so the keys of {key} have no effect; {remedy}", False)
 
 
+def including(conf: str, files: Mapping[str, bytes]) -> list[str]:
+    """The administrator's files that include one of the plugin's among ``files``."""
+    ours = {os.path.realpath(dest) for dest, content in files.items() if content.startswith(resolver.HEADER)}
+    try:
+        found = Configuration(conf, files).files.values() if ours else ()
+    except CheckError:
+        return []
+    return [
+        file.path
+        for file in found
+        if any(each.real in ours for included in file.includes.values() for each in included)
+    ]
+
+
 def on_disk(paths: Iterable[str]) -> dict[str, bytes]:
     """The contents of those of the files that exist."""
     return {path: Path(path).read_bytes() for path in paths if os.path.isfile(path)}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import socket
 from collections.abc import Mapping
 from dataclasses import replace
@@ -12,9 +13,11 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import Applied, CheckError, Staged, StagedFile
+from tests.live import wait_until
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.servers import free_ports
+from tests.service_support import running
 from tests.tls import Issuer
 from tests.unit.agent.support import write_tree
 
@@ -200,3 +203,27 @@ def test_a_file_that_nginx_would_not_read_is_refused(
 ) -> None:
     said = problem(tmp_path, site.replace("FOLDER", str(tmp_path)), {"a/file": content})
     assert said.partition(":")[0] == ("" if is_read else f"nginx would not read {tmp_path}/etc/a/file")
+
+
+@needs_nginx
+def test_an_edit_of_the_including_site_causes_a_warning_until_nginx_loads_it(tmp_path: Path) -> None:
+    temporary = "".join(f"{name}_temp_path {tmp_path}/temp;" for name in TEMPORARY)
+    main = (
+        f"daemon off; pid {tmp_path}/pid; error_log stderr; events {{}} http {{ access_log off; {temporary}"
+    )
+    write_tree(tmp_path, {"nginx.conf": main + "include site; }", "site": "include keys;", "keys": HEADER})
+    resource = resource_of("nginx", {"conf": f"{tmp_path}/nginx.conf"})
+    files = {f"{tmp_path}/keys": HEADER.encode()}
+
+    def warnings(previous: Mapping[str, bytes] = files) -> str:
+        return " ".join(plugin_module("nginx").agent_adapt(resource, files, previous).warnings)
+
+    def warns_after_an_edit() -> bool:
+        (tmp_path / "site").touch()
+        return f"older than {tmp_path}/site" in warnings()
+
+    with running(NGINX, "-c", tmp_path / "nginx.conf") as master:
+        wait_until(warns_after_an_edit, "the warning")
+        assert warnings(previous={}) == ""
+        master.send_signal(signal.SIGHUP)
+        wait_until(lambda: not warnings(), "the end of the warning")
