@@ -16,7 +16,6 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -484,9 +483,10 @@ def _tell_agent(config: AgentConfig, resource: Resource) -> Mapping[str, Any] | 
             raise AgentError("its process is not known")
         os.kill(pid, signal.SIGHUP)
         with progress("waiting for the running agent"):
-            ask = partial(order, config.state_dir, "/apply", {"resource": resource.name}, limit_s(resource))
-            ask()  # it may overtake the signal; the second order cannot
-            return ask()
+            # An order can overtake the signal. The agent's main loop refuses this one at once, and by then
+            # it has seen the signal, so the next order finds the new configuration.
+            order(config.state_dir, "/apply", {"resource": "/"}, limit_s(resource))
+            return order(config.state_dir, "/apply", {"resource": resource.name}, limit_s(resource))
     except (AgentError, OSError) as error:
         _warn(f"the running agent could not be told ({error}); restart it")
         return None

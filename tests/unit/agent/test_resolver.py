@@ -42,7 +42,8 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 def test_a_name_follows_dns_and_survives_its_outage(
     dns: dict[str, Any], plugin: str, template: str, top: str, line: str
 ) -> None:
-    resource = resource_of(plugin)
+    # Not the machine's own nginx.conf, which does not include the file.
+    resource = resource_of(plugin, {"conf": "/x"} if plugin == "nginx" else {})
     keys = {f"{top}/{name}": dump(f"{name}.invalid:80", {}) for name in ("1a", "b")}
     files = {"/x": rendered(plugin, resource, keys, template).encode()}
     previous: dict[str, bytes] = {}
