@@ -4,7 +4,7 @@ import { type Bytes, fromText } from "../src/model/bytes";
 import { follows, hostsOf, isWell } from "../src/model/fleet";
 import { parseSample, quantile, rate } from "../src/model/metrics";
 import { tolerance, votersOf } from "../src/model/quorum";
-import { groupsOf } from "../src/model/rollouts";
+import { groupsOf, withoutErrors } from "../src/model/rollouts";
 import { duration, hexId, size } from "../src/model/units";
 
 test("messages keep 64 bits, and get their zero values", () => {
@@ -90,4 +90,16 @@ test("numbers have units", () => {
     duration(-1),
     hexId(-1n),
   ]).toEqual(["1023 B", "1.5 KiB", "2.0 GiB", "3 min 12 s", "2 h", "0 s", "ffffffffffffffff"]);
+});
+
+test("a reason loses the error that it quotes, and nothing else", () => {
+  const long = "x".repeat(500);
+  expect(withoutErrors("h1 rolled back: a: 1; h2 cannot go back", ["", "a: 1"])).toBe(
+    "h1 rolled back; h2 cannot go back",
+  );
+  expect(withoutErrors(`h1: ${long.slice(0, 300)}; done`, [long])).toBe("h1; done");
+  expect([withoutErrors("back", ["back"]), withoutErrors("rolled back", ["back"])]).toEqual([
+    "",
+    "rolled back",
+  ]);
 });

@@ -136,4 +136,5 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     expect(page.get_by_text("etcd-py-agent rollout undo web --resource app")).to_be_visible()
     button(page, "Undo").click()
     confirm(page, "Undo")
-    expect(page.get_by_text("undone by root@console; all hosts are in the last good state")).to_be_visible()
+    reason = "undone by root@console, because h00 rolled it back; all hosts are in the last good state"
+    expect(page.get_by_text(reason)).to_be_visible()

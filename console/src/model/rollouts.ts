@@ -131,9 +131,14 @@ export const needsAttention = ({ halt, rollouts }: Group) =>
 /** An error may have been cut short where it is quoted, so its beginning tells it. */
 const ERROR_START = 200;
 
-/** The text up to the first of these errors that it quotes. */
+/** The text without those of the errors that it is, or quotes after a colon. What follows them stays. */
 export function withoutErrors(text: string, errors: string[]): string {
-  const starts = errors.filter(Boolean).map((error) => text.indexOf(error.slice(0, ERROR_START)));
-  const start = Math.min(...starts.filter((at) => at >= 0));
-  return start < Infinity ? text.slice(0, start).replace(/[:;] ?$/, "") : text;
+  for (const error of errors.filter(Boolean)) {
+    const start = `: ${text}`.indexOf(`: ${error.slice(0, ERROR_START)}`);
+    if (start < 0) continue;
+    let length = 0;
+    while (length < error.length && text[start + length] === error[length]) length++;
+    text = text.slice(0, Math.max(0, start - 2)) + text.slice(start + length);
+  }
+  return text;
 }
