@@ -93,10 +93,13 @@ export function notify(text: string): void {
   setTimeout(() => message.value === own && (message.value = undefined), MESSAGE_MS);
 }
 
+/** It stays until it is dismissed. */
+export const warn = (text: string) => void (message.value = { text, isError: true });
+
 /** Run the action of a button. Its error stays visible until it is dismissed. */
 export function act(action: () => Promise<unknown>): void {
   if (message.value?.isError) message.value = undefined;
-  action().catch((error: Error) => (message.value = { text: error.message, isError: true }));
+  action().catch((error: Error) => warn(error.message));
 }
 
 export function Overlays() {

@@ -3,17 +3,18 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { deleteUnchanged, previewKeys } from "../../api/changes";
 import { readable, readAll } from "../../api/keys";
-import type { Bytes } from "../../model/bytes";
+import { type Bytes, escaped } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import { fileOf } from "../../model/files";
 import { INTERNAL, leftOut, RECORDS, withoutInternal } from "../../model/internalKeys";
 import { describe, type Span } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
-import { Dialog, notify } from "../../ui/dialogs";
+import { Dialog, notify, warn } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { download, NoteField, Table, Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
+import { named } from "../fleet/hosts";
 import { keysChanged } from "./drafts";
 
 const SHOWN_KEYS = 10;
@@ -96,6 +97,13 @@ export function ExportDialog({ spans: marked, revision, onClose }: Props & { rev
   async function run() {
     const found = await readAll(spans, revision, onProgress);
     download(`keys-${found.revision}.json`, [fileOf(found.kvs)]);
+    const leased = found.kvs.filter(({ lease }) => lease).map(({ key }) => escaped(key));
+    if (leased.length)
+      warn(
+        t("Keys with a lease belong to running programs, and an import would make them permanent: {keys}", {
+          keys: named(leased),
+        }),
+      );
   }
 
   return (
