@@ -17,6 +17,8 @@ _QUOTED_MASK = b'"***"'
 _DECODER = json.JSONDecoder()
 _JSON_STRING = re.compile(r'("(?:[^"\\]|\\.)*+")(\s*:\s*)?', re.ASCII)
 _WORD = re.compile(rb"\S+|\n")
+_TOKEN_SCHEMES = (b"http", b"https", b"redis", b"rediss", b"nats")
+"""With these, a login without a colon is a password or a token, not a user."""
 _PORT = re.compile(rb"[0-9]+/")
 _SETTING = re.compile(rb"""([ \t]*+)((?:- |export )?["']?[^\s=:"'#;]++["']?)[ \t]*+[=:][ \t]*+(.*)""", re.S)
 _OTHER_LINE = re.compile(rb"[ \t]*+(?:[#;\[].*|- .*|---)?", re.S)
@@ -124,6 +126,8 @@ def _in_urls(text: bytes, offset: int) -> Iterator[Place]:
         start = login.find(b":", 0 if scheme < 0 else scheme + 3) + 1
         if scheme >= 0 or word[0] == b"\n":
             begun = word.start() + start if start and not _PORT.match(login, start) else None
+        if at_sign and scheme >= 0 and not start and login[:scheme].endswith(_TOKEN_SCHEMES):
+            start = scheme + 3
         if at_sign:
             first = begun or (start and word.start() + start)
             if 0 < first < word.start() + len(login):

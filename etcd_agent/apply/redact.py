@@ -246,6 +246,7 @@ def _forms(part: str) -> set[str]:
     if len(part) > _LONG or len(part) < _PIECE:
         return written
     raw = part.encode("utf-8", "replace")
+    written |= {part.upper(), part.lower()}
     written |= {quote(part, errors="replace"), quote(part, safe="", errors="replace"), raw.hex()}
     written |= {quote_plus(part, errors="replace")}
     for before in range(3):  # its base64 depends on the number of bytes before it

@@ -10,6 +10,7 @@ from typing import Any, TextIO
 import click
 
 from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.formats import write
 from etcd_ctl.output import write_table
 from etcd_ctl.times import PastTime
@@ -17,6 +18,8 @@ from etcd_ctl.times import PastTime
 Author = tuple[datetime, str]
 """When a revision was made, and the user, or the name in the certificate."""
 _CHANGES = ("KV/Put", "KV/DeleteRange", "KV/Txn")
+_COMPRESSED = ("\x1f\ufffd", "\ufffd7zXZ", "BZh", "(\ufffd/\ufffd")
+"""The first bytes of gzip, xz, bzip2 and zstd, read as text."""
 TITLES = ("TIME", "USER", "ADDRESS", "REQUEST", "SUBJECT", "REVISION", "ERROR")
 
 
@@ -79,7 +82,11 @@ def authors_of(lines: Iterable[str], key: str) -> dict[int, Author]:
 def _records(lines: Iterable[str]) -> Iterator[tuple[str, dict[str, Any]]]:
     """The lines that are records; others, such as one that a crash has cut, are counted on standard error."""
     others = 0
-    for line in lines:
+    for number, line in enumerate(lines):
+        if not number and line.startswith(_COMPRESSED):
+            raise Failure(
+                "the audit log is compressed; expected plain text, such as `zcat FILE` prints", ARGUMENTS
+            )
         try:
             record = json.loads(line)
             _time(record)

@@ -17,6 +17,8 @@ const QUOTED_MASK = '"***"';
 // \s would also match the byte A0, which is a part of other characters.
 const JSON_TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")([ \t\r\n]*:[ \t\r\n]*)?|[{}[\]]|[^ \t\r\n{}[\],"]+/gs;
 const WORD = /[^ \t-\r]+|\n/g;
+/** With these, a login without a colon is a password or a token, not a user. */
+const TOKEN_SCHEME = /(https?|rediss?|nats)$/;
 const SETTING = /^([ \t]*)((?:- |export )?["']?[^ \t-\r=:"'#;]+["']?)[ \t]*[=:][ \t]*(.*)$/s;
 const OTHER_LINE = /^[ \t]*(?:[#;[].*|- .*|---)?$/s;
 const COMPLETE = /^(?:"[^"\\]*"|'[^']*'|[^"'`|>[{(<&!*#$][^"'`]*)(?<![\\,])$/;
@@ -111,9 +113,10 @@ function inUrls(text: string, offset: number): Place[] {
     const hasAtSign = word.includes("@");
     const login = hasAtSign ? word.slice(0, word.lastIndexOf("@")) : word;
     const scheme = login.indexOf("://");
-    const start = login.indexOf(":", scheme < 0 ? 0 : scheme + 3) + 1;
+    let start = login.indexOf(":", scheme < 0 ? 0 : scheme + 3) + 1;
     if (scheme >= 0 || word === "\n") begun = start && !/^\d+\//.test(login.slice(start)) ? index + start : 0;
     if (!hasAtSign) continue;
+    if (scheme >= 0 && !start && TOKEN_SCHEME.test(login.slice(0, scheme))) start = scheme + 3;
     const [first, end] = [begun || (start && index + start), index + login.length];
     if (first && first < end) found.push({ start: offset + first, end: offset + end, mask: MASK });
     begun = 0;

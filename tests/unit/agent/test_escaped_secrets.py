@@ -23,6 +23,10 @@ ESCAPES = {
 }
 
 
+def test_a_secret_in_another_letter_case() -> None:
+    assert Secrets(lambda: [b"Hunter2"], list).masked("a=HUNTER2 b=hunter2") == "a=*** b=***"
+
+
 @pytest.mark.parametrize("escaped", ESCAPES.values(), ids=ESCAPES)
 def test_nothing_of_an_escaped_secret_is_shown(escaped) -> None:
     draw = random.Random(1)
