@@ -36,6 +36,7 @@ from etcd_agent.disk.generations import Generation, Generations
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase, changed_keys, from_json, to_json
 from etcd_agent.disk.ownership import Owners
+from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.errors import (
     AgentError,
     BusyError,
@@ -389,7 +390,7 @@ class Executor:
         if before.phase is Phase.WRITTEN:
             self.generations(resource).remove(before.generation)
         try:
-            states = {action.dest: action.after for action in plan.actions}
+            states = self._acls(resource).states_after(plan.actions)
             self._files.sync_above(self._replace(resource, manifest, states))
         except FilesError:
             self._save(resource, replace(manifest, phase=Phase.RESTORING))
@@ -723,6 +724,7 @@ class Executor:
             plan.target.keys,
         ) or manifest.bad is not None:
             self._save(resource, replace(manifest, current=plan.target, bad=None))
+            self._acls(resource).note(plan.target.files)
         return PassOutcome(UNCHANGED, plan.target.revision, hash=plan.target.hash, drift=plan.drift)
 
     def _finish(self, resource: Resource, manifest: Manifest) -> None:
@@ -730,6 +732,7 @@ class Executor:
         if not (self._sync_only and manifest.reload_pending):
             idle = replace(idle, changed=(), reload_pending=False)
         self._save(resource, idle)
+        self._acls(resource).note(idle.current.files)
         self._note_checks(resource)
         self._tidy(resource)
 
@@ -753,7 +756,7 @@ class Executor:
         if resource.sensitive or not self._keep_stage:
             self._files.remove_directory(self._path(resource, "stage"))
         self._files.remove_directory(self._path(resource, "overlay"))
-        for name in ("manifest.json", "checks", "leased", "suspect", "due"):
+        for name in ("manifest.json", "checks", "leased", "suspect", "due", "acls"):
             self._files.discard(self._path(resource, name))
         kept = 0 if resource.sensitive and not self._safety.sensitive_backups else self._safety.backups
         self.generations(resource).keep(kept)
@@ -765,6 +768,9 @@ class Executor:
         text = to_json(manifest)
         self._files.write_private(self._manifest_path(resource), text)
         self._parsed[resource.name] = (text, manifest)
+
+    def _acls(self, resource: Resource) -> SavedAcls:
+        return SavedAcls(self._files, self._path(resource, "acls"))
 
     def _manifest_path(self, resource: Resource) -> str:
         return self._path(resource, "manifest.json")

@@ -245,6 +245,16 @@ def test_a_replaced_file_gains_no_reader_from_a_default_acl(tmp_path, template, 
     assert (path.read_text(), readers(path)) == (ORIGINAL, own)
 
 
+@pytest.mark.parametrize("template", ["", IN_PLACE])
+def test_a_deleted_file_gets_its_acl_back(tmp_path, template):
+    path, host = existing(tmp_path, 0o600), host_of(tmp_path, template)
+    host.apply("one")
+    allow(path, 4711)
+    host.again("one")
+    path.unlink()
+    assert (host.again("one"), readers(path)) == (APPLIED, {4711})
+
+
 @needs_root
 @pytest.mark.parametrize("template", ["", IN_PLACE])
 def test_the_file_of_another_user_keeps_no_acl_and_gets_none(tmp_path, template):
