@@ -423,6 +423,8 @@ class Agent:
         services.offer(config)
         for gone in {each.name for each in old.resources} - {each.name for each in config.resources}:
             self._metrics.forget(gone)
+            if order := self._orders.pop(gone, None):
+                order.refuse(f"{gone}: the resource was removed from the configuration")
         now = time.monotonic()
         self._scheduler.set_pace(config.backend.retry, config.interval_s, config.on_error)
         self._scheduler.set_resources(config.resources, now)
