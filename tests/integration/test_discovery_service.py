@@ -33,7 +33,9 @@ SERVICE = """
 import pathlib, sys, time
 from etcd_server.cli import main
 from etcd_server.transport.http.v2 import discovery
+from etcd_server.services.rpc.v2 import keys
 discovery.MOST_TOKENS = 12
+keys.JUMP_GRACE_S = 0  # Here a jump of the calendar stands for time that has passed.
 ahead, real_ns = pathlib.Path(sys.argv[1]), time.time_ns
 time.time_ns = lambda: real_ns() + ahead.stat().st_size * 10**9
 time.time = lambda: time.time_ns() / 1e9
