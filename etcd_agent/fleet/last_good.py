@@ -66,10 +66,12 @@ class LastGoodStore:
 
     def history(self, tops: Iterable[str], revision: int) -> Entries | None:
         """The subtrees at a revision; None if the store does not have it."""
+        reads = [read for top in tops for read in reads_of(top, revision)]
         with suppress(OutOfRange):
-            return entries_of(
-                read_all(self._client, [read for top in tops for read in reads_of(top, revision)])
-            )
+            try:
+                return entries_of(read_all(self._client, reads))
+            except PermissionDenied:  # a permission for a prefix leaves out the key at its top
+                return entries_of(read_all(self._client, reads[1::2]))
         return None
 
     def values(self, version: Version, present: Entries, *known: Entries) -> Entries | None:

@@ -86,13 +86,17 @@ def _begin(out: Decision, asking: list[str]) -> None:
     writes = ((each.since, key) for key, each in subtrees if each.since > accepted.get(key, 0))
     since, key = max((write for write in writes if write[1] in census.targets), default=(0, ""))
     author, note = out.context.author(subtree_of(key).top, since) if since else ("", "")
-    revision = since or out.group.revision
+    revision, known_hosts = since or out.group.revision, before.known_hosts
+    if not before.number:  # the new resource file may still be on its way to the other hosts
+        known_hosts = max(
+            len(out.group.members), *(each.progress.known_hosts for each in out.group.resources.values())
+        )
     if before.is_open:
         out.end(Result.REPLACED)
     out.progress = Progress(
         out.resource, before.number + 1, revision=revision, author=author, note=note, started=out.context.now,
         revisions=(*(before.revisions if before.is_open else ()), revision)[-MOST_NAMES:],
-        inherited=before.inherited if before.is_open else 0, known_hosts=before.known_hosts,
+        inherited=before.inherited if before.is_open else 0, known_hosts=known_hosts,
         stage_hosts=before.stage_hosts if before.is_open else 0, copies=out.policy.last_good_prefix,
         has_all_keys=True,
     )  # fmt: skip
@@ -102,7 +106,7 @@ def _advance(out: Decision) -> None:
     """Set the state of an open rollout, and admit hosts to its stage."""
     census, policy = out.census, out.policy
     stalled_s = out.context.stalled_s if out.progress.number == out.state.progress.number else 0.0
-    if undo.hold(out):
+    if _abandon(out, stalled_s) or undo.hold(out):
         return
     tally = _count(out, stalled_s)
     if failures.hold(out, tally) or _promote(out, tally):
@@ -127,9 +131,7 @@ def _advance(out: Decision) -> None:
     canary = f"canary: {', '.join(policy.canary[:3]) or 'another host goes first'}"
     out.reason = canary if stage.is_canary else "wave: other hosts go first"
     limit_s = policy.deadline_s + policy.longest_bake_s
-    if stalled_s > limit_s and not (census.statuses or census.exposures or tally.failed):
-        out.end(Result.ABANDONED, obstacle)
-    elif obstacle:
+    if obstacle:
         can_go_on = tally.ready or (tally.tested and obstacle != acceptance.UNTESTED)
         out.report(Phase.BLOCKED, obstacle, out.command("promote" if can_go_on else "undo"), at_fault)
         out.reason = f"blocked: {obstacle}"
@@ -141,6 +143,20 @@ def _advance(out: Decision) -> None:
         if stalled_s > limit_s and out.progress.mark == out.state.progress.mark:
             reason = f"no progress for {limit_s:g} s in {stage.title}"
             out.report(Phase.BLOCKED, reason, out.command("promote"), stage.waiting)
+
+
+def _abandon(out: Decision, stalled_s: float) -> bool:
+    """End the rollout of a resource that no host has any longer, unless an exposed host is dead."""
+    census = out.census
+    if census.statuses or not census.exposures.keys() <= census.members.keys():
+        return False
+    if census.exposures:
+        is_over = stalled_s > DEPLOYMENT_S
+    else:
+        is_over = stalled_s > out.policy.deadline_s and not out.failures
+    if is_over:
+        out.end(Result.ABANDONED, "no living host has this resource")
+    return is_over
 
 
 def _count(out: Decision, stalled_s: float) -> Tally:

@@ -90,7 +90,11 @@ def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress
     found = []
     for resource, state in sorted(group.resources.items()):
         progress, latest = state.progress, Census(group, resource).latest.items()
-        is_reported = stored is None or all(stored.has(key, each, with_urgent=False) for key, each in latest)
+        is_reported = (
+            stored is None
+            or not group.living(resource)
+            or all(stored.has(key, each, with_urgent=False) for key, each in latest)
+        )
         if not is_reported and (progress.state, progress.is_open) != (Phase.IN_PROGRESS, True):
             progress = Progress(resource, progress.number + 1, reason=UNREPORTED)
         if progress.is_open and progress.state == Phase.IN_PROGRESS and not group.has_coordinator:
@@ -125,8 +129,13 @@ def doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt
             if doubt := _doubt_of(status, stored, MOMENT_S if is_stopped else deadline_s):
                 yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")
         members = {group.members[member].host for member in living}
+        without = {each.host for each in group.members.values() if each.protocol} - members
         since = max((each.since for each in Census(group, resource).latest.values()), default=0)
-        for host, report in ((host, each[resource]) for host, each in reports.items() if resource in each):
+        for host, report in (
+            (host, each[resource])
+            for host, each in reports.items()
+            if resource in each and host not in without
+        ):
             is_applied = (
                 report.get("state") == State.APPLIED
                 and isinstance(report.get("revision"), int)

@@ -9,8 +9,10 @@ import pytest
 
 from etcd_agent.disk.locks import is_locked
 from etcd_agent.fleet import control, status
+from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.records import Paths
 from etcd_client import Client, changeset
+from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.live import wait_until
 from tests.servers import start_server
@@ -125,3 +127,21 @@ def test_an_included_template_with_restarts_and_delayed_reloads(pair, is_secret)
     saved = (pair.fleet.folder / first / "state/resources/app/version.json").read_text()
     assert ('/app/value", ' in saved) != is_secret
     assert bool(pair.client.get_prefix("/_last_good/").kvs) != is_secret
+
+
+def test_a_permission_for_a_prefix_reads_an_earlier_version(tmp_path):
+    """It leaves out the key at the top of the subtree."""
+    with (
+        start_server("etcd-py", tmp_path, flags=["--bcrypt-cost", "4"]) as server,
+        Client(server.url) as root,
+    ):
+        revision = root.put("/app/value", "one").revision
+        root.put("/app/value", "two")
+        for words in (
+            "user add root:secret", "user grant-role root root", "user add ann:secret", "role add ann",
+            "role grant-permission ann read --prefix /app/", "user grant-role ann ann", "auth enable",
+        ):  # fmt: skip
+            assert run_ctl(server.url, *words.split()).returncode == 0
+        with Client(server.url, user="ann", password="secret", timeout_s=30) as ann:
+            found = LastGoodStore(ann, PATHS, "app", "/_last_good").history(["/app"], revision)
+    assert {key: each.value for key, each in found.items()} == {"/app/value": b"one"}

@@ -32,6 +32,7 @@ from etcd_agent.fleet.subtrees import KeySubtree, is_urgent, name_of, subtree_of
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_client import ops
 from tests.properties.fleet_host import PATHS, Disk
+from tests.properties.fleet_oracle import Oracle
 from tests.properties.fleet_world import URGENT, World
 
 WAVES = (Wave(1), Wave(30, is_percent=True))
@@ -466,6 +467,23 @@ def test_two_resources_on_one_key_expose_the_same_host(late):
         host.due_at["second" if number == late else "app"] = world.now + 4
     world.run(30)
     assert len(having(world, "new")) == 1 and having(world, "new") == having(world, "new", resource="second")
+
+
+@pytest.mark.parametrize("exposed_is_first", [False, True])
+def test_a_renamed_resource_does_not_release_a_paused_change(exposed_is_first):
+    world = group(hosts=4, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.run(10)
+    world.oracles = {"second": Oracle("second", world.policy)}
+    world.converge = lambda: None
+    exposed = having(world, "new")
+    for host in sorted(world.hosts, key=lambda each: (each.name in exposed) != exposed_is_first):
+        host.disks = {"second": Disk({"template": host.template, "a": host.disks["app"].files["a"]})}
+        host.configure(URGENT)
+        world.run(10)
+    world.run(70)
+    assert len(having(world, "new", resource="second")) <= 2
+    assert [each.state for each in status.rollouts_of(*world.operator.look())] == [Phase.DONE, Phase.PAUSED]
 
 
 def test_an_exposed_host_that_has_died_still_counts():
