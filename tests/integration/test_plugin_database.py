@@ -292,13 +292,13 @@ def test_a_reload_without_effect_is_rolled_back(world: World) -> None:
     world.wait_answer("two")
 
 
-def test_the_health_test_finds_a_reload_command_without_effect(world: World) -> None:
+def test_a_reload_command_without_effect_is_rolled_back(world: World) -> None:
     world.write('[reload]\ncmd = "true"\n')
     world.start()
     good = world.ini.read_text()
     world.point("two")
     error = world.agent.wait_status("pool", state="ROLLED_BACK")["error"]
-    assert "pgbouncer has not read the files on disk" in error
+    assert "pgbouncer has not loaded the new files" in error
     assert world.ini.read_text() == good and world.answer() == "one"
 
 
@@ -551,7 +551,7 @@ def test_pgbouncer_follows_patroni(
         config = tmp_path / "etc/agent.toml"
         config.write_text(config.read_text().replace("[backend]", f'[backend]\ntype = "{backend}"'))
         agent.start()
-        agent.wait_status("pool", state="APPLIED")
+        agent.wait_status("pool", state="NOT_RUNNING")
         stack.callback(Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log").stop)
         wait_for(lambda: who(port, "app") == "one blue", agent.tail)
         write("/main/leader", None)
