@@ -47,6 +47,7 @@ class Oracle:
         self.good = []  # the states that may be the last good one
         self.proven = set()
         self.exposed = set()
+        self.files = {}
         self.baking = {}  # since when a host has had its files
         self.stage = self.promotions = self.bakes = 0
         self.promoted_at = []
@@ -68,7 +69,9 @@ class Oracle:
         self.is_unbounded |= to_all
 
     def undone(self):
+        """An undo clears the exposure of each host that is back, also of one that has rolled back before."""
         self.is_undoing = True
+        self.exposed = {host for host in self.exposed if self._untested(host, self.files[host])}
 
     def joined(self, host, template, own):
         """A new host has only its own keys and its present template."""
@@ -77,6 +80,7 @@ class Oracle:
     def ran(self, host, files, now, hosts):
         """The files of a host have changed. `hosts`: when each has joined."""
         assert files.get("servers", True), f"a transaction is torn on {host}"
+        self.files[host] = files
         before, _ = self.baking.get(host, (None, now))
         self.look(now)
         if before is None or (staged(before), before["template"]) != (staged(files), files["template"]):
