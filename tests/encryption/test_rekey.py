@@ -87,7 +87,9 @@ def test_both_files_need_room_on_one_device(tmp_path: Path, monkeypatch: pytest.
         path.stat().st_size for path in tmp_path.iterdir() if path.suffix in (".db", ".db-wal")
     )
     free_bytes = needed_bytes + (16 << 20) - 1
-    monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_bavail=free_bytes, f_frsize=1))
+    monkeypatch.setattr(
+        os, "statvfs", lambda path: SimpleNamespace(f_bavail=free_bytes, f_frsize=1, f_flag=0)
+    )
     with pytest.raises(DiskFull, match=f"no room for a second copy of {needed_bytes} bytes"):
         rekey(str(tmp_path), None, NEW, silent)
     free_bytes += 1
