@@ -181,15 +181,15 @@ class FleetGate:
             try:
                 for item in self._follow:
                     failures = 0
-                    # The id of a clone gets a suffix, so its assignment is below the same prefix.
-                    key = self._member.paths.assignment(self._member.id).encode()
-                    if isinstance(item, Listing):
-                        if self._follow.replacements != replacements:
-                            replacements = self._follow.replacements
-                            self._member.write_again()
-                        self._take(next((kv for kv in item.kvs if kv.key == key), None))
-                    elif events := [event for event in item.events if event.kv.key == key]:
-                        self._take(events[-1].kv if events[-1].kind is EventKind.PUT else None)
+                    with self._lock:  # the id of a clone gets a suffix, at any moment
+                        key = self._member.paths.assignment(self._member.id).encode()
+                        if isinstance(item, Listing):
+                            if self._follow.replacements != replacements:
+                                replacements = self._follow.replacements
+                                self._member.write_again()
+                            self._take(next((kv for kv in item.kvs if kv.key == key), None))
+                        elif events := [event for event in item.events if event.kv.key == key]:
+                            self._take(events[-1].kv if events[-1].kind is EventKind.PUT else None)
                 return
             except EtcdError as error:
                 failures += 1

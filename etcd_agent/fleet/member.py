@@ -105,7 +105,7 @@ class Membership:
         self._assignment_revision = 0
         self._life: _Leased | None = None
         self._slot: _Leased | None = None
-        self._is_listed = self._has_joined = False
+        self._is_listed = False
         self._may_copy = True
         self.tracked = {each.name: self._track(each) for each in config.resources if each.rollout.group}
 
@@ -273,7 +273,8 @@ class Membership:
         """At its start an agent ends the lease of the one before it. One that still runs is a clone."""
         config, kv = self._config, self._client.get(self.paths.key("member", self.id))
         if kv is not None and kv.lease and load(Member, kv.value).session != self._about.session:
-            if self._has_joined:
+            # A restored store can have the record of an agent from before this one.
+            if 0 < self.written_revision < kv.mod_revision:
                 logger.error(
                     "another agent of the group has the id %s; give each its own [host] id", config.host_id
                 )
@@ -307,7 +308,7 @@ class Membership:
             one.may_have_failure = records.failure is not None or (one.may_have_failure and not is_done)
             one.status, one.exposure = records.status, records.exposure
             records.failure = records.inherited = None
-        self._is_listed = self._has_joined = True
+        self._is_listed = True
 
     def _writes(self, one: Tracked, lease: int) -> Iterable[ops.Operation]:
         records, key = one.reconciler.records, partial(self.paths.key, "exposed", one.resource.name, self.id)

@@ -673,6 +673,17 @@ def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
     assert len(having(world, "new")) == 3
 
 
+def test_an_earlier_agent_in_a_restored_store_is_no_clone(caplog):
+    world = group(hosts=2)
+    backup = world.store.backup()
+    for host in world.hosts:
+        host.start()
+    world.run(20)
+    world.restore(backup, 0, 0)
+    world.run(30)
+    assert "another agent" not in caplog.text and world.operator.is_applied()
+
+
 def test_an_ended_rollout_names_the_hosts_that_lack_the_keys_of_a_restored_store():
     world = group(hosts=3, max_concurrent=1, bake_s=10.0)
     lose_a_change(world, 100, 30, 30)
