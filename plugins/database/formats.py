@@ -302,7 +302,9 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
         parts = [f"{name}='{_escaped(value, chr(92) + chr(39))}'" for name, value in fields.items()]
     else:
         host, port = database.only_host("php_array")
-        fields = {"unix_socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
+        fields = (
+            {"unix_socket": host} if host.startswith("/") else {"host": bracketed(host), "port": str(port)}
+        )
         fields = {**fields, "dbname": database.database, **options}
         parts = [f"{name}={value}" for name, value in fields.items()]
     if any(";" in part for part in parts):

@@ -29,6 +29,10 @@ _FIELDS = {
     "user": "user", "password": "password", "host": "host", "port": "port", "dbname": "database",
     "database": "database", "db": "database", "socket": "host", "unix_socket": "host",
 }  # fmt: skip
+_SERVER_TYPES = {
+    "primary": "primary", "master": "primary", "secondary": "standby", "slave": "standby",
+    "preferSecondary": "prefer-standby", "preferSlave": "prefer-standby",
+}  # fmt: skip
 _ENCODE = "in user and password, write / ? # % as %2F %3F %23 %25"
 _FORM = f"expected a URL of the form ENGINE://USER:PASSWORD@HOST:PORT/DATABASE?OPTION=VALUE; {_ENCODE}"
 
@@ -102,6 +106,8 @@ def _of_jdbc(engine: str, options: dict[str, str]) -> dict[str, str]:
     if engine == "postgresql" and re.fullmatch(r"[\w,]+", options.get("currentSchema", "")):
         search_path = f"-c search_path={options.pop('currentSchema')}"
         options["options"] = f"{options.get('options', '')} {search_path}".lstrip()
+    if engine == "postgresql" and (role := _SERVER_TYPES.get(options.get("targetServerType", ""))):
+        options.setdefault("target_session_attrs", role)  # or the other formats would write to a standby
     shared = POSTGRESQL_OPTIONS if engine == "postgresql" else ()
     names = [name for name in options if not is_about_security(name)]
     return {name: options.pop(name) for name in names if standard_name(engine, name) not in shared}

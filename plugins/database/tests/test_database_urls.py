@@ -136,8 +136,13 @@ def test_libpq_keeps_a_plus_sign() -> None:
     ("url", "query"),
     [
         ("postgresql+asyncpg://u@a/d?ssl=verify-full", "?sslmode=verify-full"),
+        ("jdbc:postgresql://a,b/d?user=u&targetServerType=primary", "?target_session_attrs=primary"),
         ("jdbc:postgresql://a/d?user=u&currentSchema=t1", "?options=-c%20search_path%3Dt1"),
     ],
 )
 def test_the_spelling_of_one_driver_reaches_libpq(url: str, query: str) -> None:
     assert plugin_module("database.formats").libpq_uri(read(url)).endswith(query)
+
+
+def test_pdo_gets_an_ipv6_address_of_mysql_in_brackets() -> None:
+    assert "mysql:host=[::1];" in plugin_module("database.formats").php_array(read("mysql://u@[::1]/d"))
