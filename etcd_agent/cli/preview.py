@@ -9,7 +9,7 @@ import json
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -45,7 +45,7 @@ from etcd_agent.model.results import ActionKind, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store, declared_secrets
-from etcd_client import EtcdError, changeset, compare
+from etcd_client import EtcdError, KeyValue, PermissionDenied, changeset, compare
 from etcd_client.changelog import note_warning
 from etcd_client.changeset import KeyChange
 from etcd_client.compare import Compare
@@ -419,8 +419,15 @@ def _key_changes(store: Store, change: Change, *, guarded: bool) -> list[KeyChan
     """Also for values that stay the same: the put of a trigger is what makes the hosts apply."""
     wanted: dict[bytes, bytes | None] = {to_bytes(key): None for key in change.deleted}
     wanted |= {to_bytes(key): value for key, value in change.values.items()}
-    with _errors_of_the_agent():
-        present = changeset.stored(store.client, wanted) if guarded else {}
+    present: dict[bytes, KeyValue] = {}
+    # Without a guard, the permission to write is enough.
+    with _errors_of_the_agent(), suppress(*(() if guarded else (PermissionDenied,))):
+        present = changeset.stored(store.client, wanted)
+    for key in (key for key, kv in present.items() if kv.lease and wanted[key] is not None):
+        name = printable(key.decode(errors="surrogateescape"))
+        echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)
+    if not guarded:
+        present = {}
     return [KeyChange.of(key, value, present.get(key), keeps_lease=False) for key, value in wanted.items()]
 
 

@@ -67,3 +67,10 @@ def test_a_lost_note_is_warned_of(kind: str, tmp_path) -> None:
     with start_server(kind, tmp_path) as server:
         done = Host(tmp_path, server.url).run("put", f"{KEY}=1", "-m", "why")
     assert done.returncode == 0 and ("the note was not kept" in done.stderr) == (kind != "etcd-py")
+
+
+@pytest.mark.parametrize("options", [(), ("--plan", "--yes")])
+def test_the_end_of_a_lease_is_warned_of(client, put, options) -> None:
+    client.put(KEY, "up", lease=client.lease(600).lease_id)
+    assert f"{KEY} has a lease" in put(*options, f"{KEY}=new").stderr
+    assert "lease" not in put(*options, f"{KEY}=newer").stderr
