@@ -58,7 +58,7 @@ def audit(
         if (user is None or user in (record.get("user"), record.get("certificate")))
         and (since is None or _time(record) >= since)
         and (until is None or _time(record).replace(microsecond=0) <= until)
-        and (prefix is None or any(concerns(one, prefix) for one in record.get("keys", ())))
+        and (prefix is None or any(concerns(one, prefix) for one in _spans(record)))
         and (not errors or "error" in record)
     ]
     if write_out == "json":
@@ -73,7 +73,7 @@ def authors_of(lines: Iterable[str], key: str) -> dict[int, Author]:
     later one, such as a txn that changed nothing, only read it."""
     found: dict[int, Author] = {}
     for _, record in _records(lines):
-        if record.get("rpc") in _CHANGES and any(concerns(one, key) for one in record.get("keys", ())):
+        if record.get("rpc") in _CHANGES and any(concerns(one, key) for one in _spans(record)):
             revision, author = int(record.get("revision", 0)), (_time(record), _user(record))
             found[revision] = min(found.get(revision, author), author)
     return found
@@ -96,6 +96,12 @@ def _records(lines: Iterable[str]) -> Iterator[tuple[str, dict[str, Any]]]:
             yield line.rstrip("\n"), record
     if others:
         echo(f"etcd-pyctl: {others} lines are no records of requests", err=True)
+
+
+def _spans(record: dict[str, Any]) -> list[str | list[str]]:
+    """The keys of a line, and the range of those that it omits. In older lines those may be any."""
+    omitted = [record.get("omitted_range", ["", "\0"])] if "keys_omitted" in record else []
+    return [*record.get("keys", ()), *omitted]
 
 
 def _time(record: dict[str, Any]) -> datetime:

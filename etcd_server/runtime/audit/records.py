@@ -102,6 +102,7 @@ def line(record: Record) -> str:
         document["keys"] = [_shown(one) for one in ranges[:MAX_KEYS]]
     if len(ranges) > MAX_KEYS:
         document["keys_omitted"] = len(ranges) - MAX_KEYS
+        document["omitted_range"] = _shown(_covering(ranges[MAX_KEYS:]))
     document |= {name: value for name, value in _subject(request) if value}
     if response is not None and not response.succeeded:
         document["succeeded"] = False
@@ -173,6 +174,12 @@ def _ranges(request: Any, response: rpc_pb2.TxnResponse | None = None) -> Iterab
         yield request.perm.key, request.perm.range_end
     elif isinstance(request, rpc_pb2.AuthRoleRevokePermissionRequest):
         yield request.key, request.range_end
+
+
+def _covering(ranges: list[Range]) -> Range:
+    """The smallest range that contains all of these."""
+    ends = [end or key + b"\0" for key, end in ranges]
+    return min(key for key, _ in ranges), b"\0" if b"\0" in ends else max(ends)
 
 
 def _shown(one: Range) -> str | list[str]:

@@ -2,6 +2,7 @@
 
 import bz2
 import gzip
+import json
 import lzma
 from pathlib import Path
 
@@ -23,3 +24,12 @@ def test_until_includes_its_second(tmp_path: Path) -> None:
     (path := tmp_path / "audit.log").write_bytes(LOG)
     found = run_ctl("", "audit", str(path), "--until", "2020-01-01T10:00:00Z").stdout
     assert "/day/1" in found and "/day/2" not in found
+
+
+def test_a_key_is_found_among_those_that_a_line_omits(tmp_path: Path) -> None:
+    old = {"time": "2020-01-01T10:00:00+00:00", "user": "old", "keys": ["/a"], "keys_omitted": 2}
+    new = old | {"user": "new", "omitted_range": ["/b", "/d\0"]}
+    (path := tmp_path / "audit.log").write_text(f"{json.dumps(old)}\n{json.dumps(new)}\n")
+    for key, users in (("/d", ["old", "new"]), ("/e", ["old"])):
+        lines = run_ctl("", "audit", str(path), "--key", key, "-w", "json").stdout.splitlines()
+        assert [json.loads(line)["user"] for line in lines] == users

@@ -64,6 +64,7 @@ def test_a_line_has_the_keys_of_nested_transactions() -> None:
     many = txn(*[rpc_pb2.RequestOp(request_put=put(key=b"k"))] * (MAX_KEYS + 7))
     shown = json.loads(line(record(TXN, many)))
     assert (len(shown["keys"]), shown["keys_omitted"]) == (MAX_KEYS, 7)
+    assert shown["omitted_range"] == ["k", "k\0"]
 
 
 def test_a_line_has_the_keys_of_locks_elections_and_histories() -> None:
