@@ -40,6 +40,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client.errors import BadAnswer
 from etcd_client.lag import LagCheck, Lagging
 from etcd_client.secrets import Secrets, read_secrets
 from etcd_client.v2.keys import NotPermitted
@@ -190,6 +191,8 @@ class Store:
                 txn = self.client.txn(success=reads)
                 results = [result for result in txn.responses if isinstance(result, RangeResult)]
                 results[:] = [_at(result, txn.revision) for result in results]
+            if not results or not results[0].revision:  # even an empty store is at revision 1
+                raise BadAnswer("the answer has no revision, so it is not that of a store")
             cluster_id = (
                 results[0].cluster_id or self.client.range(*subtree_range(tops[0]), limit=1).cluster_id
             )
