@@ -1,5 +1,8 @@
 """The paths below /console of a real member, without a browser."""
 
+import shutil
+import subprocess
+import sys
 from base64 import b64encode
 from pathlib import Path
 
@@ -40,6 +43,18 @@ def test_a_file_is_read_only_for_a_user_and_within_limits(tmp_path: Path) -> Non
         login = {"name": "app", "password": "app's password"}
         token = requests.post(f"{server.url}/v3/auth/authenticate", json=login, timeout=60).json()["token"]
         assert read(b"a: b", token).ok
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="it lists the groups of system calls")
+def test_a_file_is_read_with_the_system_calls_of_the_unit() -> None:
+    root = Path(__file__).parents[2]
+    confined = [sys.executable, root / "tests/packages/confine.py", root / "systemd/etcd-py.service"]
+    code = (
+        "from etcd_server.transport.http.console.imports import _answer;"
+        """print(_answer(b'{"name": "a.yaml", "content": "YTogYg=="}').body.decode())"""
+    )
+    printed = subprocess.check_output([*confined, sys.executable, "-c", code], text=True, timeout=120)
+    assert '"keys": [["YQ==", "Yg=="]]' in printed
 
 
 @pytest.mark.parametrize("flag", ["--enable-console=false", "--enable-grpc-gateway=false"])

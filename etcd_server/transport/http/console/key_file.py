@@ -11,6 +11,7 @@ import os
 import resource
 import sys
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from typing import Any
 
 from etcd_client.errors import InputError
@@ -64,7 +65,8 @@ def _base64(content: bytes) -> str:
 
 
 def main() -> int:
-    os.nice(10)
+    with suppress(OSError):  # the filter of system calls in the systemd unit forbids it
+        os.nice(10)
     resource.setrlimit(resource.RLIMIT_AS, (_MEMORY_BYTES, _MEMORY_BYTES))
     try:
         sys.stdout.write(json.dumps(answer(json.load(sys.stdin.buffer))))
