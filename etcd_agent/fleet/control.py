@@ -6,7 +6,7 @@ Every function with a client raises EtcdError.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -15,10 +15,21 @@ from etcd_agent.fleet.acceptance import UNDO_DEPTH
 from etcd_agent.fleet.census import Census
 from etcd_agent.fleet.group import Group
 from etcd_agent.fleet.last_good import LastGoodStore, read_all
-from etcd_agent.fleet.records import Halt, Paths, Phase, Progress, Request, Result, Version, dump, load
+from etcd_agent.fleet.records import (
+    MOST_NAMES,
+    Halt,
+    Paths,
+    Phase,
+    Progress,
+    Request,
+    Result,
+    Version,
+    dump,
+    load,
+)
 from etcd_agent.fleet.subtrees import differing, subtree_of
 from etcd_agent.fleet.undo import versions_after_undo
-from etcd_agent.fleet.versions import KeysAt, is_leased, revisions_of, values_of, with_urgent
+from etcd_agent.fleet.versions import Entries, KeysAt, is_leased, revisions_of, values_of, with_urgent
 from etcd_agent.model.results import Entry
 from etcd_client import Client, PermissionDenied, RangeResult, ops
 from etcd_client.changeset import KeyChange
@@ -168,7 +179,8 @@ def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
 
 
 def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
-    """What makes the keys those of rollout ``to``. Raises GuardError if the values are gone.
+    """What makes the keys those of rollout ``to``. Raises GuardError if the values are gone, or if one
+    of the keys has a newer value than the hosts have seen.
 
     Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
     and what was written after the rollouts without changing a file.
@@ -194,6 +206,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         keys = [key for key in keys if key in listed]
     elif undone and not undone[-1].is_open and (tested := read(undone[-1].ended_revision or revision)):
         keys = sorted({*keys} & {*differing(values_of(good), values_of(tested))})
+    _refuse_unseen(Census(group, resource), goods, present, keys, read)
     # Without a put of its trigger the hosts would not follow.
     keys += {each.trigger for each in subtrees if keys and each.trigger in good} - {*keys}
     return [
@@ -204,3 +217,24 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         )
         for key in keys
     ]
+
+
+def _refuse_unseen(
+    census: Census,
+    tops: Container[str],
+    present: Entries,
+    keys: list[str],
+    read: Callable[[int], Entries | None],
+) -> None:
+    """A write that no host has reported is no part of a rollout."""
+    revision = max(
+        (each.revision for key, each in census.latest.items() if subtree_of(key).top in tops), default=0
+    )
+    if keys and (seen := read(revision)) is not None:
+        newer = differing(values_of(seen), values_of(present))
+    else:
+        newer = [key for key, each in present.items() if each.mod_revision > revision]
+    if names := ", ".join(sorted({*keys} & {*newer})[:MOST_NAMES]):
+        raise GuardError(
+            f"{names}: written after the rollout, and no host has seen that yet. No key was put back"
+        )

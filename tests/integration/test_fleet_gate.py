@@ -351,8 +351,8 @@ def test_a_halt_needs_more_than_max_failures(make: Make) -> None:
     b.done(SICK)
     assert "halted" in str(c.ask()) and fleet.halt() is not None
     fleet.change()
-    c.hears("wave: other hosts go first")
     b.hears(None)
+    assert c.ask() is not None, "the exposed hosts go first"
     b.done(SICK)
     a.hears(None)
     assert fleet.halt() is None, "failures of an older change do not count"

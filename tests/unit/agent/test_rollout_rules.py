@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_agent.cli import rollout as rollout_commands
-from etcd_agent.errors import ConfigError
+from etcd_agent.errors import ConfigError, GuardError
 from etcd_agent.fleet import control, records, status
 from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.records import (
@@ -283,6 +283,23 @@ def test_undo_to_keeps_the_urgent_changes_between_the_rollouts_after_a_compactio
     world.run(20)
     assert world.operator.is_applied() and world.operator.rollout().result == "undone"
     assert [(each["a"], len(each["servers"])) for each in world.files("app").values()] == [("good 1", 3)] * 2
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_an_undo_does_not_overwrite_what_no_host_has_seen(is_compacted):
+    world = group(hosts=1)
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.hosts[0].is_alive = False
+    world.run(20)
+    world.put("/app/b", "colleague")
+    found = control.read_group(world.client, PATHS)
+    assert [each.key for each in control.keys_to_put_back(world.client, found, "app", 1)] == [b"/app/a"]
+    world.put("/app/a", "colleague")
+    if is_compacted:
+        world.compact()
+    with pytest.raises(GuardError, match="/app/a: written after the rollout"):
+        control.keys_to_put_back(world.client, found, "app", 1)
 
 
 def test_an_undo_that_is_repeated_does_not_go_further_back():
