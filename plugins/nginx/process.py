@@ -184,12 +184,15 @@ def _build(binary: str) -> str:
 
 
 def _newer_file(files: Iterable[str], start_ticks: int) -> str:
-    """Says so if a file was written after that start of a process. A time in the future proves nothing."""
+    """Says so if a file was put there after that start of a process. A time in the future proves nothing.
+
+    The time of the last write would not do: ``mv`` and ``cp -p`` keep an old one.
+    """
     now_s = time.time()
     started_s = now_s - time.clock_gettime(time.CLOCK_BOOTTIME) + start_ticks / os.sysconf("SC_CLK_TCK")
     for path in files:
         try:
-            if started_s + _TOLERANCE_S < os.path.getmtime(path) <= now_s:
+            if started_s + _TOLERANCE_S < os.path.getctime(path) <= now_s:
                 return f"its workers are older than {path}"
         except OSError:
             continue

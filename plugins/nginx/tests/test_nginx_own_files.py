@@ -219,7 +219,7 @@ def test_an_edit_of_the_including_site_causes_a_warning_until_nginx_loads_it(tmp
         return " ".join(plugin_module("nginx").agent_adapt(resource, files, previous).warnings)
 
     def warns_after_an_edit() -> bool:
-        (tmp_path / "site").touch()
+        os.utime(tmp_path / "site", (0, 0))  # as after `mv` of an old copy
         return f"older than {tmp_path}/site" in warnings()
 
     with running(NGINX, "-c", tmp_path / "nginx.conf") as master:
