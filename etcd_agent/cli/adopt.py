@@ -246,6 +246,15 @@ class _Adopter:
         return set(map(os.path.realpath, dests))
 
     def _refuse_conflicts(self, plan: _Plan) -> None:
+        # A resource with another template has other content, which ends the hold of a rollback.
+        bad = applier_of(self._config).manifest(self._resource).bad if self._resource.templates else None
+        if bad is not None and bad.is_by_hand:
+            name = self._resource.name
+            raise GuardError(
+                f"the resource {name} was {bad.error}, and adopt would apply its present keys again. Nothing "
+                "was changed. Correct the keys first, or accept them: "
+                f"{self._place.command} apply --force {name}"
+            )
         if plan.adoption.conflicts and not self._options["use_keys"]:
             raise GuardError(
                 f"the existing keys differ: {plan.adoption.conflicts[0]}. Nothing was changed. "

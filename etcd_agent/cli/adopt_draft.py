@@ -110,7 +110,7 @@ class _OwnFiles:
     def __init__(self, contents: Mapping[str, bytes]) -> None:
         self._contents = contents
 
-    @hookimpl
+    @hookimpl(tryfirst=True)  # the service's plugin reads these files
     def agent_adapt(self) -> Adapted:
         return Adapted(self._contents)
 

@@ -192,6 +192,20 @@ def test_a_site_that_loses_its_include_stops_no_other(new_host, client: Client, 
     assert status == 0 and "no site includes" in said
 
 
+def test_adopt_does_not_end_a_rollback_by_hand(new_host, client: Client, backends: Backends) -> None:
+    host = new_host("a")
+    status, said = host.adopt("--yes")
+    assert status == 0 and "no site includes" not in said, said
+    assert host.command("once")[0] == 0
+    client.put(KEY, backends.address("two"))
+    assert host.command("once")[0] == 0 and host.command("rollback", "nginx")[0] == 0
+    (host.etc / "enabled/blog").write_text("upstream blog { server 127.0.0.1:9; }")
+    before = host.files()
+    status, said = host.adopt("--yes")
+    assert (status, host.files()) == (3, before) and "by hand, and adopt would apply" in said
+    assert host.command("apply", "--force", "nginx")[0] == 0 and host.adopt("--dry-run")[0] == 6
+
+
 def test_further_hosts_use_the_keys_unless_they_differ(new_host, client: Client) -> None:
     assert new_host("a").adopt("--yes")[0] == 0
     keys = client.get_prefix("/").kvs
