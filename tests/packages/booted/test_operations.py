@@ -40,6 +40,8 @@ BACKUPS, QUERIES = "Backups", "Queries on the data"
 """Their commands run in `test_backups.py`."""
 DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from DNS"
 """Their commands run in `test_first_cluster.py`."""
+ROTATION = "Replacing a CA"
+"""Its commands run in `tests/certificates/test_rotation.py`."""
 ENCRYPTION = "Encrypting the data"
 """It needs a package that these machines cannot download; tests/encryption runs `rekey`."""
 ETCD_UNIT = """
@@ -273,6 +275,11 @@ def test_restoring_a_snapshot(computers: list[Computer], processes: list[subproc
     assert computers[2].shell("etcdctl get --print-value-only /message") == "hello\n"
 
 
+def test_keeping_the_data_of_a_member(computers: list[Computer]) -> None:
+    follow(computers[0], "Snapshots of virtual machines")
+    computers[0].shell("etcd-py verify /srv/kept")
+
+
 def test_moving_from_etcd(computers: list[Computer]) -> None:
     """The machine of the removed member runs etcd, with a unit and a data directory as those of EL. The other
     three, which have their settings from the last test, import a copy of that directory."""
@@ -302,7 +309,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
+        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere
