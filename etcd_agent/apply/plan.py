@@ -141,8 +141,9 @@ def go_back(
     for dest, after in sorted(states.items()):
         before = disk[dest]
         template = owned[dest].template if dest in owned else 0
-        if before and after and dest in records and _leaves_access_alone(resource, template):
-            after = FileState(after.content, before.mode, before.uid, before.gid)
+        kept = before and after and FileState(after.content, before.mode, before.uid, before.gid)
+        if before and kept and kept != after and dest in records and _leaves_access_alone(resource, template):
+            after = kept
             records[dest] = replace(records[dest], mode=before.mode, uid=before.uid, gid=before.gid)
         if after is not None:
             files.append(
