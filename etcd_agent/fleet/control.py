@@ -6,7 +6,7 @@ Every function with a client raises EtcdError.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -180,7 +180,7 @@ def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
 
 def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> list[KeyChange]:
     """What makes the keys those of rollout ``to``. Raises GuardError if the values are gone, or if one
-    of the keys has a newer value than the hosts have seen.
+    of the keys was written after the rollouts.
 
     Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
     and what was written after the rollouts without changing a file.
@@ -206,7 +206,12 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
         keys = [key for key in keys if key in listed]
     elif undone and not undone[-1].is_open and (tested := read(undone[-1].ended_revision or revision)):
         keys = sorted({*keys} & {*differing(values_of(good), values_of(tested))})
-    _refuse_unseen(Census(group, resource), goods, present, keys, read)
+    # A rollout that has not ended is of what its hosts have seen.
+    seen = (
+        each.revision for key, each in Census(group, resource).latest.items() if subtree_of(key).top in goods
+    )
+    last = (undone[-1].ended_revision if undone else 0) or max(seen, default=revision)
+    _refuse_newer(keys, present, last, read)
     # Without a put of its trigger the hosts would not follow.
     keys += {each.trigger for each in subtrees if keys and each.trigger in good} - {*keys}
     return [
@@ -219,22 +224,15 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     ]
 
 
-def _refuse_unseen(
-    census: Census,
-    tops: Container[str],
-    present: Entries,
-    keys: list[str],
-    read: Callable[[int], Entries | None],
+def _refuse_newer(
+    keys: list[str], present: Entries, revision: int, read: Callable[[int], Entries | None]
 ) -> None:
-    """A write that no host has reported is no part of a rollout."""
-    revision = max(
-        (each.revision for key, each in census.latest.items() if subtree_of(key).top in tops), default=0
-    )
-    if keys and (seen := read(revision)) is not None:
-        newer = differing(values_of(seen), values_of(present))
-    else:
-        newer = [key for key, each in present.items() if each.mod_revision > revision]
+    """A put of the same value does not count, as far as the history still shows that."""
+    puts = [
+        present[key].mod_revision for key in keys if key in present and present[key].mod_revision > revision
+    ]
+    then = read(revision) or (read(min(puts) - 1) if puts else None) or present
+    newer = differing(values_of(then), values_of(present))
+    newer += [key for key, each in then.items() if each.mod_revision > revision]
     if names := ", ".join(sorted({*keys} & {*newer})[:MOST_NAMES]):
-        raise GuardError(
-            f"{names}: written after the rollout, and no host has seen that yet. No key was put back"
-        )
+        raise GuardError(f"{names}: written after the rollout. The hosts go back, but no key was put back")

@@ -286,19 +286,24 @@ def test_undo_to_keeps_the_urgent_changes_between_the_rollouts_after_a_compactio
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_an_undo_does_not_overwrite_what_no_host_has_seen(is_compacted):
+@pytest.mark.parametrize("is_seen", [False, True])
+def test_an_undo_does_not_overwrite_a_later_write(is_compacted, is_seen):
+    """It has changed no file, or no agent runs."""
     world = group(hosts=1)
-    world.put("/app/a", "new")
+    world.client.txn(success=[ops.put("/app/a", "new"), ops.put("/app/unread", "new")])
+    world.changed()
     world.roll_out()
-    world.hosts[0].is_alive = False
+    world.hosts[0].is_alive = is_seen
     world.run(20)
-    world.put("/app/b", "colleague")
+    world.same_value()
     found = control.read_group(world.client, PATHS)
-    assert [each.key for each in control.keys_to_put_back(world.client, found, "app", 1)] == [b"/app/a"]
-    world.put("/app/a", "colleague")
+    assert len(control.keys_to_put_back(world.client, found, "app", 1)) == 2
+    world.put("/app/unread", "colleague")
+    world.run(5)
+    found = control.read_group(world.client, PATHS)
     if is_compacted:
         world.compact()
-    with pytest.raises(GuardError, match="/app/a: written after the rollout"):
+    with pytest.raises(GuardError, match="/app/unread: written after the rollout"):
         control.keys_to_put_back(world.client, found, "app", 1)
 
 
