@@ -14,9 +14,12 @@ import select
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
+# So many agents get a lower priority: on one machine they would starve the members of the store.
+_CROWD = 20
 LIMIT_S = 60.0
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -125,6 +128,9 @@ class AgentFleet:
             ready, _, _ = select.select([self._starter.stdout], [], [], LIMIT_S)
             assert ready, "the starter does not answer"
             self.pids[name] = int(self._starter.stdout.readline())
+            if len(self.names) >= _CROWD:
+                with suppress(ProcessLookupError):
+                    os.setpriority(os.PRIO_PROCESS, self.pids[name], os.getpriority(os.PRIO_PROCESS, 0) + 8)
 
     def kill(self, name: str) -> None:
         os.kill(self.pids.pop(name), signal.SIGKILL)

@@ -25,7 +25,7 @@ from tests.stored import content
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import FIXTURES, unpack
-from tests.stored.waves import HOSTS, Group
+from tests.stored.waves import Group
 
 PROGRAMS = Path(sys.executable).parent
 ENCRYPTION = ROOT / ".venv" / "encryption"
@@ -163,10 +163,12 @@ def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name:
     unpack(name, tmp_path)
     with LiveServer(tmp_path, name="waves") as server:
         group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)
-        with group.running(*HOSTS, "added"):
+        # 0.2.0 released a second host when the agent of the first one was stopped.
+        assert group.hosts_with("new") == {"b", "c"}
+        with group.running("b", "c"), group.running("a", "added"):
             wait_until(lambda: len(group.values()) == 4, "the files of the new host")
             wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
-            assert group.values() == ["good", "good", "good", "new"]
+            assert group.hosts_with("good") >= {"a", "added"} and group.hosts_with("new")
             group.promote_until("new", 4)
 
 

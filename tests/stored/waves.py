@@ -64,6 +64,9 @@ class Group:
         """What the hosts' files contain, sorted."""
         return sorted(path.read_text() for path in self._folder.glob("*/app.conf"))
 
+    def hosts_with(self, value: str) -> set[str]:
+        return {path.parent.name for path in self._folder.glob("*/app.conf") if path.read_text() == value}
+
     def promote_until(self, value: str, hosts: int) -> None:
         def is_done() -> bool:
             self.rollout("promote")

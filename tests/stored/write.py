@@ -152,7 +152,7 @@ def write_agent(programs: Path, folder: Path) -> dict[str, Any]:
 
 
 def write_waves(programs: Path, folder: Path) -> None:
-    """A completed rollout of "good", and one of "new" that is paused after its first host."""
+    """A completed rollout of "good", and one of "new" that is paused after its first wave."""
     with Server([str(programs / "etcd-py")], folder, name="waves") as server:
         api, group = Api(server.url), Group(programs, folder / "agent/waves", server.url)
         api.call("kv/put", key=b"/app/value", value=b"good")
