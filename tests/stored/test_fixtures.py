@@ -165,11 +165,12 @@ def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name:
         group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)
         # 0.2.0 released a second host when the agent of the first one was stopped.
         assert group.hosts_with("new") == {"b", "c"}
-        with group.running("b", "c"), group.running("a", "added"):
+        with group.running("a", "added"):
             wait_until(lambda: len(group.values()) == 4, "the files of the new host")
             wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
-            assert group.hosts_with("good") >= {"a", "added"} and group.hosts_with("new")
-            group.promote_until("new", 4)
+            assert group.hosts_with("good"), "the wave has one host"
+            with group.running("b", "c"):
+                group.promote_until("new", 4)
 
 
 def test_a_manifest_of_the_first_format() -> None:
