@@ -14,7 +14,7 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Programs:
             [str(self.folder / program), *map(str, words)],
             capture_output=True,
             text=True,
-            timeout=LIMIT_S,
+            timeout=WAIT_S,
             check=False,
             env=os.environ | {"ETCDCTL_API": "3"},
         )
@@ -59,7 +59,7 @@ def releases() -> tuple[Programs, ...]:
     for folder in folders:
         if shutil.which("etcd", path=folder) and shutil.which("etcdctl", path=folder):
             shown = subprocess.run(
-                [folder / "etcd", "--version"], capture_output=True, text=True, timeout=LIMIT_S, check=False
+                [folder / "etcd", "--version"], capture_output=True, text=True, timeout=WAIT_S, check=False
             )
             version = re.match(r"etcd Version: (\S+)", shown.stdout)
             if version:

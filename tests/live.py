@@ -27,14 +27,11 @@ from google.protobuf.message import Message
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
 from tests.servers import EtcdPy, etcd_py_command
+from tests.waiting import SCENARIO_S, WAIT_S
 
 ROOT = Path(__file__).resolve().parent.parent
-WAIT_S = 60.0
 CALL_S = 30.0
-LIMIT_S = 350.0
-"""For a whole scenario in a process of its own."""
 Metadata = tuple[tuple[str, str], ...]
-LONGEST_LOOK_S = 5.0
 SLOW_MACHINE = ("apply request took too long", "request stats", "leader failed to send out heartbeat on time")
 """Warnings about durations."""
 PATIENT = """
@@ -57,21 +54,6 @@ GRANT = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 LEASES = "/etcdserverpb.Lease/LeaseLeases"
 STATUS = "/etcdserverpb.Maintenance/Status"
-
-
-def wait_until(reached: Callable[[], Any], what: str, limit_s: float = WAIT_S) -> Any:
-    """Poll until `reached` returns a true value, and return it.
-
-    Time in which the whole machine was paused does not count.
-    """
-    left_s, looked_s = limit_s, time.monotonic()
-    while not (found := reached()):
-        now_s = time.monotonic()
-        left_s -= min(now_s - looked_s, LONGEST_LOOK_S)
-        looked_s = now_s
-        assert left_s > 0, f"not in {limit_s} s: {what}"
-        time.sleep(0.01)
-    return found
 
 
 class Calls:
@@ -323,5 +305,5 @@ def in_mount_namespace(module: str, scenario: str, *arguments: str) -> None:
         *("unshare", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child"),
         *(sys.executable, "-c", program, module, scenario, *arguments),
     ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False, cwd=ROOT)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=SCENARIO_S, check=False, cwd=ROOT)
     assert done.returncode == 0, f"{done.stdout[-4000:]}\n{done.stderr[-6000:]}"

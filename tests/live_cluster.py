@@ -13,7 +13,8 @@ import grpc
 
 from etcd_server.api.proto import rpc_pb2
 from tests.integration.secure_support import protect
-from tests.live import STATUS, Calls, LiveServer, wait_until
+from tests.live import STATUS, Calls, LiveServer
+from tests.waiting import wait_until
 
 TOKEN = "etcd-cluster-1"
 STEADY = ("--heartbeat-interval", "500", "--election-timeout", "5000")

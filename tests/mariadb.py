@@ -7,8 +7,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.plugin_support import ended, wait_for
+from tests.plugin_support import ended
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 SERVER = shutil.which("mariadbd", path="/usr/sbin:/usr/libexec")
 ADDRESS, OTHER_ADDRESS = "127.0.0.1", "127.0.0.2"
@@ -50,7 +51,7 @@ class MariaDB:
              "--log-warnings=0", "--max-connect-errors=100000", *where, *_SMALL, *flags],
             stdin=subprocess.DEVNULL,
         )  # fmt: skip
-        wait_for(lambda: self._run("SELECT 1").returncode == 0, "MariaDB answers")
+        wait_until(lambda: self._run("SELECT 1").returncode == 0, "MariaDB answers")
 
     def _run(self, statements: str) -> subprocess.CompletedProcess[str]:
         command = ["mariadb", "--no-defaults", f"--socket={self.socket}", "--user=root"]

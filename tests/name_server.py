@@ -15,12 +15,12 @@ import pytest
 
 from etcd_client.connection.srv import DNS_SERVER
 from tests.servers import free_ports
+from tests.waiting import WAIT_S
 
 DNSMASQ = shutil.which("dnsmasq") or "/usr/sbin/dnsmasq"
 needs_dnsmasq = pytest.mark.skipif(not Path(DNSMASQ).exists(), reason="dnsmasq is not installed")
 DOMAIN = "test.example"
 PLAIN, TLS = f"_etcd-client._tcp.{DOMAIN}", f"_etcd-client-ssl._tcp.{DOMAIN}"
-_LIMIT_S = 60.0
 
 
 class NameServer:
@@ -38,7 +38,7 @@ class NameServer:
         command += ["--listen-address=127.0.0.1", "--bind-interfaces", f"--port={self.port}"]
         command += [f"--local=/{DOMAIN}/", *(f"--srv-host={record}" for record in records)]
         self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        deadline_s = time.monotonic() + _LIMIT_S
+        deadline_s = time.monotonic() + WAIT_S
         while not self._answers():
             assert self._process.poll() is None, f"dnsmasq ended with {self._process.returncode}"
             assert time.monotonic() < deadline_s, "dnsmasq does not answer"
@@ -55,7 +55,7 @@ class NameServer:
     def stop(self) -> None:
         if self._process is not None:
             self._process.kill()
-            self._process.wait(_LIMIT_S)
+            self._process.wait(WAIT_S)
             self._process = None
 
     def __enter__(self) -> NameServer:

@@ -6,8 +6,7 @@ import socket
 from types import TracebackType
 
 from etcd_server.transport.peer.links import Handshake
-
-WAIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 def link_frame(payload: bytes, kind: int = 0) -> bytes:

@@ -11,9 +11,10 @@ from functools import partial
 from pathlib import Path
 from types import TracebackType
 
-from tests.plugin_support import ended, wait_for
+from tests.plugin_support import ended
 from tests.servers import free_ports
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 
 NGINX = "/usr/sbin/nginx"
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -87,7 +88,7 @@ class Backends:
         command = [NGINX, "-p", str(folder), "-c", str(folder / "nginx.conf"), "-e", str(folder / "log")]
         self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
         for port in self.ports.values():
-            wait_for(partial(_listens, port), "a backend listens")
+            wait_until(partial(_listens, port), "a backend listens")
 
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"

@@ -10,8 +10,7 @@ import re
 import shlex
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from functools import cache
 from pathlib import Path
@@ -31,8 +30,8 @@ from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 from tests.markdown import ROOT
 from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 HOST_ID = "lb1"
 SECTIONS = ["Name", "Description", "Settings", "Examples", "Failure"]
 
@@ -155,17 +154,6 @@ class Readme:
         return files
 
 
-def wait_for(
-    condition: Callable[[], object], what: str | Callable[[], str], limit_s: float = LIMIT_S
-) -> None:
-    deadline_s = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline_s, (
-            f"not within {limit_s} s: {what if isinstance(what, str) else what()}"
-        )
-        time.sleep(0.02)
-
-
 class AgentProcess:
     """The agent with one configuration folder: its commands, and ``run`` as a process."""
 
@@ -231,7 +219,7 @@ max_backoff = "500ms"
             return {}
         return next((asdict(each) for each in said.resources if each.name == name), {})
 
-    def wait_status(self, name: str, limit_s: float = LIMIT_S, **wanted: object) -> dict[str, Any]:
+    def wait_status(self, name: str, limit_s: float = WAIT_S, **wanted: object) -> dict[str, Any]:
         seen: dict[str, Any] = {}
 
         def matches() -> bool:
@@ -239,7 +227,7 @@ max_backoff = "500ms"
             seen.update(self.status(name))
             return all(seen.get(field) == value for field, value in wanted.items())
 
-        wait_for(matches, lambda: f"status {wanted}, but {seen}; agent's log:\n{self.tail()}", limit_s)
+        wait_until(matches, lambda: f"status {wanted}, but {seen}; agent's log:\n{self.tail()}", limit_s)
         return seen
 
     def close(self) -> None:

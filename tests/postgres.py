@@ -15,8 +15,9 @@ from typing import Any
 
 import psycopg
 
-from tests.plugin_support import ended, wait_for
+from tests.plugin_support import ended
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 PGBOUNCER = "/usr/sbin/pgbouncer"
 SUPERUSER, PASSWORD = "tests", "root of tests"
@@ -85,7 +86,7 @@ class Cluster:
             as_account([str(program("postgres")), "-D", str(self.data), *settings]),
             stdin=subprocess.DEVNULL, cwd=self.data,
         )  # fmt: skip
-        wait_for(self._answers, "PostgreSQL answers")
+        wait_until(self._answers, "PostgreSQL answers")
 
     def _answers(self) -> bool:
         try:

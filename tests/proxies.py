@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests import servers
-from tests.live import wait_until
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 needs_etcdctl = pytest.mark.skipif(servers.etcdctl_path() is None, reason="etcdctl is not installed")
 
 
@@ -60,7 +59,7 @@ class Proxy:
     def __exit__(self, *_: object) -> None:
         self.process.terminate()
         try:
-            assert self.process.wait(LIMIT_S) == 0, self.log()
+            assert self.process.wait(WAIT_S) == 0, self.log()
         finally:
             self.process.kill()
         assert "Traceback" not in self.log(), self.log()
@@ -73,7 +72,7 @@ def _etcdctl(endpoint: str, *words: str) -> list[str]:
 
 def try_etcdctl(endpoint: str, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        _etcdctl(endpoint, *words), capture_output=True, text=True, timeout=2 * LIMIT_S, check=False
+        _etcdctl(endpoint, *words), capture_output=True, text=True, timeout=2 * WAIT_S, check=False
     )
 
 
@@ -100,7 +99,7 @@ class Watching:
 
     def __exit__(self, *_: object) -> None:
         self._process.kill()
-        self._process.wait(LIMIT_S)
+        self._process.wait(WAIT_S)
 
     def text(self) -> str:
         """Its output. etcdctl gives up when it resumes during an election; only then it is started again."""

@@ -20,9 +20,8 @@ from types import TracebackType
 import requests
 
 from tests.etcd_programs import programs
+from tests.waiting import WAIT_S
 
-READY_LIMIT_S = 120.0
-STOP_LIMIT_S = 60.0
 _ROOT = Path(__file__).resolve().parent.parent
 _SCRIPTS = Path(sys.executable).parent
 PORTS = (15_000, 32_000)
@@ -140,7 +139,7 @@ class Server:
         """For the next start, beside those that the process has already."""
         self._environment = {**(os.environ if self._environment is None else self._environment), **variables}
 
-    def start(self, limit_s: float = READY_LIMIT_S) -> None:
+    def start(self, limit_s: float = WAIT_S) -> None:
         """Start the process and wait until `/health` reports true."""
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
@@ -167,7 +166,7 @@ class Server:
         """Whether the process has been started and has not ended."""
         return self.process is not None and self.process.poll() is None
 
-    def stop(self, limit_s: float = STOP_LIMIT_S) -> int:
+    def stop(self, limit_s: float = WAIT_S) -> int:
         """SIGTERM, then SIGKILL after `limit_s`; returns the exit status."""
         if self.process is None:
             return 0
@@ -184,7 +183,7 @@ class Server:
         """Crash the server with SIGKILL."""
         if self.process is not None:
             self.process.kill()
-            self.process.wait(STOP_LIMIT_S)
+            self.process.wait(WAIT_S)
             self.process = None
 
     def settle(self) -> None:
@@ -193,7 +192,7 @@ class Server:
         etcd needs it between changes of the membership: it never answers one that directly follows another,
         even a refused one (etcd issue 15528).
         """
-        read = requests.post(f"{self.url}/v3/kv/range", json={"key": "YQ=="}, timeout=READY_LIMIT_S)
+        read = requests.post(f"{self.url}/v3/kv/range", json={"key": "YQ=="}, timeout=WAIT_S)
         read.raise_for_status()
 
     def log_tail(self, lines: int = 30) -> str:

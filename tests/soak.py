@@ -29,11 +29,11 @@ import requests
 from etcd_server.api.proto import rpc_pb2
 from tests.live import COMPACT, DELETE, GRANT, REVOKE, TXN, Calls, WatchStream, watch_request
 from tests.servers import EtcdPy
+from tests.waiting import WAIT_S
 
 KEYS = [b"soak/%03d" % number for number in range(500)]
 SMALL_BYTES, LARGE_BYTES = 100, 50_000
 COMPACT_EVERY_S = 10.0
-START_LIMIT_S = 120.0
 WARM_SHARE = 0.4
 """Of the time: until then caches, the log and the allocator have what they keep."""
 
@@ -203,7 +203,7 @@ def main() -> int:
     chosen = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="soak-") as folder:
         server = EtcdPy(Path(folder))
-        server.start(START_LIMIT_S)
+        server.start(WAIT_S)
         try:
             sizes = soak(server, chosen.minutes, chosen.seed)
         finally:

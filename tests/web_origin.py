@@ -18,7 +18,7 @@ from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from tests.plugin_support import LIMIT_S
+from tests.waiting import WAIT_S
 from tests.websockets import TEXT, frame
 
 _PROXY_V2 = b"\r\n\r\n\0\r\nQUIT\n"
@@ -95,7 +95,7 @@ class _Handler(BaseHTTPRequestHandler):
             return
         if self.path.endswith("/hold"):
             self.server.holding.set()
-            self.server.release.wait(LIMIT_S)
+            self.server.release.wait(WAIT_S)
         body = json.dumps(seen).encode()
         self.send_response(self.server.health if self.path == "/health" else 200)
         self.send_header("Content-Type", "application/json")
@@ -127,7 +127,7 @@ class Answer:
 def connected(
     port: int, tls: ssl.SSLContext | None = None, *, source: str = "127.0.0.1", sni: str = "localhost"
 ) -> socket.socket:
-    connection = socket.create_connection(("127.0.0.1", port), LIMIT_S, (source, 0))
+    connection = socket.create_connection(("127.0.0.1", port), WAIT_S, (source, 0))
     return connection if tls is None else tls.wrap_socket(connection, server_hostname=sni)
 
 

@@ -17,10 +17,11 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.model.results import PassOutcome
 from tests.plugin_load import NGINX, TEMPORARY
-from tests.plugin_support import ended, plugin_module, snapshot_of, wait_for
+from tests.plugin_support import ended, plugin_module, snapshot_of
 from tests.servers import free_ports
 from tests.tls import Issuer
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 from tests.web_origin import Origin
 
 HAPROXY = "/usr/sbin/haproxy"
@@ -81,7 +82,7 @@ class Site:
         self.change(keys)
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        wait_for(self._runs, (self.folder / "log").read_text)
+        wait_until(self._runs, (self.folder / "log").read_text)
 
     def change(self, keys: Mapping[str, Any]) -> PassOutcome:
         """Apply more keys; None deletes one. Raises the applier's errors, and then forgets these keys."""

@@ -8,7 +8,8 @@ import struct
 from types import TracebackType
 from typing import Any
 
-LIMIT_S = 10.0
+from tests.waiting import WAIT_S
+
 KEY, ACCEPTED = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 """The example of the RFC, section 1.3."""
 TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
@@ -37,7 +38,7 @@ class WebSocketClient:
     """A connection on which the server has accepted a WebSocket."""
 
     def __init__(self, port: int, path: str, *headers: str) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), LIMIT_S)
+        self._socket = socket.create_connection(("127.0.0.1", port), WAIT_S)
         self._file = self._socket.makefile("rb")
         self._socket.sendall(handshake(path, *headers))
         self.status = self._file.readline().decode().strip()

@@ -26,7 +26,7 @@ from etcd_server.proxy.pool import Pool, _Member
 from etcd_server.startup import joining
 from etcd_server.startup.discovery.v2 import RegistryV2
 from etcd_server.startup.discovery.v3 import RegistryV3
-from tests.integration.wire_support import WAIT_S
+from tests.waiting import WAIT_S
 
 LOOPBACK = "127.0.0.1"
 _BODY = b'{"code":3,"message":"served"}'

@@ -25,7 +25,7 @@ from etcd_client.connection.transport import ConnectFailed, Request
 from tests.certificates import make as m
 from tests.certificates.kinds import KINDS, ROOT
 from tests.certificates.places import LOOPBACK, Server, presenting
-from tests.integration.wire_support import WAIT_S
+from tests.waiting import WAIT_S
 
 PLAIN = KINDS[0]
 OTHER = m.make("other", None, m.authority())

@@ -25,7 +25,8 @@ from tests.certificates import make as m
 from tests.certificates.kinds import KINDS, Kind
 from tests.certificates.places import LOOPBACK, Server, presenting
 from tests.certificates.test_table import is_served, link_problem
-from tests.integration.wire_support import WAIT_S, Owner, owner
+from tests.integration.wire_support import Owner, owner
+from tests.waiting import WAIT_S
 
 BY_TITLE = {kind.title: kind for kind in KINDS}
 PLAIN = BY_TITLE["plain"]

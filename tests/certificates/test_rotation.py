@@ -19,8 +19,8 @@ from tests.certificates.make import LOOPBACK, authority, make
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd
-from tests.live import wait_until
 from tests.servers import Server
+from tests.waiting import wait_until
 
 _values = count()
 

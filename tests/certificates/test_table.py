@@ -21,7 +21,8 @@ from etcd_server.transport import _wire
 from tests.certificates import places
 from tests.certificates.kinds import BOTH, KINDS, PYTHON, WIRE, Kind
 from tests.certificates.places import LOOPBACK, Asked, Server, presenting
-from tests.integration.wire_support import WAIT_S, Owner, owner
+from tests.integration.wire_support import Owner, owner
+from tests.waiting import WAIT_S
 
 PLAIN = KINDS[0]
 NAME_OF_A_LIBRARY = re.compile(r"[a-z][A-Z][a-z]|[A-Z]{3}_[A-Z]{3}|_ssl\.c")

@@ -8,7 +8,8 @@ from typing import Any
 
 from etcd_server.api.proto import election_pb2, lock_pb2, rpc_pb2
 from tests.conformance.gateway import Gateway, text64
-from tests.conformance.target import ANSWER_LIMIT_S, Target
+from tests.conformance.target import Target
+from tests.waiting import WAIT_S
 
 LOCK, UNLOCK = "v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock"
 ELECTION = "v3electionpb.Election/"
@@ -34,7 +35,7 @@ def leases(t: Target) -> None:
 def await_queue(t: Target, size: int) -> None:
     """Wait until the queue "q" has this number of keys."""
     request = rpc_pb2.RangeRequest(key=b"q/", range_end=b"q0", count_only=True)
-    deadline_s = time.monotonic() + ANSWER_LIMIT_S
+    deadline_s = time.monotonic() + WAIT_S
     while t._send("KV/Range", request).count != size:
         assert time.monotonic() < deadline_s, f"the queue does not have {size} keys"
         time.sleep(0.01)
@@ -99,12 +100,12 @@ def clients_that_give_up(t: Target) -> None:
     t.call(LOCK, lock(10))
     for method, request, limit_s in (
         (LOCK, lock(11), 1.0),
-        (LOCK, lock(), ANSWER_LIMIT_S),
-        (ELECTION + "Campaign", campaign(11, b"v"), ANSWER_LIMIT_S),
+        (LOCK, lock(), WAIT_S),
+        (ELECTION + "Campaign", campaign(11, b"v"), WAIT_S),
     ):
         under_way = t.stub(method).future(request, timeout=limit_s)
         await_queue(t, 2)
-        if limit_s == ANSWER_LIMIT_S:
+        if limit_s == WAIT_S:
             under_way.cancel()
         await_queue(t, 1)
         t.range(b"q/", b"q0")

@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 from tests.conformance.cases_etcdctl import Lease, Rev, Word
 from tests.conformance.target import Exchange, Target
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 # Patterns of revisions in JSON and in `fields`; of lease and member IDs, sizes, times, versions
 # and addresses.
 _REVISION = re.compile(r'("?\w*[rR]evision"?) ?: ?(\d+)')
@@ -49,7 +49,7 @@ class Session:
             env=self._environment,
             input=stdin.encode(),
             capture_output=True,
-            timeout=LIMIT_S,
+            timeout=WAIT_S,
             check=False,
         )
         output = done.stdout.decode(errors="backslashreplace")
@@ -77,7 +77,7 @@ class Session:
         reader.start()
         try:
             got: list[bytes] = []
-            deadline_s = time.monotonic() + LIMIT_S
+            deadline_s = time.monotonic() + WAIT_S
             while len(got) < lines and time.monotonic() < deadline_s:
                 if meanwhile is not None and not got:
                     # etcdctl does not report when the watch exists, so repeat the action until the watch
@@ -90,8 +90,8 @@ class Session:
                     continue
         finally:
             process.kill()
-            process.wait(LIMIT_S)
-            reader.join(LIMIT_S)
+            process.wait(WAIT_S)
+            reader.join(WAIT_S)
             process.stdout.close()
         self.transcript.append(Exchange(self._told(words), self._plain(b"".join(got[:lines]).decode())))
 

@@ -20,8 +20,8 @@ import requests
 from tests.conformance.target import Exchange
 from tests.etcd_programs import programs
 from tests.servers import EtcdPy, RealEtcd, Server, free_ports
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 TOKEN = "conformance"
 FIRST_MEMBERS = ("m1", "m2", "m3")
 # etcd accepts a change of the membership when all members have been connected for this long.
@@ -80,7 +80,7 @@ class Session:
         self._names[members.stranger[7:]] = "<peer of a stranger>"
         self.ids: dict[str, str] = {}
         """Member name -> ID in hexadecimal."""
-        deadline_s = time.monotonic() + LIMIT_S
+        deadline_s = time.monotonic() + WAIT_S
         while self.ids.keys() != set(FIRST_MEMBERS):
             assert time.monotonic() < deadline_s, "the members do not publish their names"
             self.learn_ids()
@@ -93,7 +93,7 @@ class Session:
             [self._program, "--endpoints", endpoints, *words],
             capture_output=True,
             text=True,
-            timeout=LIMIT_S,
+            timeout=WAIT_S,
             env=os.environ | {"ETCDCTL_API": "3"},
             check=False,
         )
@@ -106,7 +106,7 @@ class Session:
     def learn_ids(self) -> None:
         """Assign names to the IDs of new members. An added member that has not been started has no name."""
         answer = requests.post(
-            f"{self.members.servers[0].url}/v3/cluster/member/list", json={}, timeout=LIMIT_S
+            f"{self.members.servers[0].url}/v3/cluster/member/list", json={}, timeout=WAIT_S
         ).json()
         self._named(answer["header"]["cluster_id"], "cluster")
         for member in answer["members"]:
@@ -122,7 +122,7 @@ class Session:
 
     def leader(self) -> int:
         """The number of the leader, once all members agree on it."""
-        deadline_s = time.monotonic() + LIMIT_S
+        deadline_s = time.monotonic() + WAIT_S
         while time.monotonic() < deadline_s:
             told = [self._status(server.url) for server in self.members.servers]
             leaders = {one.get("leader") for one in told}
@@ -139,7 +139,7 @@ class Session:
 
     @staticmethod
     def _status(url: str) -> dict[str, Any]:
-        answer = requests.post(f"{url}/v3/maintenance/status", json={}, timeout=LIMIT_S)
+        answer = requests.post(f"{url}/v3/maintenance/status", json={}, timeout=WAIT_S)
         return dict(json.loads(answer.text))
 
     def name(self, text: str, name: str) -> None:

@@ -14,8 +14,8 @@ from typing import Any
 import requests
 
 from tests.conformance.target import Exchange, Target
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 _HIDDEN = frozenset(
     {
         "cluster_id",
@@ -85,7 +85,7 @@ class Gateway:
     ) -> Any:
         """Send a request and record the response; with `body_too` false only its status and error code."""
         answer = self._session.request(
-            method, self._url + path, data=content, headers=headers, timeout=LIMIT_S, allow_redirects=False
+            method, self._url + path, data=content, headers=headers, timeout=WAIT_S, allow_redirects=False
         )
         document = self._document(answer.text)
         if path.endswith("lease/grant") and isinstance(document, dict) and '"ID"' not in content:
@@ -104,7 +104,7 @@ class Gateway:
     ) -> None:
         """POST `body` and record the first `lines` lines; `meanwhile` runs after the first one."""
         content = json.dumps(body)
-        with self._session.post(self._url + path, data=content, stream=True, timeout=LIMIT_S) as answer:
+        with self._session.post(self._url + path, data=content, stream=True, timeout=WAIT_S) as answer:
             kind = answer.headers.get("Content-Type", "").partition(";")[0]
             told = [f"{answer.status_code} {kind}"]
             incoming = answer.iter_lines(chunk_size=1)

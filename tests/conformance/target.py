@@ -22,8 +22,8 @@ from google.protobuf.message import Message
 
 from etcd_server.api.methods import METHODS, Rpc
 from etcd_server.api.proto import health_pb2, rpc_pb2
+from tests.waiting import WAIT_S
 
-ANSWER_LIMIT_S = 60.0
 _REVISIONS = re.compile(r"\b((?:\w+_)?revision|rev): (-?\d+)")
 _LEASES = re.compile(r"\b(ID|lease): (-?\d+)")
 _HIDDEN = re.compile(
@@ -94,7 +94,7 @@ class Target:
     def begin_call(self, method: str, request: Message) -> Callable[[], None]:
         """Send a request that must wait. The returned function awaits its response and records both."""
         told = f"{method} {self.text(request)}"
-        under_way = self.stub(method).future(request, timeout=ANSWER_LIMIT_S)
+        under_way = self.stub(method).future(request, timeout=WAIT_S)
 
         def finish() -> None:
             try:
@@ -110,14 +110,14 @@ class Target:
             path or f"/etcdserverpb.{method}", request_serializer=bytes, response_deserializer=bytes
         )
         try:
-            stub(payload, timeout=ANSWER_LIMIT_S)
+            stub(payload, timeout=WAIT_S)
             answer = "answered"
         except grpc.RpcError as error:
             answer = error.code().name
         self.note(f"{path or method} raw {payload[:20]!r} ({len(payload)} bytes)", answer)
 
     def _send(self, method: str, request: Message, **options: Any) -> Any:
-        return self.stub(method)(request, **{"timeout": ANSWER_LIMIT_S, **options})
+        return self.stub(method)(request, **{"timeout": WAIT_S, **options})
 
     def stub(self, method: str) -> Any:
         """A unary method like "KV/Range" as a function."""
@@ -268,14 +268,14 @@ class Stream:
         self.send(rpc_pb2.WatchCreateRequest(key=key, range_end=range_end, **fields))
         self.receive(answers)
 
-    def next_message(self, limit_s: float = ANSWER_LIMIT_S) -> Message | grpc.RpcError | str | None:
+    def next_message(self, limit_s: float = WAIT_S) -> Message | grpc.RpcError | str | None:
         """The next message, the error or the end (None) of the stream; a text after a timeout."""
         try:
             return self._incoming.get(timeout=limit_s)
         except queue.Empty:
             return "nothing came"
 
-    def receive(self, count: int, limit_s: float = ANSWER_LIMIT_S) -> None:
+    def receive(self, count: int, limit_s: float = WAIT_S) -> None:
         """Record the next `count` messages, or the error, end or timeout instead."""
         got: list[Message | grpc.RpcError | str | None] = []
         for _ in range(count):
@@ -315,7 +315,7 @@ class Stream:
     def __exit__(self, *details: object) -> None:
         self._outgoing.put(None)
         self._call.cancel()
-        self._reader.join(ANSWER_LIMIT_S)
+        self._reader.join(WAIT_S)
 
 
 def rpc_named(method: str) -> Rpc:

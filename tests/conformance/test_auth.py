@@ -28,8 +28,8 @@ from tests.conformance.lab import OURS, Lab
 from tests.conformance.target import put_op
 from tests.conformance.users import ANONYMOUS, READ, ROOT, WRITE, Users
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 PASSED = "passed"
 """The request was not refused because of its caller; it may have another error."""
 REFUSALS = {
@@ -171,7 +171,7 @@ def over_grpc(t: Users, path: str, channel: grpc.Channel | None = None) -> str:
     )
     sent = iter([request]) if rpc.kind is Kind.BIDI else request
     try:
-        answer = call(sent, timeout=LIMIT_S, metadata=t.metadata())
+        answer = call(sent, timeout=WAIT_S, metadata=t.metadata())
         return refusal(str(answer if rpc.kind is Kind.UNARY else next(answer, "")))
     except grpc.RpcError as error:
         return refusal(error.details() or "")
@@ -182,7 +182,7 @@ def over_gateway(t: Users, url: str, path: str, **tls: Any) -> str:
     headers = {"Authorization": t.tokens[t.user]} if t.user in t.tokens else {}
     body = json.dumps(json_format.MessageToDict(sample(path), preserving_proto_field_name=True))
     target = url + rpc.gateway_paths[0]
-    with requests.post(target, body, headers=headers, timeout=LIMIT_S, stream=True, **tls) as answer:
+    with requests.post(target, body, headers=headers, timeout=WAIT_S, stream=True, **tls) as answer:
         return refusal(next(answer.iter_lines(chunk_size=1), b"").decode())
 
 

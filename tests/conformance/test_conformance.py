@@ -15,8 +15,9 @@ from tests.conformance.cases import CASES, RANDOM_PROGRAMS, transcript
 from tests.conformance.differences import BETWEEN_ETCDS, Difference, expected_of_ours, unexplained
 from tests.conformance.differences import OURS as OUR_DIFFERENCES
 from tests.conformance.lab import ALL_CASES, ETCDS, OURS, Lab
-from tests.conformance.target import ANSWER_LIMIT_S, Exchange
+from tests.conformance.target import Exchange
 from tests.servers import available_servers
+from tests.waiting import SCENARIO_S, WAIT_S
 
 # The methods that the cases must contain; the others are compared with recorded answers of etcd 3.7.
 COMPARED = {
@@ -37,7 +38,6 @@ COMPARED = {
     # Compared in test_auth.py.
     "etcdserverpb.Auth": {rpc.method for rpc in METHODS.values() if rpc.service == "etcdserverpb.Auth"},
 }
-PROGRAM_LIMIT_S = 300
 
 
 @pytest.mark.parametrize("name", ALL_CASES)
@@ -108,7 +108,7 @@ def test_the_cases_are_complete(lab: Lab) -> None:
         assert text in answers, text
 
 
-@pytest.mark.timeout(PROGRAM_LIMIT_S + 10)
+@pytest.mark.timeout(SCENARIO_S + 10)
 def test_random_programs(lab: Lab) -> None:
     """200 generated programs of 25 requests, run on all servers."""
     kinds = [*ETCDS, OURS] if OURS in available_servers() else list(ETCDS)
@@ -123,7 +123,7 @@ def test_random_programs(lab: Lab) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PROGRAM_LIMIT_S)
+        thread.join(SCENARIO_S)
         assert not thread.is_alive()
     problems = []
     for kind in kinds:
@@ -138,7 +138,7 @@ def test_an_unknown_method(lab: Lab) -> None:
         for path in ("/etcdserverpb.KV/Nothing", "/etcdserverpb.Nothing/Range"):
             call = lab.target(kind).channel.unary_unary(path)
             with pytest.raises(grpc.RpcError) as caught:
-                call(b"", timeout=ANSWER_LIMIT_S)
+                call(b"", timeout=WAIT_S)
             assert caught.value.code() is grpc.StatusCode.UNIMPLEMENTED, (kind, path)
 
 

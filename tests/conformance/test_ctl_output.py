@@ -27,8 +27,8 @@ from tests import etcd_programs
 from tests.conformance.cases_ctl import PREPARED, READS, WRITES, Case
 from tests.ctl import Done, run_ctl
 from tests.servers import Server, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 RECORD = Path(__file__).parent.parent / "data/etcdctl_outputs.json"
 ETCDCTLS = etcd_programs.programs("etcdctl")
 # The version of etcdctl, and the server that both programs ask.
@@ -76,7 +76,7 @@ class Programs:
         done = subprocess.run(
             [self._etcdctl, *self.words(case.command)],
             env=self._environment, input=case.stdin.encode(),
-            capture_output=True, timeout=LIMIT_S, check=False,
+            capture_output=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
         return Done(done.returncode, _text(done.stdout), _text(done.stderr))
 
@@ -87,7 +87,7 @@ class Programs:
     def ours(self, case: Case, **variables: str) -> Done:
         self._settle_before(case)
         # A machine that runs many tests can need longer than 5 s to hash a password.
-        limit = f"{LIMIT_S}s"
+        limit = f"{WAIT_S}s"
         return run_ctl(
             self._server.address, *self.words(case.command),
             stdin=case.stdin.encode(), ETCDCTL_COMMAND_TIMEOUT=limit, **variables,
@@ -213,7 +213,7 @@ def _administration(programs: Programs, run: Callable[[Case], Done], port: int) 
     note(f"member remove {member}")
     note(f"member remove {member}")
     alarm = {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "5"}
-    requests.post(f"{programs.url}/v3/maintenance/alarm", json=alarm, timeout=LIMIT_S).raise_for_status()
+    requests.post(f"{programs.url}/v3/maintenance/alarm", json=alarm, timeout=WAIT_S).raise_for_status()
     if not programs.theirs(Case("version")).stdout.startswith("etcdctl version: 3.4"):
         for form in ("simple", "json", "fields"):
             note(f"alarm list -w {form}")

@@ -26,8 +26,8 @@ from etcd_server.utl import main as utl
 from tests import etcd_programs
 from tests.conformance.cases_formats import COMMANDS, FORMATS, ONLY_THE_HEADER, OWN_TEXT, Command
 from tests.conformance.fixed_server import SNAPSHOT, fixed_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 RECORD = Path(__file__).parent.parent / "data/etcd_formats.json"
 RECORDED: dict[str, Any] = json.loads(RECORD.read_text())
 """commands: their names. outputs: command line -> format -> [exit status, standard output]."""
@@ -51,8 +51,8 @@ def environment(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith(("ETCDCTL_", "ETCD_LOCK_"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", address)
-    monkeypatch.setenv("ETCDCTL_DIAL_TIMEOUT", f"{LIMIT_S}s")
-    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", f"{LIMIT_S}s")
+    monkeypatch.setenv("ETCDCTL_DIAL_TIMEOUT", f"{WAIT_S}s")
+    monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", f"{WAIT_S}s")
     monkeypatch.setenv("ETCDCTL_MAX_RECV_BYTES", str(2**20))  # with a limit, etcd-pyctl uses only gRPC
 
 
@@ -82,10 +82,10 @@ def _started(command: Command, words: list[str]) -> Ended:
         try:
             first = b""
             if command.interrupted:
-                assert select.select([process.stdout], [], [], LIMIT_S)[0], f"{words} prints nothing"
+                assert select.select([process.stdout], [], [], WAIT_S)[0], f"{words} prints nothing"
                 if first := os.read(process.stdout.fileno(), 1):
                     process.send_signal(signal.SIGINT)
-            rest = process.communicate(command.stdin.encode(), LIMIT_S)[0]
+            rest = process.communicate(command.stdin.encode(), WAIT_S)[0]
         finally:
             process.kill()
     return process.returncode, first + rest

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from tests.servers import available_servers, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 KINDS = ("3.4", "etcd-py")
 FLAGS = ("--enable-v2", "--unsafe-no-fsync")
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
@@ -138,7 +138,7 @@ class Talk:
     """Requests to one server, and its answers as comparable text."""
 
     def __init__(self, address: str) -> None:
-        self._connection = http.client.HTTPConnection(address, timeout=LIMIT_S)
+        self._connection = http.client.HTTPConnection(address, timeout=WAIT_S)
         self.heard: list[str] = []
 
     def send(self, method: str, target: str, body: str = "", headers: dict[str, str] | None = None) -> str:

@@ -13,8 +13,8 @@ from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
 from tests.live import Calls
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 CALLS: tuple[tuple[str, dict[str, Any]], ...] = (
     ("KV/Range", {"key": "YQ=="}),
     ("KV/Range", {"key": "YQ==", "serializable": True}),
@@ -46,14 +46,14 @@ def told(kind: str, folder: Path) -> list[str]:
             *("--initial-cluster-state", "existing"),
         )
         body = {"peerURLs": [learner.peer_url], "isLearner": True}
-        requests.post(f"{first.url}/v3/cluster/member/add", json=body, timeout=LIMIT_S).raise_for_status()
+        requests.post(f"{first.url}/v3/cluster/member/add", json=body, timeout=WAIT_S).raise_for_status()
         with learner, Calls(learner.address) as calls:
             return [line for name, fields in CALLS for line in both(learner, calls, name, fields)]
 
 
 def both(server: Server, calls: Calls, name: str, fields: dict[str, Any]) -> list[str]:
     rpc = METHODS[f"/etcdserverpb.{name}"]
-    answer = requests.post(f"{server.url}{rpc.gateway_paths[0]}", json=fields, timeout=LIMIT_S)
+    answer = requests.post(f"{server.url}{rpc.gateway_paths[0]}", json=fields, timeout=WAIT_S)
     if name == "Watch/Watch":
         return [f"{name} {fields}: {answer.json()['error']['message']}"]
     as_json = f"{name} {fields}: {answer.status_code} {answer.json().get('error')}"
@@ -98,7 +98,7 @@ def test_a_learner_serves_its_hash(tmp_path: Path) -> None:
             calls.put(b"k", b"v")
         with learner:
             told = [
-                requests.post(f"{server.url}/v3/maintenance/hashkv", json={"revision": 2}, timeout=LIMIT_S)
+                requests.post(f"{server.url}/v3/maintenance/hashkv", json={"revision": 2}, timeout=WAIT_S)
                 for server in (first, learner)
             ]
     assert told[0].json()["hash"] == told[1].json()["hash"]

@@ -16,8 +16,8 @@ import pytest
 import requests
 
 from tests.servers import Server, available_servers, free_ports, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 KINDS = ("3.4", "3.5", "etcd-py")
 AS_JSON = {"Content-Type": "application/json"}
 HEADERS = ("Content-Type", "X-Etcd-Cluster-Id", "Allow", "X-Content-Type-Options")
@@ -83,7 +83,7 @@ class Talk:
         only_status: bool = False,
     ) -> requests.Response:
         base = self._server.peer_url if to_peers else self._server.url
-        answer = self._session.request(method, base + path, data=body, headers=headers, timeout=LIMIT_S)
+        answer = self._session.request(method, base + path, data=body, headers=headers, timeout=WAIT_S)
         shown = {name: answer.headers[name] for name in HEADERS if name in answer.headers}
         told = (
             f"{answer.status_code}"

@@ -14,7 +14,8 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from tests.conformance.lab import OURS, Lab
-from tests.conformance.target import ANSWER_LIMIT_S, Target
+from tests.conformance.target import Target
+from tests.waiting import WAIT_S
 
 KEYS = 100
 ALL: dict[str, Any] = {"key": b"k", "range_end": b"l"}
@@ -167,7 +168,7 @@ def messages(target: Target, options: dict[str, Any]) -> list[str]:
     )
     told = []
     try:
-        for message in call(request, timeout=ANSWER_LIMIT_S):
+        for message in call(request, timeout=WAIT_S):
             told.append(described(message.range_response, target.base))
     except grpc.RpcError as error:
         told.append(f"{error.code().name}: {error.details()}")

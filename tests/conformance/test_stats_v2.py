@@ -14,8 +14,8 @@ import requests
 
 from tests.conformance.test_keys_v2 import COMPARED, FLAGS, KINDS
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60
 REQUESTS = (
     ("PUT", "a", {"value": "1"}),
     ("PUT", "a", {"value": "2"}),
@@ -46,7 +46,7 @@ def form(document: Any) -> Any:
 
 
 def counts(server: Server) -> dict[str, int]:
-    answer = requests.get(f"{server.url}/v2/stats/store", timeout=LIMIT_S)
+    answer = requests.get(f"{server.url}/v2/stats/store", timeout=WAIT_S)
     found: dict[str, int] = answer.json()
     return found
 
@@ -54,17 +54,17 @@ def counts(server: Server) -> dict[str, int]:
 def observe(server: Server) -> dict[str, Any]:
     found: dict[str, Any] = {}
     # The ID depends on the port, and has no fixed length because leading zeros are omitted.
-    [member] = requests.get(f"{server.url}/v2/members", timeout=LIMIT_S).json()["members"]
+    [member] = requests.get(f"{server.url}/v2/members", timeout=WAIT_S).json()["members"]
     before = counts(server)
     for method, path, fields in REQUESTS:
-        requests.request(method, f"{server.url}/v2/keys/{path}", data=fields, timeout=LIMIT_S)
+        requests.request(method, f"{server.url}/v2/keys/{path}", data=fields, timeout=WAIT_S)
     # etcd counts also the reads by which it finds out whether there are users.
     found["changes"] = [
         (name, count - before[name]) for name, count in counts(server).items() if "get" not in name
     ]
     for method in ("GET", "HEAD", "PUT"):
         for page in ("self", "leader", "store", "none", "self/"):
-            answer = requests.request(method, f"{server.url}/v2/stats/{page}", timeout=LIMIT_S)
+            answer = requests.request(method, f"{server.url}/v2/stats/{page}", timeout=WAIT_S)
             headers = [name for name in COMPARED if name in answer.headers]
             body = form(json.loads(answer.text.replace(member["id"], "ID"))) if answer.ok else answer.text
             found[f"{method} {page}"] = (answer.status_code, headers, body)

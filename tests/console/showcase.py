@@ -13,8 +13,8 @@ from playwright.sync_api import Browser, Locator, Page, expect
 from etcd_client import Client
 from tests.console.site import Site, button, editor, row, type_value
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.live_cluster import STEADY, LiveCluster
+from tests.waiting import wait_until
 
 ROOT_USER = ("root", "correct horse")
 DATABASE = {

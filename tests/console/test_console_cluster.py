@@ -25,9 +25,10 @@ from tests.console.site import (
     try_to_save,
     type_value,
 )
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.live_cluster import LiveCluster
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 
 @pytest.fixture

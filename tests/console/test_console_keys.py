@@ -24,7 +24,7 @@ from tests.console.site import (
     try_to_save,
     type_value,
 )
-from tests.live import wait_until
+from tests.waiting import wait_until
 
 
 def upload(page: Page, content: bytes) -> None:

@@ -25,6 +25,7 @@ from etcd_server.transport.peer.snapshots import Copied, Inspected
 from etcd_server.utl.sql import sql
 from tests.encryption.members import KEYS, MARK, Member, legible, make
 from tests.faults import test_powercut_member, test_powercut_raftlog, test_powercut_state
+from tests.waiting import WAIT_S
 
 if not is_available():
     pytest.skip(
@@ -32,7 +33,6 @@ if not is_available():
     )
 
 KEY, OTHER = DataKey(bytes(range(32))), DataKey(bytes(range(1, 33)))
-WAIT_S = 60.0
 LARGE = "SELECT a.value FROM keys a, keys b ORDER BY length(a.value), b.value"
 """A query that sorts 60 MB."""
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
 from tests.faults.test_full_disk import Case, Junk, mount, on_each_disk, run
-from tests.live import NEVER_SLOW, LiveServer, in_mount_namespace, wait_until
+from tests.live import NEVER_SLOW, LiveServer, in_mount_namespace
+from tests.waiting import wait_until
 
 
 def scenario_full_for_a_while(kind: str, folder: str) -> None:

@@ -21,8 +21,9 @@ import requests
 
 from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
-from tests.live import Calls, LiveServer, assert_no_traceback, wait_until
+from tests.live import Calls, LiveServer, assert_no_traceback
 from tests.unit.machine.machines import Lab
+from tests.waiting import wait_until
 
 ROUNDS = int(os.environ.get("ARCHIVE_ROUNDS", "3"))
 SEED = int(os.environ.get("ARCHIVE_SEED", "1"))

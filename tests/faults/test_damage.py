@@ -17,7 +17,8 @@ import grpc
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
-from tests.live import GRANT, PUT, Calls, LiveServer, assert_no_traceback, assert_one_line, wait_until
+from tests.live import GRANT, PUT, Calls, LiveServer, assert_no_traceback, assert_one_line
+from tests.waiting import wait_until
 
 PAGE_BYTES = 4096
 KEYS = 400

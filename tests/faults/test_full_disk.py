@@ -32,9 +32,9 @@ from tests.live import (
     assert_no_traceback,
     assert_one_line,
     in_mount_namespace,
-    wait_until,
     watch_request,
 )
+from tests.waiting import wait_until
 
 Case = tuple[Callable[[str, str], None], str]
 Outcome = tuple[grpc.StatusCode, str | None]

@@ -23,9 +23,9 @@ from tests.live import (
     LiveServer,
     WatchStream,
     assert_no_traceback,
-    wait_until,
     watch_request,
 )
+from tests.waiting import wait_until
 
 MAX_REQUEST_BYTES = 1_572_864
 

@@ -12,7 +12,8 @@ import requests
 
 from etcd_server.api.proto import rpc_pb2
 from tests.faults.test_large import fill
-from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, wait_until, watch_request
+from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, watch_request
+from tests.waiting import wait_until
 
 KEYS = 20_000
 READS = 40

@@ -19,7 +19,8 @@ from tests.faults.test_full_disk import (
     on_a_small_disk,
     on_each_disk,
 )
-from tests.live import COMPACT, DELETE, Calls, in_mount_namespace, wait_until
+from tests.live import COMPACT, DELETE, Calls, in_mount_namespace
+from tests.waiting import wait_until
 
 
 def fill(calls: Calls, ledger: Ledger, size: int) -> None:
@@ -33,7 +34,7 @@ def fill(calls: Calls, ledger: Ledger, size: int) -> None:
             return True
         return False
 
-    wait_until(is_full, "a full disk", 60)
+    wait_until(is_full, "a full disk")
 
 
 def scenario_filled_by_its_own_journals(kind: str, folder: str) -> None:

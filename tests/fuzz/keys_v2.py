@@ -9,7 +9,7 @@ import requests
 
 from tests.fuzz import http1
 from tests.fuzz.client_port import TIDY_INTERVAL, ClientPort
-from tests.fuzz.member import PATIENCE_S
+from tests.waiting import WAIT_S
 
 NAMES = (
     b"a", b"b", b"_c", b"", b".", b"..", b"%2F", b"\xff", b"\0", b"\xe2\x80", b"<&>", b"a b", b"a" * 5000,
@@ -59,9 +59,9 @@ def plain_request(draw: random.Random) -> bytes:
 def empty_tree(url: str) -> None:
     """Delete the nodes, so that the answers to recursive reads do not grow, and growing memory is a fault."""
     with requests.Session() as session:
-        root = session.get(f"{url}/v2/keys/", timeout=PATIENCE_S).json()["node"]
+        root = session.get(f"{url}/v2/keys/", timeout=WAIT_S).json()["node"]
         for path in ("/_c", *(node["key"] for node in root.get("nodes", ()))):
-            session.delete(f"{url}/v2/keys{quote(path)}?recursive=true", timeout=PATIENCE_S)
+            session.delete(f"{url}/v2/keys{quote(path)}?recursive=true", timeout=WAIT_S)
 
 
 class V2Port(ClientPort):

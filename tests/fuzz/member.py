@@ -19,9 +19,9 @@ import psutil
 from tests.fuzz.frame import Fault
 from tests.live import Calls, Metadata
 from tests.servers import EtcdPy
+from tests.waiting import WAIT_S
 
 LONGEST_ANSWER_S = 1.0
-PATIENCE_S = 60.0
 GROWTH_BYTES = 64 * 1024 * 1024
 """What a process may have grown by since it was warm."""
 WARM_S = 20.0
@@ -57,7 +57,7 @@ class Witness:
         while not self._over.wait(PAUSE_S):
             begun_s = self._now_s()
             try:
-                self._calls.range(key=b"witness", timeout_s=PATIENCE_S)
+                self._calls.range(key=b"witness", timeout_s=WAIT_S)
             except grpc.RpcError as error:
                 self.error = f"{error.code().name}: {error.details()}"
                 return
@@ -78,7 +78,7 @@ class Witness:
 
     def stop(self) -> None:
         self._over.set()
-        self._thread.join(PATIENCE_S)
+        self._thread.join(WAIT_S)
         self._calls.channel.close()
 
 

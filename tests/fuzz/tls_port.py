@@ -13,9 +13,9 @@ from etcd_client.certificates.issue import Use
 from tests.fuzz import http1, http2
 from tests.fuzz.http1 import damaged
 from tests.fuzz.member import FuzzedMember
-from tests.live import wait_until
 from tests.servers import free_ports
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 PATIENCE_S = 0.05
 MAX_FLIGHTS = 5

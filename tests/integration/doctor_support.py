@@ -15,8 +15,8 @@ from click.testing import CliRunner
 from etcd_agent.cli.main import cli
 from etcd_client import Client
 from tests.ctl import Done, run_ctl
-from tests.live import wait_until
 from tests.live_cluster import LiveCluster, LiveMember
+from tests.waiting import wait_until
 
 PASSWORD = "root's password"
 SERVER = """import os, sys, time

@@ -18,9 +18,10 @@ from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
+from tests.waiting import WAIT_S
+
 # So many agents get a lower priority: on one machine they would starve the members of the store.
 _CROWD = 20
-LIMIT_S = 60.0
 ROOT = Path(__file__).resolve().parents[2]
 
 RELOAD = """#!/bin/sh
@@ -125,7 +126,7 @@ class AgentFleet:
             host = self.folder / name
             self._starter.stdin.write(f"{host}/agent.toml {host}/log\n")
             self._starter.stdin.flush()
-            ready, _, _ = select.select([self._starter.stdout], [], [], LIMIT_S)
+            ready, _, _ = select.select([self._starter.stdout], [], [], WAIT_S)
             assert ready, "the starter does not answer"
             self.pids[name] = int(self._starter.stdout.readline())
             if len(self.names) >= _CROWD:
@@ -176,10 +177,10 @@ class AgentFleet:
             (self.hold / name).unlink(missing_ok=True)
         self._starter.stdin.close()
         try:
-            self._starter.wait(LIMIT_S)
+            self._starter.wait(WAIT_S)
         finally:
             self._starter.kill()
-            self._starter.wait(LIMIT_S)
+            self._starter.wait(WAIT_S)
             self._starter.stdout.close()
 
 

@@ -13,8 +13,9 @@ from typing import Any
 
 import requests
 
-from tests.live import CALL_S, ROOT, WAIT_S, LiveServer, assert_no_traceback, wait_until
+from tests.live import CALL_S, ROOT, LiveServer, assert_no_traceback
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
 FEATURES = ("users", "v2-users", "jwt", "tls", "encryption", "learner", "nospace", "wal-dir", "archive")
 ENCRYPTING_APSW = ROOT / ".venv" / "encryption"

@@ -16,10 +16,11 @@ from etcd_agent.cli import agent_setup
 from etcd_agent.config import agent_file
 from etcd_client import Client, PermissionDenied, Unavailable, changeset
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
-from tests.plugin_support import AgentProcess, ended, wait_for
+from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 from tests.web_site import LOAD_STREAM
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")
@@ -77,7 +78,7 @@ class Host:
             except (OSError, ValueError) as error:
                 return "502" if " 502 " in str(error) else "closed"
 
-        wait_for(lambda: (answer(self.port), answer(self.tcp_port)) == (http, tcp), self.agent.tail)
+        wait_until(lambda: (answer(self.port), answer(self.tcp_port)) == (http, tcp), self.agent.tail)
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +121,7 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     host = new_host("a")
     before, site = host.files(), host.site.read_bytes()
     host.agent.start()
-    wait_for(lambda: host.command("status")[0] == 0, host.agent.tail)
+    wait_until(lambda: host.command("status")[0] == 0, host.agent.tail)
     with HttpLoad(host.port, threads=1) as http, HttpLoad(host.tcp_port, threads=1) as tcp:
         status, said = host.adopt(answers="y\n")
         assert status == 0 and "adopt nginx --undo" in said, said
@@ -144,11 +145,11 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     (host.etc / "enabled/blog").write_text("upstream blog { server 127.0.0.1:9; }")
     assert host.adopt("--yes")[0] == 0
     client.put("/demo/nginx/upstreams/blog/servers/1", "127.0.0.1:10")
-    wait_for(lambda: "127.0.0.1:10 " in servers.with_name("blog.conf").read_text(), host.agent.tail)
+    wait_until(lambda: "127.0.0.1:10 " in servers.with_name("blog.conf").read_text(), host.agent.tail)
 
     assert host.command("adopt", "nginx", "--undo", "--yes")[0] == 0
     (host.etc / "enabled/blog").unlink()
-    wait_for(lambda: host.files() == adopted, "the second adoption is undone")
+    wait_until(lambda: host.files() == adopted, "the second adoption is undone")
     host.site.write_bytes(host.site.read_bytes() + b"# mine")
     status, said = host.command("adopt", "nginx", "--undo", "--yes")
     assert status == 3 and f"{host.site} was edited after adopt" in said

@@ -19,7 +19,7 @@ from etcd_agent.model.results import Entry
 from etcd_client import Client
 from tests.servers import start_server
 from tests.unit.agent.command import run
-from tests.unit.agent.live import LIMIT_S, wait_for
+from tests.waiting import WAIT_S, wait_until
 
 AGENT = str(Path(sys.executable).parent / "etcd-py-agent")
 LOOP = "while :; do sleep 0.1; done"
@@ -29,7 +29,7 @@ LOOP = "while :; do sleep 0.1; done"
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
     with (
         start_server("etcd-py", tmp_path_factory.mktemp("store")) as server,
-        Client(server.url, timeout_s=LIMIT_S) as client,
+        Client(server.url, timeout_s=WAIT_S) as client,
     ):
         yield client
 
@@ -49,11 +49,11 @@ def running(folder: Path, client: Client, options: str, script: str) -> Iterator
         yield process
     finally:
         process.send_signal(signal.SIGALRM)  # forwarded, and no script handles it
-        process.wait(LIMIT_S)
+        process.wait(WAIT_S)
 
 
 def shows(path: Path, text: str) -> None:
-    wait_for(lambda: text in path.read_text(), f"{text!r} in {path}")
+    wait_until(lambda: text in path.read_text(), f"{text!r} in {path}")
 
 
 def test_a_change_restarts_the_child_and_refused_keys_do_not(tmp_path: Path, client: Client) -> None:
@@ -73,7 +73,7 @@ def test_a_change_restarts_the_child_and_refused_keys_do_not(tmp_path: Path, cli
         client.put("/app/port", "81")
         shows(tmp_path / "out", "a:81\n")
         process.send_signal(signal.SIGUSR2)
-        assert process.wait(LIMIT_S) == 7
+        assert process.wait(WAIT_S) == 7
     assert (tmp_path / "out").read_text() == "a:80\na:81\n"
     assert (tmp_path / "log").read_text().count("'/app/ld_audit' is left out") == 1
 
@@ -89,7 +89,7 @@ def test_a_change_sends_a_signal_unless_most_keys_vanish(tmp_path: Path, client:
         client.delete("/signal/", "/signal0")
         shows(tmp_path / "log", "5 of 5 keys vanished at once")
         process.terminate()
-        assert process.wait(LIMIT_S) == 128 + signal.SIGTERM
+        assert process.wait(WAIT_S) == 128 + signal.SIGTERM
     assert (tmp_path / "out").read_text() == "started\ntold\n"
 
 
@@ -98,7 +98,7 @@ def test_stop_ends_the_whole_group_and_then_the_agent(tmp_path: Path, client: Cl
     with running(tmp_path, client, "--prefix /stop --on-change stop --kill-timeout 5s", script) as process:
         shows(tmp_path / "out", "started")
         client.put("/stop/a", "1")
-        assert process.wait(LIMIT_S) == 9
+        assert process.wait(WAIT_S) == 9
         shows(tmp_path / "out", "ended")
 
 

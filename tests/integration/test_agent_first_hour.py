@@ -14,10 +14,10 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.fleet.report import StoreReporter
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client
-from tests.live import wait_until
 from tests.servers import Server, free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

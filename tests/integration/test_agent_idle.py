@@ -10,8 +10,9 @@ import pytest
 from etcd_agent.model.results import State
 from etcd_client import Client
 from tests.servers import available_servers, start_server
-from tests.unit.agent.live import LiveAgent, wait_for
+from tests.unit.agent.live import LiveAgent
 from tests.unit.agent.support import KEY, configure
+from tests.waiting import wait_until
 
 
 def test_an_idle_agent_logs_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -27,10 +28,10 @@ def test_an_idle_agent_logs_nothing(tmp_path: Path, caplog: pytest.LogCaptureFix
             live = LiveAgent(configure(tmp_path, head=head))
             try:
                 live.wait(state=State.APPLIED)
-                wait_for(lambda: "READY=1" in live.sent)
+                wait_until(lambda: "READY=1" in live.sent)
                 caplog.clear()
                 client.compact(max(client.put("/other", "").revision for _ in range(3)))
-                wait_for(
+                wait_until(
                     lambda: "listing again" in caplog.text, "the watch is replaced and finds the compaction"
                 )
                 assert [each.message for each in caplog.records if each.levelno > logging.DEBUG] == []

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -26,8 +26,8 @@ import requests
 from etcd_client import Client, Compacted
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.unit.agent.support import ROOT, write_tree
+from tests.waiting import wait_until
 
-LIMIT_S = 60.0
 NGINX = "/usr/sbin/nginx"
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
 
@@ -35,13 +35,6 @@ pytestmark = [
     pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed"),
     pytest.mark.skipif(not STORES, reason="no store to run against"),
 ]
-
-
-def wait_for(condition: Callable[[], object], what: str, limit_s: float = LIMIT_S) -> None:
-    deadline_s = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline_s, f"not within {limit_s} s: {what}"
-        time.sleep(0.02)
 
 
 class Backend:
@@ -163,7 +156,7 @@ interval = "100ms"
             str(prefix / "logs/error.log"),
         ]
         self.nginx = subprocess.Popen(command, stdin=subprocess.DEVNULL)
-        wait_for(
+        wait_until(
             lambda: (prefix / "nginx.pid").exists() and (prefix / "nginx.pid").read_text(), "nginx's pid file"
         )
 
@@ -216,7 +209,7 @@ interval = "100ms"
             return type(error).__name__
 
     def wait_answer(self, wanted: str) -> None:
-        wait_for(lambda: self.answer() == wanted, f"traffic goes to {wanted}; agent's log:\n{self.tail()}")
+        wait_until(lambda: self.answer() == wanted, f"traffic goes to {wanted}; agent's log:\n{self.tail()}")
 
     def tail(self) -> str:
         return "\n".join(self.log.splitlines()[-15:]) if (self.folder / "agent.log").exists() else ""
@@ -233,7 +226,7 @@ interval = "100ms"
             seen.update(self.status())
             return all(seen[name] == value for name, value in wanted.items())
 
-        wait_for(matches, f"status {wanted}; agent's log:\n{self.tail()}")
+        wait_until(matches, f"status {wanted}; agent's log:\n{self.tail()}")
         return seen
 
     def close(self) -> None:
@@ -288,7 +281,7 @@ def test_a_changed_key_moves_traffic_and_a_bad_value_never_reaches_nginx(world: 
     # `nginx -t` on the staged files rejects an error that only nginx can find.
     too_short = json.dumps({"address": world.one.address, "fail_timeout": "5ms"})
     world.client.put("/demo/nginx/upstreams/app/servers/a", too_short)
-    wait_for(lambda: "nginx -t: invalid parameter" in str(world.status()["error"]), "nginx -t refuses")
+    wait_until(lambda: "nginx -t: invalid parameter" in str(world.status()["error"]), "nginx -t refuses")
     assert world.output.read_text() == good and world.answer() == "two"
 
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.one.address)
@@ -314,7 +307,7 @@ def test_no_request_fails_while_traffic_moves(world: World) -> None:
     try:
         for backend in (world.two, world.one, world.two):
             world.client.put("/demo/nginx/upstreams/app/servers/a", backend.address)
-            wait_for(lambda name=backend.name: answers[-1:] == [name], f"the load reaches {backend.name}")
+            wait_until(lambda name=backend.name: answers[-1:] == [name], f"the load reaches {backend.name}")
     finally:
         stop.set()
         thread.join(60)
@@ -362,7 +355,7 @@ def test_a_failing_reload_command_is_rolled_back(world: World) -> None:
     status = world.wait_status(state="ROLLED_BACK", reload_pending=True)
     assert "exit status 7" in str(status["error"])
     # The new file is in place for a moment at each further attempt.
-    wait_for(lambda: world.output.read_text() == good, "the old file")
+    wait_until(lambda: world.output.read_text() == good, "the old file")
     assert world.answer() == "one"
     flag.unlink()
     world.wait_status(reload_pending=False)
@@ -377,14 +370,14 @@ def test_the_store_is_unavailable_for_a_while(world: World) -> None:
     world.wait_answer("one")
     good = world.output.read_text()
     world.store.kill()
-    wait_for(lambda: world.status()["store_error"], "the agent notices")
+    wait_until(lambda: world.status()["store_error"], "the agent notices")
     assert world.output.read_text() == good and world.answer() == "one"
     assert world.stop_agent(agent) == 0
 
     # A restart without the store: the last files stay, and the agent is ready (degraded) after start_grace.
     with notify_socket(world.folder) as (address, messages):
         world.start_agent(NOTIFY_SOCKET=address)
-        wait_for(lambda: "READY=1" in messages, "READY without a store")
+        wait_until(lambda: "READY=1" in messages, "READY without a store")
         assert any(
             message.startswith("STATUS=degraded: ") and "store unreachable" in message for message in messages
         )
@@ -405,7 +398,7 @@ def test_compacted_history_while_the_store_was_away(world: World) -> None:
     world.start_agent()
     world.wait_answer("one")
     world.store.kill()
-    wait_for(lambda: world.status()["store_error"], "the agent notices")
+    wait_until(lambda: world.status()["store_error"], "the agent notices")
     world.store.start()
     for _ in range(5):
         revision = world.client.put("/demo/nginx/upstreams/app/servers/a", world.two.address).revision
@@ -455,7 +448,7 @@ def test_a_pending_reload_is_run_at_the_next_start_without_the_store(world: Worl
     gate.touch()
     world.client.put("/demo/nginx/upstreams/app/servers/a", world.two.address)
     pid_file = world.folder / "gate.pid"
-    wait_for(lambda: pid_file.exists() and pid_file.read_text().strip(), "the reload waits")
+    wait_until(lambda: pid_file.exists() and pid_file.read_text().strip(), "the reload waits")
     assert world.two.address in world.output.read_text()
     agent.kill()
     agent.wait(60)
@@ -516,25 +509,25 @@ def test_sighup_loads_a_valid_configuration_and_rejects_an_invalid_one(world: Wo
     with notify_socket(world.folder) as (address, messages):
         agent = world.start_agent(NOTIFY_SOCKET=address, WATCHDOG_USEC="400000")
         world.wait_answer("one")
-        wait_for(lambda: "READY=1" in messages, "READY")
-        wait_for(lambda: messages.count("WATCHDOG=1") >= 3, "watchdog pings")
+        wait_until(lambda: "READY=1" in messages, "READY")
+        wait_until(lambda: messages.count("WATCHDOG=1") >= 3, "watchdog pings")
 
         second = world.folder / "etc/conf.d/second.toml"
         second.write_text('[[template]]\nsrc = "x.j2"\ndest = "relative"\n[resource]\nkeys = ["/x"]\n')
         agent.send_signal(signal.SIGHUP)
-        wait_for(lambda: "reload refused, the old configuration stays" in world.log, "the refusal")
+        wait_until(lambda: "reload refused, the old configuration stays" in world.log, "the refusal")
         assert "second.toml:3:1: template.dest: expected an absolute path" in world.log
 
         write_tree(world.folder / "etc", {"templates/x.j2": '{{ getv("/x", "none") }}\n'})
         second.write_text(f'[template]\nsrc = "x.j2"\ndest = "{world.folder}/x.out"\nkeys = ["/x"]\n')
         agent.send_signal(signal.SIGHUP)
-        wait_for(lambda: (world.folder / "x.out").exists(), "the new resource is applied")
+        wait_until(lambda: (world.folder / "x.out").exists(), "the new resource is applied")
         assert (world.folder / "x.out").read_text() == "none\n"
         world.client.put("/demo/x", "some")
-        wait_for(lambda: (world.folder / "x.out").read_text() == "some\n", "it is followed")
+        wait_until(lambda: (world.folder / "x.out").read_text() == "some\n", "it is followed")
         write_tree(world.folder / "etc", {"templates/x.j2": 'again {{ getv("/x") }}\n'})
         agent.send_signal(signal.SIGHUP)
-        wait_for(
+        wait_until(
             lambda: (world.folder / "x.out").read_text() == "again some\n", "a changed template is rendered"
         )
         reloading = [message for message in messages if message.startswith("RELOADING=1\nMONOTONIC_USEC=")]
@@ -546,7 +539,7 @@ def test_sighup_loads_a_valid_configuration_and_rejects_an_invalid_one(world: Wo
 def test_two_agents_do_not_share_a_state_directory(world: World) -> None:
     world.put_all(world.one)
     world.start_agent()
-    wait_for(world.output.exists, "the first agent works")
+    wait_until(world.output.exists, "the first agent works")
     second = world.agent("once")
     assert second.returncode == 1
     assert second.stderr == f"etcd-py-agent: state_dir {world.folder}/state is in use by another agent\n"

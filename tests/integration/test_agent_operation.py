@@ -11,8 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,18 +19,11 @@ import pytest
 from etcd_client import Client
 from tests.servers import Server, available_servers, start_server
 from tests.unit.agent.support import ROOT, write_tree
+from tests.waiting import wait_until
 
-LIMIT_S = 60.0
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
 pytestmark = pytest.mark.skipif(not STORES, reason="no store to run against")
 KEY = "/prod/app/value"
-
-
-def wait_for(condition: Callable[[], object], what: str) -> None:
-    deadline_s = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, f"not within {LIMIT_S} s: {what}"
-        time.sleep(0.02)
 
 
 class Host:
@@ -168,7 +160,7 @@ def test_a_write_between_preview_and_put_is_noticed(host: Host, client: Client) 
                 host.command("put", "--plan", f"{KEY}=two"), cwd=ROOT, text=True,
                 stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=output,
             )  # fmt: skip
-        wait_for(lambda said=said: "Write these keys?" in said.read_text(), "the question")
+        wait_until(lambda said=said: "Write these keys?" in said.read_text(), "the question")
         disturb()
         process.communicate("y\n", timeout=60)
         assert process.returncode == 3 and "written since the preview" in said.read_text()
@@ -186,17 +178,17 @@ def test_values_must_match_their_schema(host: Host, client: Client) -> None:
     )
     assert "much-too-long" not in refused.stderr
     agent = host.start()
-    wait_for(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
+    wait_until(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
     client.put(KEY, "much-too-long")
 
     def state() -> str:
         shown = json.loads(host.run("status", "--json").stdout)
         return str(shown["resources"][0]["state"])
 
-    wait_for(lambda: state() == "FAILED", "the agent refuses it")
+    wait_until(lambda: state() == "FAILED", "the agent refuses it")
     assert host.value == "short"
     client.delete("/_schemas/prod/app")
-    wait_for(lambda: host.value == "much-too-long", "another schema is news, too")
+    wait_until(lambda: host.value == "much-too-long", "another schema is news, too")
     agent.terminate()
     assert agent.wait(60) == 0
 
@@ -220,12 +212,12 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
             shown = json.loads(host.run("status", "--json").stdout or "{}")
             return str(shown["resources"][0]["error"]) if shown else ""
 
-        wait_for(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
-        wait_for(lambda: "another cluster answers" in error(), "it is held")
+        wait_until(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
+        wait_until(lambda: "another cluster answers" in error(), "it is held")
         assert host.value == "one"
         accepted = host.run("accept-cluster")
         assert accepted.returncode == 0 and "is accepted" in accepted.stdout, accepted.stderr
-        wait_for(lambda: host.value == "foreign", "it is taken")
+        wait_until(lambda: host.value == "foreign", "it is taken")
     finally:
         host.close()
         first.stop()
@@ -235,7 +227,7 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
 def test_two_agents_never_write_one_file(host: Host, client: Client, tmp_path: Path, store: Server) -> None:
     client.put(KEY, "one")
     agent = host.start()
-    wait_for(lambda: host.value == "one", "the first agent writes it")
+    wait_until(lambda: host.value == "one", "the first agent writes it")
     other = Host(tmp_path, store.url, '[host]\nid = "other"\n', name="second")
     result = other.run("once")
     assert result.returncode == 1
@@ -278,13 +270,13 @@ def test_a_user_with_two_ranges_is_enough(tmp_path: Path) -> None:
         etcdctl("auth", "enable")
         assert host.run("once").returncode == 0 and host.value == "one"
         agent = host.start()
-        wait_for(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
+        wait_until(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
         etcdctl("--user", "root:root", "put", KEY, "two")
         etcdctl("--user", "root:root", "put", "/prod/web/value", "two")
-        wait_for(lambda: host.value == "two", "followed")
-        wait_for(lambda: (tmp_path / "web.conf").read_text() == "two\n", "the other, too")
+        wait_until(lambda: host.value == "two", "followed")
+        wait_until(lambda: (tmp_path / "web.conf").read_text() == "two\n", "the other, too")
         etcdctl("--user", "root:root", "put", KEY, "three")
-        wait_for(lambda: host.value == "three", "and still")
+        wait_until(lambda: host.value == "three", "and still")
         agent.terminate()
         assert agent.wait(60) == 0
         log = (tmp_path / "agent.log").read_text()

@@ -20,9 +20,9 @@ from etcd_client.registry import find
 from etcd_ctl import commands
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, protect
-from tests.live import wait_until
 from tests.servers import Server, available_servers
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.4"]
 ROOT = {"user": "root", "password": "root's password"}

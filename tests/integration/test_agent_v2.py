@@ -18,9 +18,9 @@ from etcd_client.v2.keys import KeysV2
 from etcd_client.v2.watch import WatchV2
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports, start_server
 from tests.tls import Issuer
-from tests.unit.agent.live import LiveAgent, wait_for
+from tests.unit.agent.live import LiveAgent
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 KINDS = [kind for kind in ("3.4", "etcd-py") if kind in available_servers()]
 
 
@@ -66,7 +66,7 @@ def test_an_agent_follows(server: Server, keys: KeysV2, tmp_path: Path) -> None:
     out = tmp_path / "out"
 
     def becomes(text: str) -> None:
-        wait_for(lambda: out.exists() and out.read_text() == text, text)
+        wait_until(lambda: out.exists() and out.read_text() == text, text)
 
     agent = LiveAgent(load(str(configuration(tmp_path, server))))
     try:
@@ -80,7 +80,7 @@ def test_an_agent_follows(server: Server, keys: KeysV2, tmp_path: Path) -> None:
         becomes("new")
     finally:
         agent.agent.stop()
-        agent.thread.join(LIMIT_S)
+        agent.thread.join(WAIT_S)
     assert agent.result == 0
 
 
@@ -118,10 +118,10 @@ def test_a_lost_history_is_read_again(server: Server, keys: KeysV2, tmp_path: Pa
     )  # fmt: skip
     follower.start()
     for _ in range(2):
-        assert changed.acquire(timeout=LIMIT_S)
+        assert changed.acquire(timeout=WAIT_S)
     assert mirror.snapshot().entries["/site"].value == b"last"
     follower.stop()
-    follower.join(LIMIT_S)
+    follower.join(WAIT_S)
     store.close()
 
 
@@ -135,12 +135,12 @@ def test_a_quiet_directory_does_not_fall_behind(client: Client, keys: KeysV2) ->
     follower.start()
     for number in range(300):
         keys.request("PUT", "/busy", value=number)
-    wait_for(lambda: watch.next_index > began + 300)
+    wait_until(lambda: watch.next_index > began + 300)
     assert watch.last_error is None
     keys.request("PUT", "/quiet/a", value=2)
-    wait_for(lambda: seen == ["2"])
+    wait_until(lambda: seen == ["2"])
     watch.cancel()
-    follower.join(LIMIT_S)
+    follower.join(WAIT_S)
     assert not follower.is_alive()
 
 
@@ -153,13 +153,13 @@ def test_the_server_is_away_and_back(tmp_path: Path) -> None:
         follower = threading.Thread(target=lambda: seen.extend(change.node.value for change in watch))
         follower.start()
         server.kill()
-        wait_for(lambda: watch.last_error is not None)
+        wait_until(lambda: watch.last_error is not None)
         server.start()
         keys.request("PUT", "/a", value=2)
-        wait_for(lambda: seen == ["2"])
+        wait_until(lambda: seen == ["2"])
         assert watch.last_error is None
         watch.cancel()
-        follower.join(LIMIT_S)
+        follower.join(WAIT_S)
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -18,7 +18,8 @@ from etcd_agent.store.follower import Store, read_resource
 from etcd_client import Client
 from etcd_client.admin.gateway import call
 from tests.servers import Server, available_servers, start_server
-from tests.unit.agent.live import LiveAgent, wait_for
+from tests.unit.agent.live import LiveAgent
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +54,7 @@ def running(config: AgentConfig) -> Iterator[LiveAgent]:
 
 
 def becomes(path: Path, text: str) -> None:
-    wait_for(lambda: path.exists() and path.read_text() == text, f"{path.name}: {text}")
+    wait_until(lambda: path.exists() and path.read_text() == text, f"{path.name}: {text}")
 
 
 def once(config: AgentConfig) -> tuple[str, ...]:
@@ -111,11 +112,11 @@ def test_a_store_without_the_v2_api(tmp_path: Path) -> None:
     ):
         config = configure(tmp_path, server, "old")
         with running(config) as agent:
-            wait_for(lambda: "--enable-v2" in agent.agent.status().store_error)
+            wait_until(lambda: "--enable-v2" in agent.agent.status().store_error)
             assert not (tmp_path / "old").exists(), "neither API has keys, and the one that is meant is off"
             client.put(key, "1")
             becomes(tmp_path / "old", "=1")
-            wait_for(lambda: agent.agent.ready and not agent.agent.status().degraded)
+            wait_until(lambda: agent.agent.ready and not agent.agent.status().degraded)
         client.put(key, "2")
         assert "only v3 keys" in once(config)[0]
         assert (tmp_path / "old").read_text() == "=2"
@@ -135,5 +136,5 @@ def test_a_refusal_of_v3_does_not_empty_the_files(kind: str, tmp_path: Path) -> 
         with pytest.raises(StoreError if kind == "etcd-py" else GuardError):
             once(config)
         with running(config) as agent:
-            wait_for(lambda: agent.agent.status().degraded)
+            wait_until(lambda: agent.agent.status().degraded)
         assert (tmp_path / "old").read_text() == "=1"

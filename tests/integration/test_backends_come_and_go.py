@@ -11,7 +11,7 @@ import pytest
 
 from etcd_client.registry import dump
 from tests.plugin_load import NGINX
-from tests.plugin_support import wait_for
+from tests.waiting import wait_until
 from tests.web_origin import get
 from tests.web_site import HAPROXY, Site, site_of
 
@@ -70,7 +70,7 @@ def test_a_site_without_a_working_server_fails_alone(site: Site, monkeypatch: py
         values = {"shop/x": dump(shop, {}), f"blog/{site.b.address}": blog and dump(blog, {"weight": "3"})}
         warnings = site.change({"/services/": values}).warnings
         asked = [(site.port, "/shop"), (site.port, "/blog"), (site.ports[1], "/")]
-        wait_for(lambda: tuple(answer(*each) for each in asked) == expected, f"the answers are {expected}")
+        wait_until(lambda: tuple(answer(*each) for each in asked) == expected, f"the answers are {expected}")
         return "; ".join(warnings)
 
     site.start(sites(site), 'services = "/services"\n')

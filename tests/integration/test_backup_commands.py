@@ -12,9 +12,10 @@ import pytest
 from etcd_server.storage.archive import folder as archive
 from tests.archives import Member, flip, keys_of, restored
 from tests.integration.test_restore_etcd import run
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.live_cluster import LiveCluster
 from tests.markdown import blocks, code, read, rows, section
+from tests.waiting import wait_until
 
 REFUSED = "of another cluster, or of this one before it was restored"
 CHAPTER = section(read("docs/backups.md"), "Backups")

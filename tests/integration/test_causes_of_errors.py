@@ -18,10 +18,10 @@ from etcd_client.errors import EtcdError, NotNow, OutcomeUnknown, Unavailable
 from etcd_client.types import Member
 from etcd_client.v2.watch import WatchV2
 from tests.ctl import run_ctl
-from tests.live import wait_until
 from tests.live_cluster import LiveCluster
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.unit.agent.command import run as run_agent
+from tests.waiting import wait_until
 
 FAST = ("--heartbeat-interval=20", "--election-timeout=200")
 WAY_OUT = "--force-new-cluster"

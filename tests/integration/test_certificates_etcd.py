@@ -19,17 +19,16 @@ from etcd_client import Client, NotNow
 from etcd_client.connection.refusals import Attempt
 from etcd_client.connection.tls import Tls
 from tests.integration.secure_support import SecureEtcd
-from tests.live import wait_until
 from tests.servers import available_servers, etcdctl_path
+from tests.waiting import WAIT_S, wait_until
 
 MEMBERS = ("m1", "m2")
-LIMIT_S = 60.0
 
 
 def cert(folder: Path, *arguments: str) -> str:
     done = subprocess.run(
         [sys.executable, "-c", "from etcd_ctl import main; main()", "cert", *arguments],
-        cwd=folder, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+        cwd=folder, capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -73,9 +72,9 @@ class Cluster:
 
     def start(self) -> None:
         with ThreadPoolExecutor(len(self.members)) as threads:
-            list(threads.map(lambda each: each.start(LIMIT_S), self.members))
+            list(threads.map(lambda each: each.start(WAIT_S), self.members))
 
-    def client(self, name: str = "client", timeout_s: float = LIMIT_S) -> Client:
+    def client(self, name: str = "client", timeout_s: float = WAIT_S) -> Client:
         pair = (str(self.folder / f"{name}.crt"), str(self.folder / f"{name}.key"))
         urls = [each.url for each in self.members]
         return Client(urls, ca_file=str(self.folder / "ca.crt"), cert=pair, timeout_s=timeout_s)
@@ -91,7 +90,7 @@ class Cluster:
 
     def certificate_shown(self) -> str:
         """The certificate that the first member presents, in PEM."""
-        certificate = Attempt(self.members[0].url, Tls(), LIMIT_S).certificate()
+        certificate = Attempt(self.members[0].url, Tls(), WAIT_S).certificate()
         return certificate.public_bytes(Encoding.PEM).decode()
 
 
@@ -120,7 +119,7 @@ def test_etcdctl_accepts_them(running: Cluster) -> None:
     done = subprocess.run(
         [str(etcdctl_path()), "--endpoints", running.members[1].url, *flags, "put", "/c", "1"],
         cwd=running.folder, env={**os.environ, "ETCDCTL_API": "3"},
-        capture_output=True, text=True, timeout=LIMIT_S, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout) == (0, "OK\n"), done.stderr
 
@@ -131,7 +130,7 @@ def test_a_certificate_for_clients_does_not_open_the_port_for_members(running: C
     context.maximum_version = ssl.TLSVersion.TLSv1_2  # the refusal is then part of the handshake
     address = ("127.0.0.1", running.members[0].peer_port)
     with (
-        socket.create_connection(address, timeout=LIMIT_S) as connection,
+        socket.create_connection(address, timeout=WAIT_S) as connection,
         pytest.raises(ssl.SSLError, match=r"(?i)alert"),
     ):
         context.wrap_socket(connection, server_hostname="127.0.0.1")

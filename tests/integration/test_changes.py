@@ -23,9 +23,10 @@ from etcd_server.storage.archive import folder as archive
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import protect
 from tests.integration.test_restore_etcd import run
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.live_cluster import STEADY, LiveCluster
 from tests.servers import available_servers, start_server
+from tests.waiting import wait_until
 
 _numbers = count()
 ROOT, APP = ({"user": name, "password": f"{name}'s password"} for name in ("root", "app"))

@@ -32,8 +32,8 @@ from etcd_client import (
     ops,
 )
 from tests.servers import Server, available_servers, free_ports, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 _numbers = count()
 
 
@@ -46,7 +46,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=LIMIT_S) as made:
+    with Client(server.url, timeout_s=WAIT_S) as made:
         yield made
 
 
@@ -167,7 +167,7 @@ def test_a_lease_is_kept_alive_while_it_is_used(client: Client, prefix: str) -> 
 def test_a_lease_without_keepalives_expires(client: Client, prefix: str) -> None:
     lease = client.lease(1)
     client.put(f"{prefix}k", lease=lease.lease_id)
-    with client.watch(f"{prefix}k", idle_timeout_s=LIMIT_S) as watch:
+    with client.watch(f"{prefix}k", idle_timeout_s=WAIT_S) as watch:
         assert next(watch).events[0].kind is EventKind.DELETE
     with pytest.raises(NotFound):
         lease.keep_alive_once()
@@ -223,11 +223,11 @@ def test_cancel_ends_a_watch_that_waits(client: Client, prefix: str) -> None:
     watch = client.watch(prefix=prefix)
     thread = threading.Thread(target=lambda: list(watch))
     thread.start()
-    deadline_s = time.monotonic() + LIMIT_S
+    deadline_s = time.monotonic() + WAIT_S
     while not watch.connected and time.monotonic() < deadline_s:
         time.sleep(0.01)
     watch.cancel()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)
     assert not thread.is_alive()
 
 
@@ -260,10 +260,10 @@ def test_live_configuration(client: Client, prefix: str) -> None:
     with LiveConfig(client, prefix, told.append) as config:
         assert dict(config) == {"db/url": "db1"}
         done = client.txn(success=[ops.put(f"{prefix}db/url", "db2"), ops.put(f"{prefix}pool", "8")])
-        assert config.wait_for(done.revision, LIMIT_S)
+        assert config.wait_for(done.revision, WAIT_S)
         assert dict(config) == {"db/url": "db2", "pool": "8"}
         gone = client.delete(f"{prefix}pool")
-        assert config.wait_for(gone.revision, LIMIT_S)
+        assert config.wait_for(gone.revision, WAIT_S)
         assert dict(config) == {"db/url": "db2"}
     assert told == [
         Changes(done.revision, {"db/url": "db2", "pool": "8"}, frozenset()),
@@ -289,7 +289,7 @@ def test_a_server_that_restarts(kind: str, tmp_path: Path) -> None:
                 client.put("/app/a", "2")
                 last = client.put("/app/b", "3").revision
                 client.compact(last)
-                assert config.wait_for(last, LIMIT_S)
+                assert config.wait_for(last, WAIT_S)
                 assert dict(config) == {"a": "2", "b": "3"}
                 assert config.healthy
     finally:
@@ -309,7 +309,7 @@ def test_a_store_restored_from_a_backup(kind: str, tmp_path: Path) -> None:
             running.start()
             with LiveConfig(client, "/app/") as config, client.watch("/app/a", start_revision=1) as watch:
                 written = [writer.put("/app/a", f"later {number}").revision for number in range(9)]
-                assert config.wait_for(written[-1], LIMIT_S)
+                assert config.wait_for(written[-1], WAIT_S)
                 assert next(watch).events
                 running.stop()
                 shutil.rmtree(running.data_dir)
@@ -319,7 +319,7 @@ def test_a_store_restored_from_a_backup(kind: str, tmp_path: Path) -> None:
                 assert restored < written[-1]
                 with pytest.raises(StoreReplaced):
                     list(watch)
-                assert config.wait_for(restored, LIMIT_S)
+                assert config.wait_for(restored, WAIT_S)
                 assert dict(config) == {"a": "1", "b": "2"}
                 assert config.revision < written[-1]
     finally:

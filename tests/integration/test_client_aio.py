@@ -16,8 +16,8 @@ from etcd_client import aio, registry
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.servers import Server, free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 ONLY_BLOCKING = {"keys_v2", "pages"}
 PROTOCOLS = {"__enter__": "__aenter__", "__exit__": "__aexit__", "__next__": "__anext__"}
 PAIRS = [
@@ -74,7 +74,7 @@ def test_a_write_without_an_answer_is_not_sent_again(answer: bytes | None) -> No
     async def main() -> None:
         async with await asyncio.start_server(serve, "127.0.0.1", 0) as listener:
             url = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-            async with aio.Client(url, timeout_s=0.3 if answer is None else LIMIT_S) as client:
+            async with aio.Client(url, timeout_s=0.3 if answer is None else WAIT_S) as client:
                 # A loaded machine can miss the short limit while it connects.
                 late = (aio.Unreachable,) if answer is None else ()
                 with pytest.raises((aio.OutcomeUnknown, *late)):
@@ -95,12 +95,12 @@ def server(tmp_path_factory: pytest.TempPathFactory, authority: Issuer) -> Itera
     certificate, key = authority.issue("server")
     flags = ["--cert-file", certificate, "--key-file", key, "--bcrypt-cost", "4"]
     with SecureEtcd("etcd-py", tmp_path_factory.mktemp("server"), flags=flags, https=True) as running:
-        protect(running, ca_file=authority.ca, timeout_s=LIMIT_S)
+        protect(running, ca_file=authority.ca, timeout_s=WAIT_S)
         yield running
 
 
 def client_of(url: str, authority: Issuer, user: str = "app", **options: Any) -> aio.Client:
-    options = {"ca_file": authority.ca, "timeout_s": LIMIT_S, "connect_timeout_s": LIMIT_S} | options
+    options = {"ca_file": authority.ca, "timeout_s": WAIT_S, "connect_timeout_s": WAIT_S} | options
     return aio.Client(url, user=user, password=f"{user}'s password", **options)
 
 
@@ -145,7 +145,7 @@ def test_a_watch_resumes_after_a_time_limit_and_ends_with_its_client(
     server: Server, authority: Issuer
 ) -> None:
     async def main() -> None:
-        async with asyncio.timeout(LIMIT_S), client_of(server.url, authority) as client:
+        async with asyncio.timeout(WAIT_S), client_of(server.url, authority) as client:
             first = await client.put("/app/w", "1")
             watch = client.watch("/app/w", start_revision=first.revision)
             assert (await anext(watch)).revision == first.revision
@@ -164,11 +164,11 @@ def test_a_watch_resumes_after_a_time_limit_and_ends_with_its_client(
 def test_live_configuration_and_services(server: Server, authority: Issuer) -> None:
     async def main() -> None:
         changes: asyncio.Queue[aio.Changes] = asyncio.Queue()
-        async with asyncio.timeout(LIMIT_S), client_of(server.url, authority) as client:
+        async with asyncio.timeout(WAIT_S), client_of(server.url, authority) as client:
             await client.put("/app/c/a", "1")
             async with aio.LiveConfig(client, "/app/c/", changes.put) as config:
                 assert dict(config) == {"a": "1"}
-                assert await config.wait_for((await client.put("/app/c/b", "2")).revision, LIMIT_S)
+                assert await config.wait_for((await client.put("/app/c/b", "2")).revision, WAIT_S)
                 assert (await changes.get()).changed == {"b": "2"}
             async with aio.registry.Service(client, "/app/web/") as web:
                 states = aiter(web)

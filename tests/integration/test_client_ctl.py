@@ -20,8 +20,8 @@ import pytest
 from etcd_ctl import commands
 from etcd_server.version import VERSION
 from tests.servers import EtcdPy, Server, available_servers, free_ports, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 
 
@@ -40,7 +40,7 @@ def run(
         env=os.environ | {"ETCDCTL_ENDPOINTS": endpoints},
         input=stdin,
         capture_output=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_S,
         check=False,
     )
 
@@ -87,10 +87,10 @@ def test_watch_prints_history_until_interrupted(server: Server) -> None:
         assert watching.stdout is not None
         lines = [watching.stdout.readline() for _ in range(13)]
         watching.send_signal(signal.SIGINT)
-        assert watching.wait(LIMIT_S) == 130
+        assert watching.wait(WAIT_S) == 130
     finally:
         watching.kill()
-        watching.wait(LIMIT_S)
+        watching.wait(WAIT_S)
     assert b"".join(lines) == b"PUT\n/w/k\n1\nPUT\n/w/k\n1\n/w/k\n2\nDELETE\n/w/k\n2\n/w/k\n\n"
 
 
@@ -179,7 +179,7 @@ def test_a_full_disk_is_reported(server: Server) -> None:
     with open("/dev/full", "wb") as full:
         done = subprocess.run(
             [*PROGRAM, "--endpoints", server.url, "member", "list"],
-            stdout=full, stderr=subprocess.PIPE, timeout=LIMIT_S, check=False,
+            stdout=full, stderr=subprocess.PIPE, timeout=WAIT_S, check=False,
         )  # fmt: skip
     assert done.returncode == 1
     assert done.stderr == b"Error: the output cannot be written: No space left on device\n"

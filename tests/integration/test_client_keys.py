@@ -18,10 +18,8 @@ import pytest
 from etcd_client import Client
 from etcd_client.past import revision_at, times_of
 from tests.ctl import Done, run_ctl
-from tests.live import wait_until
 from tests.servers import Server, available_servers, start_server
-
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S, wait_until
 
 
 class Store:
@@ -283,7 +281,7 @@ def test_a_signal_gives_the_terminal_back(store: Store) -> None:
                 if not shown:
                     process.terminate()
                 shown += part
-        assert process.wait(LIMIT_S) == -signal.SIGTERM
+        assert process.wait(WAIT_S) == -signal.SIGTERM
     os.close(terminal)
     assert shown.startswith(b"\x1b[?1049h") and shown.endswith(b"\x1b[?1049l")
 

@@ -12,8 +12,8 @@ import pytest
 
 from etcd_client import Client
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 TTL_S = 5
 
 
@@ -35,7 +35,7 @@ def test_a_store_that_hangs(server: Server) -> None:
         server.process.send_signal(signal.SIGSTOP)
         try:
             started_s = time.monotonic()
-            assert told.wait(LIMIT_S)
+            assert told.wait(WAIT_S)
             assert lease.lost.is_set()
             assert time.monotonic() - started_s < 25, "a call may take 30 s"
         finally:
@@ -49,7 +49,7 @@ def test_a_revoked_lease(server: Server) -> None:
         lease = client.lease(TTL_S)
         lease.keep_alive(on_lost=lambda: told.append("lost"))
         client.existing_lease(lease.lease_id).revoke()
-        assert lease.lost.wait(LIMIT_S)
+        assert lease.lost.wait(WAIT_S)
         lease.stop_keeping_alive()
         kept = client.lease(TTL_S)
         kept.keep_alive(on_lost=lambda: told.append("kept"))

@@ -14,10 +14,9 @@ import pytest
 from etcd_client import Client, NotFound, Unavailable
 from etcd_client.connection.runtime import finish
 from etcd_client.recipes.waiting import Waiting
-from tests.live import wait_until
 from tests.servers import Server, available_servers, etcdctl_path, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 
 
@@ -29,7 +28,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=LIMIT_S) as client:
+    with Client(server.url, timeout_s=WAIT_S) as client:
         yield client
         assert client.get_prefix("").kvs == (), "nothing is left behind"
 
@@ -55,7 +54,7 @@ def test_one_holder_at_a_time(client: Client) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)
     assert len(held) == 8 and held == sorted(held)
 
 
@@ -75,7 +74,7 @@ def test_a_deletion_that_was_compacted_ends_a_wait(client: Client) -> None:
     """etcd 3.4 accepts a watch from the revision of a compaction, but omits its deletions."""
     read_revision = client.put("gate").revision
     client.compact(client.delete("gate").revision, physical=True)
-    waiting = Waiting(client, "gate", LIMIT_S)
+    waiting = Waiting(client, "gate", WAIT_S)
     finish(waiting.change(read_revision, b"gate", puts=False, deletes=True))
     assert waiting._left_s() > 0, "only the time limit has ended the wait"
 
@@ -94,12 +93,12 @@ def test_the_end_of_a_lease(client: Client) -> None:
     with client.lock("job", ttl_s=5) as lock:
         waiting = threading.Thread(target=wait, daemon=True)
         waiting.start()
-        wait_until(lambda: size_of(client, "job") == 2, "the second key", LIMIT_S)
+        wait_until(lambda: size_of(client, "job") == 2, "the second key", WAIT_S)
         [own, other] = client.get_prefix("job/", sort_order="ASCEND", sort_target="CREATE").kvs
         client.existing_lease(other.lease).revoke()
-        waiting.join(LIMIT_S)
+        waiting.join(WAIT_S)
         client.existing_lease(own.lease).revoke()
-        assert lock.lost.wait(LIMIT_S)
+        assert lock.lost.wait(WAIT_S)
     assert str(errors[0]) == "lock job: the lease has ended while waiting"
 
 
@@ -120,7 +119,7 @@ def end(process: subprocess.Popen[str], number: signal.Signals | None = None) ->
     """The exit status, the rest of the output, and the errors."""
     if number is not None:
         process.send_signal(number)
-    output, errors = process.communicate(timeout=LIMIT_S)
+    output, errors = process.communicate(timeout=WAIT_S)
     return process.returncode, output, errors
 
 
@@ -143,7 +142,7 @@ def test_a_lock_is_held_until_a_signal(server: Server, client: Client) -> None:
     holder = begin(server, "lock", "job")
     assert first_line(holder).startswith("job/")
     waiting = begin(server, "lock", "job")
-    wait_until(lambda: size_of(client, "job") == 2, "the second key", LIMIT_S)
+    wait_until(lambda: size_of(client, "job") == 2, "the second key", WAIT_S)
     assert end(waiting, signal.SIGTERM) == (1, "", "Error: context canceled\n")
     assert size_of(client, "job") == 1
     assert end(holder, signal.SIGINT)[::2] == (0, "")
@@ -155,7 +154,7 @@ def test_etcdctl_takes_part(server: Server, client: Client) -> None:
         pytest.skip("etcdctl is not installed here")
     with client.lock("job"):
         other = begin(server, "lock", "job", program=[program])
-        wait_until(lambda: size_of(client, "job") == 2, "the key of etcdctl", LIMIT_S)
+        wait_until(lambda: size_of(client, "job") == 2, "the key of etcdctl", WAIT_S)
     assert first_line(other).startswith("job/")
     with pytest.raises(Unavailable), client.lock("job", timeout_s=2.0):
         raise AssertionError("two holders")
@@ -169,7 +168,7 @@ def test_an_election(server: Server, client: Client) -> None:
     assert first.startswith("boss/") and first_line(leader) == "one"
     assert (first_line(observer), first_line(observer)) == (first, "one")
     follower = begin(server, "elect", "boss", "two")
-    wait_until(lambda: size_of(client, "boss") == 2, "the second candidate", LIMIT_S)
+    wait_until(lambda: size_of(client, "boss") == 2, "the second candidate", WAIT_S)
     assert end(leader, signal.SIGTERM)[::2] == (0, "")
     second = first_line(follower)
     assert (first_line(observer), first_line(observer)) == (second, "two")

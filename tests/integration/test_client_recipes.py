@@ -30,10 +30,9 @@ from etcd_client.aio.over_aiohttp import AiohttpTransport
 from etcd_client.connection.plain import PlainTransport
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import AsyncResponse, ConnectionLost, Request, Response
-from tests.live import wait_until
 from tests.servers import Server, available_servers, etcdctl_path, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 KINDS = [kind for kind in available_servers() if kind != "3.5"]
 
 
@@ -46,7 +45,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=LIMIT_S, transport=PlainTransport(keep=True)) as client:
+    with Client(server.url, timeout_s=WAIT_S, transport=PlainTransport(keep=True)) as client:
         yield client
         left = [kv.key for kv in client.delete_prefix("", prev_kv=True).prev_kvs]
     assert [key for key in left if not key.startswith(b"/")] == [], "the recipes leave no key behind"
@@ -57,7 +56,7 @@ def size_of(client: Client, name: str) -> int:
 
 
 def await_size(client: Client, name: str, size: int) -> None:
-    wait_until(lambda: size_of(client, name) == size, f"{size} keys of {name}", LIMIT_S)
+    wait_until(lambda: size_of(client, name) == size, f"{size} keys of {name}", WAIT_S)
 
 
 def contend(
@@ -66,12 +65,12 @@ def contend(
     """The results of three threads and three tasks that run at the same time."""
 
     async def tasks() -> list[Any]:
-        async with asyncio.timeout(LIMIT_S), aio.Client(server.url, timeout_s=LIMIT_S) as client:
+        async with asyncio.timeout(WAIT_S), aio.Client(server.url, timeout_s=WAIT_S) as client:
             return await asyncio.gather(*(task(client) for _ in range(3)))
 
     with ThreadPoolExecutor(3) as pool:
         threads = [pool.submit(thread) for _ in range(3)]
-        return [*asyncio.run(tasks()), *(each.result(LIMIT_S) for each in threads)]
+        return [*asyncio.run(tasks()), *(each.result(WAIT_S) for each in threads)]
 
 
 # --- locks, semaphores, elections ---------------------------------------------------------------------------
@@ -79,7 +78,7 @@ def contend(
 
 def test_a_lock_protects_a_counter(server: Server, client: Client) -> None:
     def thread() -> None:
-        lock = client.lock("job", timeout_s=LIMIT_S)
+        lock = client.lock("job", timeout_s=WAIT_S)
         for _ in range(3):
             with lock:
                 assert not lock.lost.is_set()
@@ -98,7 +97,7 @@ def test_a_lock_protects_a_counter(server: Server, client: Client) -> None:
 
 def test_a_semaphore_has_as_many_holders_as_its_limit(client: Client) -> None:
     def third() -> None:
-        with client.semaphore("pool", 2, timeout_s=LIMIT_S):
+        with client.semaphore("pool", 2, timeout_s=WAIT_S):
             assert size_of(client, "pool") == 2
 
     with ThreadPoolExecutor() as pool, ExitStack() as first:
@@ -110,12 +109,12 @@ def test_a_semaphore_has_as_many_holders_as_its_limit(client: Client) -> None:
             await_size(client, "pool", 3)
             assert not waiting.done()
             first.close()  # not the key just before that of the third
-            waiting.result(LIMIT_S)
+            waiting.result(WAIT_S)
 
 
 def test_a_semaphore_under_contention(server: Server, client: Client) -> None:
     def thread() -> int:
-        with client.semaphore("pool", 2, timeout_s=LIMIT_S) as held:
+        with client.semaphore("pool", 2, timeout_s=WAIT_S) as held:
             client.put(b"/in/" + held.key)
             inside = size_of(client, "/in")
             client.delete(b"/in/" + held.key)
@@ -135,7 +134,7 @@ def test_a_holder_whose_key_is_deleted_is_told_and_fenced(client: Client) -> Non
     with client.lock("job", ttl_s=600) as lock:  # no renewal comes in time to notice it
         assert client.txn([lock.fence], [ops.put("/k", "1")]).succeeded
         client.delete(lock.key)
-        assert lock.lost.wait(LIMIT_S)
+        assert lock.lost.wait(WAIT_S)
         assert not client.txn([lock.fence], [ops.put("/k", "2")]).succeeded
         with pytest.raises(FailedPrecondition):
             client.transact(lambda transaction: transaction.require(lock.fence))
@@ -152,7 +151,7 @@ def test_the_lock_of_a_killed_program_becomes_free(server: Server, client: Clien
     with subprocess.Popen([sys.executable, "-uc", code, server.url], **pipes) as holder:
         revision = int(holder.stdout.readline())
         holder.kill()
-    with client.lock("job", timeout_s=LIMIT_S) as lock:
+    with client.lock("job", timeout_s=WAIT_S) as lock:
         assert lock.revision > revision
 
 
@@ -160,7 +159,7 @@ def test_holders_and_waiters_while_the_server_is_killed(server: Server, client: 
     """A lease that is shorter than the outage is reported as lost; the others keep their places."""
 
     def wait() -> int:
-        with client.lock("job", ttl_s=600, timeout_s=5 * LIMIT_S) as lock:
+        with client.lock("job", ttl_s=600, timeout_s=5 * WAIT_S) as lock:
             return lock.revision
 
     with ThreadPoolExecutor() as pool:
@@ -169,11 +168,11 @@ def test_holders_and_waiters_while_the_server_is_killed(server: Server, client: 
             await_size(client, "job", 2)
             server.kill()
             try:
-                assert short.lost.wait(LIMIT_S)
+                assert short.lost.wait(WAIT_S)
             finally:
                 server.start()
             assert not lock.lost.is_set() and not waiting.done()
-        assert waiting.result(LIMIT_S) > lock.revision
+        assert waiting.result(WAIT_S) > lock.revision
 
 
 def test_an_election_with_etcdctl(server: Server, client: Client) -> None:
@@ -186,7 +185,7 @@ def test_an_election_with_etcdctl(server: Server, client: Client) -> None:
             other = subprocess.Popen(
                 [program, "--dial-timeout=60s", "--endpoints", server.url, "elect", "boss", "two"]
             )
-            stack.callback(other.wait, LIMIT_S)
+            stack.callback(other.wait, WAIT_S)
             stack.callback(other.kill)
             await_size(client, "boss", 2)
             leadership.proclaim("still one")
@@ -211,9 +210,9 @@ def test_a_barrier(client: Client) -> None:
     with pytest.raises(TimedOut, match=r"^barrier start: not released within 0.05 s$"):
         barrier.wait(0.05)
     with ThreadPoolExecutor() as pool:
-        waiting = pool.submit(barrier.wait, LIMIT_S)
+        waiting = pool.submit(barrier.wait, WAIT_S)
         lease.revoke()
-        waiting.result(LIMIT_S)
+        waiting.result(WAIT_S)
     assert barrier.hold() and barrier.release() and not barrier.release()
 
 
@@ -223,7 +222,7 @@ def test_the_rounds_of_a_double_barrier(server: Server, client: Client) -> None:
     def thread() -> None:
         for number in (0, 3, 6):
             steps.append(number)
-            with client.double_barrier("round", 6, timeout_s=LIMIT_S):
+            with client.double_barrier("round", 6, timeout_s=WAIT_S):
                 assert steps.count(number) == 6
                 steps.append(number + 1)
             assert steps.count(number + 1) == 6
@@ -244,7 +243,7 @@ def test_a_double_barrier_that_is_full_or_loses_a_member(client: Client) -> None
         raise AssertionError("alone")
     lease = client.lease(600)
     client.put("round/waiters/1700000000000000000", lease=lease)  # as etcd's client for Go does
-    with client.double_barrier("round", 2, timeout_s=LIMIT_S):
+    with client.double_barrier("round", 2, timeout_s=WAIT_S):
         assert client.get("round/ready") is not None
         with pytest.raises(FailedPrecondition, match="2 programs"), client.double_barrier("round", 2):
             raise AssertionError("three of two")
@@ -255,7 +254,7 @@ def test_each_value_of_a_queue_is_taken_once(server: Server, client: Client) -> 
     numbers = count()
 
     def thread() -> list[bytes]:
-        return [client.queue("work").get(LIMIT_S) for _ in range(5)]
+        return [client.queue("work").get(WAIT_S) for _ in range(5)]
 
     async def task(client: aio.Client) -> list[bytes]:
         for _ in range(10):
@@ -350,7 +349,7 @@ class Lossy(PlainTransport):
 def test_no_write_is_made_twice(server: Server, client: Client, arrives: bool) -> None:
     def outcome(word: str, function: Callable[[Client], object]) -> str:
         transport = Lossy(word, arrives)
-        with Client(server.url, timeout_s=LIMIT_S, transport=transport) as lossy:
+        with Client(server.url, timeout_s=WAIT_S, transport=transport) as lossy:
             try:
                 function(lossy)
             except OutcomeUnknown:
@@ -359,7 +358,7 @@ def test_no_write_is_made_twice(server: Server, client: Client, arrives: bool) -
         return "done"
 
     def hold(lossy: Client) -> None:
-        with lossy.lock("job", timeout_s=LIMIT_S):
+        with lossy.lock("job", timeout_s=WAIT_S):
             assert size_of(client, "job") == 1
 
     for word in ("lease/grant", "request_put", "lease/revoke"):
@@ -376,7 +375,7 @@ def test_no_write_is_made_twice(server: Server, client: Client, arrives: bool) -
     )
     assert size_of(client, "/q") == arrives
     client.queue("/q").put("b")
-    assert outcome("request_delete", lambda lossy: lossy.queue("/q").get(LIMIT_S)) == repeated
+    assert outcome("request_delete", lambda lossy: lossy.queue("/q").get(WAIT_S)) == repeated
     assert size_of(client, "/q") == arrives
 
 
@@ -433,7 +432,7 @@ async def watch_without_with(client: aio.Client) -> None:
 
 
 def watchers_of(server: Server) -> float:
-    lines = requests.get(f"{server.url}/metrics", timeout=LIMIT_S).text.splitlines()
+    lines = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text.splitlines()
     [line] = [each for each in lines if each.startswith("etcd_debugging_mvcc_watcher_total")]
     return float(line.split()[1])
 
@@ -447,9 +446,9 @@ def test_a_cancelled_task_leaves_nothing_behind(
 ) -> None:
     async def cancel_at(step: int) -> None:
         transport = Cancelling(step)
-        async with aio.Client(server.url, timeout_s=LIMIT_S, transport=transport) as cancelled:
+        async with aio.Client(server.url, timeout_s=WAIT_S, transport=transport) as cancelled:
             transport.task = asyncio.ensure_future(work(cancelled))
-            await asyncio.wait([transport.task], timeout=LIMIT_S)
+            await asyncio.wait([transport.task], timeout=WAIT_S)
             with pytest.raises(asyncio.CancelledError):
                 transport.task.result()
             transport.task = None
@@ -457,7 +456,7 @@ def test_a_cancelled_task_leaves_nothing_behind(
             found = (await cancelled.get_prefix("")).kvs
             assert [kv.value for kv in found if kv.key != b"/k"] == [b"value"], step
             if step == steps - 1:  # while the client is open: its end closes all connections
-                await asyncio.to_thread(wait_until, lambda: not watchers_of(server), "no watch", LIMIT_S)
+                await asyncio.to_thread(wait_until, lambda: not watchers_of(server), "no watch", WAIT_S)
 
     client.put("/taken/1", "value")
     for step in range(steps):

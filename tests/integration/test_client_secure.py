@@ -33,8 +33,8 @@ from etcd_client.registry import Registration
 from tests.integration.secure_support import SecureEtcd, ask, protect
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 REAL = [kind for kind in available_servers() if kind != "etcd-py"]
 TOKEN_TTL_S = 2
 pytestmark = pytest.mark.skipif(not REAL, reason="etcd is not installed")
@@ -140,7 +140,7 @@ def test_many_threads_renew_one_token(client: Client) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)
     assert client.get_prefix("/app/t", count_only=True).count == 8
     assert len(renewed) == 1
 
@@ -153,10 +153,10 @@ def test_live_configuration_continues_after_a_restart(tmp_path: Path) -> None:
             Client(server.url, user="app", password="app's password") as client,
             LiveConfig(client, "/app/") as config,
         ):
-            assert config.wait_for(client.put("/app/k", "1").revision, LIMIT_S)
+            assert config.wait_for(client.put("/app/k", "1").revision, WAIT_S)
             server.stop()
             server.start()
-            assert config.wait_for(client.put("/app/k", "2").revision, LIMIT_S)
+            assert config.wait_for(client.put("/app/k", "2").revision, WAIT_S)
             assert config["k"] == "2"
 
 
@@ -187,7 +187,7 @@ def test_a_registration_that_is_not_permitted_leaves_no_leases_behind(
         before = set(root.leases())
         registration = Registration(client, "/services/a", "10.0.0.1:80", ttl_s=60)
         registration.start()
-        deadline_s = time.monotonic() + LIMIT_S
+        deadline_s = time.monotonic() + WAIT_S
         while not isinstance(registration.last_error, PermissionDenied):
             assert time.monotonic() < deadline_s
             time.sleep(0.02)
@@ -406,7 +406,7 @@ def run(endpoints: str, *arguments: str, **environment: str) -> subprocess.Compl
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_S,
         check=False,
     )
 

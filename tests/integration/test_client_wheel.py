@@ -17,8 +17,8 @@ from packaging.requirements import Requirement
 from scripts.version import forms
 from tests.markdown import ROOT, blocks, read
 from tests.servers import start_server
+from tests.waiting import SCENARIO_S
 
-LIMIT_S = 300.0
 IMPORT_ALL = """
 import importlib, importlib.util, pkgutil, etcd_client
 assert not any(map(importlib.util.find_spec, ("etcd_server", "etcd_agent", "etcd_ctl", "apsw", "click")))
@@ -29,7 +29,7 @@ for module in pkgutil.walk_packages(etcd_client.__path__, "etcd_client."):
 
 def run(*command: str | Path, **variables: str) -> str:
     done = subprocess.run(
-        command, env=os.environ | variables, capture_output=True, text=True, timeout=LIMIT_S, check=False
+        command, env=os.environ | variables, capture_output=True, text=True, timeout=SCENARIO_S, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout

@@ -17,17 +17,10 @@ import requests
 
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
-from tests.live import (
-    GRANT,
-    WATCH,
-    WatchStream,
-    assert_no_traceback,
-    systemd_socket,
-    wait_until,
-    watch_request,
-)
+from tests.live import GRANT, WATCH, WatchStream, assert_no_traceback, systemd_socket, watch_request
 from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
 from tests.servers import etcdctl_path
+from tests.waiting import wait_until
 
 MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 steady = pytest.mark.parametrize("cluster", [STEADY], indirect=True, ids=["steady"])

@@ -13,8 +13,9 @@ import pytest
 import requests
 
 from etcd_server.api.proto import rpc_pb2
-from tests.live import Calls, WatchStream, assert_no_traceback, wait_until, watch_request
+from tests.live import Calls, WatchStream, assert_no_traceback, watch_request
 from tests.live_cluster import STEADY, LiveCluster, LiveMember
+from tests.waiting import wait_until
 
 PUT = "/etcdserverpb.KV/Put"
 FLAGS = ("--snapshot-count", "1000", "--snapshot-catchup-entries", "500", *STEADY)

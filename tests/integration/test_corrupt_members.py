@@ -13,10 +13,9 @@ import requests
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.storage.directory.files import connect
-from tests.live import wait_until
 from tests.live_cluster import LiveCluster, LiveMember
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 
 
@@ -33,19 +32,19 @@ def change_behind_its_back(member: LiveMember) -> None:
 
 
 def ask(member: LiveMember, path: str, **options: Any) -> requests.Response:
-    return requests.get(f"{member.peer_url}{path}", timeout=LIMIT_S, **options)
+    return requests.get(f"{member.peer_url}{path}", timeout=WAIT_S, **options)
 
 
 def corrupt_members(member: LiveMember) -> list[int]:
     with member.calls() as calls:
-        response = calls.call(ALARM, rpc_pb2.AlarmRequest(alarm=rpc_pb2.CORRUPT), LIMIT_S)
+        response = calls.call(ALARM, rpc_pb2.AlarmRequest(alarm=rpc_pb2.CORRUPT), WAIT_S)
     return [alarm.memberID for alarm in response.alarms]
 
 
 def put_some(member: LiveMember, count: int = 20) -> None:
     with member.calls() as calls:
         for number in range(count):
-            calls.put(b"k%d" % number, b"value", timeout_s=LIMIT_S)
+            calls.put(b"k%d" % number, b"value", timeout_s=WAIT_S)
 
 
 def test_a_damaged_member_does_not_start(tmp_path: Path) -> None:
@@ -58,7 +57,7 @@ def test_a_damaged_member_does_not_start(tmp_path: Path) -> None:
         change_behind_its_back(damaged)
         damaged.launch()
         assert damaged.process is not None
-        assert damaged.process.wait(LIMIT_S) == 1
+        assert damaged.process.wait(WAIT_S) == 1
         last_line = damaged.log_tail(1)
         assert "--initial-corrupt-check: the keys in" in last_line and "infra0, infra1" in last_line
 
@@ -101,5 +100,5 @@ def test_the_pages_of_the_peer_port(tmp_path: Path) -> None:
         assert ask(member, "/downgrade/enabled").text == "false"
         with member.calls() as calls:
             request = rpc_pb2.DowngradeRequest(action="ENABLE", version="3.5")  # type: ignore[arg-type]
-            calls.call("/etcdserverpb.Maintenance/Downgrade", request, LIMIT_S)
+            calls.call("/etcdserverpb.Maintenance/Downgrade", request, WAIT_S)
         assert ask(member, "/downgrade/enabled").text == "true"

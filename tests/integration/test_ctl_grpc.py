@@ -24,13 +24,12 @@ from etcd_ctl.grpc.load import Load
 from etcd_ctl.settings import Settings
 from tests.ctl import Done, run_ctl
 from tests.integration.secure_support import SecureEtcd
-from tests.live import wait_until
 from tests.markdown import ROOT
 from tests.servers import RealEtcd, Server, available_servers, free_ports, start_server
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
 KINDS = [kind for kind in available_servers() if kind != "3.5"]
-LIMIT_S = 60.0
 LIMITS = {"ETCDCTL_COMMAND_TIMEOUT": "60s", "ETCDCTL_DIAL_TIMEOUT": "60s"}
 OPTIONS = grpc.Options(0, 0, 0, 0)
 
@@ -123,7 +122,7 @@ def test_progress_is_the_revision_of_the_server(server: Server) -> None:
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0,
     ) as process:  # fmt: skip
         assert process.stdin is not None and process.stdout is not None
-        with Settings(server.url, command_timeout_s=LIMIT_S).client() as client:
+        with Settings(server.url, command_timeout_s=WAIT_S).client() as client:
             process.stdin.write(b"watch quiet\nprogress\n")
             assert process.stdout.readline().startswith(b"progress notify: ")
             revision = client.put("other", "1").revision
@@ -145,7 +144,7 @@ def stopped(server: Server) -> Iterator[None]:
 
 def test_a_ping_finds_a_silent_server(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = Settings(
-        server.url, command_timeout_s=LIMIT_S, dial_timeout_s=LIMIT_S,
+        server.url, command_timeout_s=WAIT_S, dial_timeout_s=WAIT_S,
         keepalive_time_s=0.3, keepalive_timeout_s=0.1,
     )  # fmt: skip
     with settings.client() as client:
@@ -160,13 +159,13 @@ def test_a_ping_finds_a_silent_server(server: Server, monkeypatch: pytest.Monkey
             wait_until(lambda: "not answered a ping within 0.1 s" in str(watch.last_error), "the loss")
             monkeypatch.undo()
         client.put("pinged", "2")
-        reader.join(LIMIT_S)
+        reader.join(WAIT_S)
     assert [event.kv.value for event in found[0].events] == [b"2"]
 
 
 def test_a_load_writes_each_key_once(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(check.SCALE, "xl", check.Scale(2000, 1000))
-    with Settings(server.url, command_timeout_s=LIMIT_S).client() as client:
+    with Settings(server.url, command_timeout_s=WAIT_S).client() as client:
         before = client.put("before", "").revision
         done = ctl(server, "check", "datascale", "--load", "xl")
         assert done.returncode == 0 and "PASS: Approximate" in done.stdout
@@ -181,7 +180,7 @@ def test_an_interrupted_load_waits_for_its_writes(server: Server) -> None:
             raise KeyboardInterrupt
         return 30
 
-    with Settings(server.url, command_timeout_s=LIMIT_S).client() as client:
+    with Settings(server.url, command_timeout_s=WAIT_S).client() as client:
         with pytest.raises(KeyboardInterrupt):
             Load(client, Tls(), OPTIONS, "/interrupted/", 1, 50).run(due)
         assert client.delete_prefix("/interrupted/").deleted == 30
@@ -191,7 +190,7 @@ def test_a_load_renews_its_token(tmp_path: Path) -> None:
     with start_server("etcd-py", tmp_path, flags=["--bcrypt-cost=4"]) as server:
         for command in ("user add root:secret", "auth enable"):
             assert ctl(server, *command.split()).returncode == 0
-        with Client(server.url, user="root", password="secret", timeout_s=LIMIT_S) as client:
+        with Client(server.url, user="root", password="secret", timeout_s=WAIT_S) as client:
             client._session._tokens._token = "ended.1"  # type: ignore[union-attr]
             load = Load(client, Tls(), OPTIONS, "/load/", 1, 5)
             measured = load.run(lambda _, begun: 20 if begun < 20 else None)

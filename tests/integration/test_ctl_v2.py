@@ -15,8 +15,8 @@ import pytest
 from etcd_ctl.v2 import users as users_v2
 from tests.ctl import run_ctl
 from tests.servers import EtcdPy, Server, start_server
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60
 SESSION = """
 set site www.example.com
 get site
@@ -150,7 +150,7 @@ def test_the_output_is_that_of_etcdctl(server: Server, tmp_path: Path) -> None:
         for line in SESSION.split("\n")[1:-1]:
             theirs = subprocess.run(
                 [program, *line.split()],
-                env=environment, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+                env=environment, capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
             ours = run_ctl(other.url, *line.split(), ETCDCTL_API="2")
             expected = (theirs.returncode, theirs.stdout, theirs.stderr)
@@ -177,7 +177,7 @@ def test_the_commands_on_members_are_those_of_etcdctl(tmp_path: Path) -> None:
             theirs = subprocess.run(
                 [program, *line.split()],
                 env={**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": one.url},
-                capture_output=True, text=True, timeout=LIMIT_S, check=False,
+                capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
             ours = run_ctl(two.url, *line.split(), ETCDCTL_API="2")
             assert without_names(ours.stdout, two) == without_names(theirs.stdout, one), line
@@ -196,7 +196,7 @@ def test_the_commands_on_users_are_those_of_etcdctl(tmp_path: Path, monkeypatch:
             theirs = subprocess.run(
                 [program, *words],
                 env={**os.environ, "ETCDCTL_API": "2", "ETCDCTL_ENDPOINTS": one.url},
-                capture_output=True, text=True, timeout=LIMIT_S, check=False,
+                capture_output=True, text=True, timeout=WAIT_S, check=False,
             )  # fmt: skip
             ours = run_ctl(two.url, *words, ETCDCTL_API="2")
             assert ours == (theirs.returncode, theirs.stdout, theirs.stderr), line
@@ -248,7 +248,7 @@ def test_each_change_runs_a_command(server: Server, program: list[str]) -> None:
         [*program, "exec-watch", "--after-index", after, *words],
         env=environment, stdout=subprocess.PIPE, text=True,
     ) as process:  # fmt: skip
-        emergency = threading.Timer(LIMIT_S, process.kill)
+        emergency = threading.Timer(WAIT_S, process.kill)
         emergency.start()
         assert process.stdout is not None
         assert process.stdout.readline() == "set /watched 1\n"

@@ -21,13 +21,13 @@ from etcd_server.machine.members import member_id
 from etcd_server.transport.http.v2.discovery import MOST_REGISTRATIONS
 from tests.ctl import run_ctl
 from tests.integration.secure_support import SecureEtcd, protect
-from tests.live import LiveServer, assert_no_traceback, assert_one_line, systemd_socket, wait_until
+from tests.live import LiveServer, assert_no_traceback, assert_one_line, systemd_socket
 from tests.servers import RealEtcd, Server, available_servers, start_server
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60
 HOUR_S = 3600
-PATIENT = ("--command-timeout", f"{LIMIT_S}s")
+PATIENT = ("--command-timeout", f"{WAIT_S}s")
 needs_etcd = pytest.mark.skipif("3.4" not in available_servers(), reason="etcd 3.4 is not installed")
 SERVICE = """
 import pathlib, sys, time
@@ -99,11 +99,11 @@ def make(tmp_path: Path) -> Iterator[Make]:
 
 
 def get(url: str) -> requests.Response:
-    return requests.get(url, timeout=LIMIT_S)
+    return requests.get(url, timeout=WAIT_S)
 
 
 def register(url: str, value: str = "a=http://a:1") -> int:
-    return requests.put(f"{url}?prevExist=false", {"value": value}, timeout=LIMIT_S).status_code
+    return requests.put(f"{url}?prevExist=false", {"value": value}, timeout=WAIT_S).status_code
 
 
 def wait_for_line(member: LiveServer, text: str) -> None:
@@ -114,7 +114,7 @@ def wait_for_line(member: LiveServer, text: str) -> None:
 def assert_cluster(*members: LiveServer) -> None:
     for member in members:
         wait_for_line(member, "ready to serve client requests")
-    with Client(members[0].url, timeout_s=LIMIT_S) as client:
+    with Client(members[0].url, timeout_s=WAIT_S) as client:
         assert {each.name for each in client.member_list()} == {member.name for member in members}
 
 
@@ -166,9 +166,9 @@ def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> N
     assert fourth.stop() == 0
     fourth.add_flags("--discovery-token=expired")
     fourth.start()
-    with Client(fourth.url, timeout_s=LIMIT_S) as client:
+    with Client(fourth.url, timeout_s=WAIT_S) as client:
         assert len(client.member_list()) == 3
-    with Client(service.url, timeout_s=LIMIT_S) as client:
+    with Client(service.url, timeout_s=WAIT_S) as client:
         keys = client.get_prefix(f"{REGISTRY}/{token}/").kvs
         assert len(keys) == 4 and len({each.lease for each in keys}) == 1
         assert client.existing_lease(keys[0].lease).ttl_s == 24 * HOUR_S
@@ -178,7 +178,7 @@ def test_v3_and_a_fourth_process_as_a_gateway(service: Service, make: Make) -> N
 def test_etcd_is_the_service(make: Make, tmp_path: Path) -> None:
     with (
         start_server("3.4", tmp_path, flags=["--enable-v2"]) as etcd,
-        Client(etcd.url, timeout_s=LIMIT_S) as client,
+        Client(etcd.url, timeout_s=WAIT_S) as client,
     ):
         kinds = (
             [f"--discovery={new_url(client, 2)}"],
@@ -221,7 +221,7 @@ def test_tls_and_users(make: Make, tmp_path: Path) -> None:
     own = issuer.issue("client", use=Use.CLIENT, hosts=())
     files = ["--cert-file", certificate, "--key-file", key, "--trusted-ca-file", issuer.ca, "--bcrypt-cost=4"]
     tls = (f"--discovery-cacert={issuer.ca}", f"--discovery-cert={own[0]}", f"--discovery-key={own[1]}")
-    options = {"ca_file": issuer.ca, "cert": own, "timeout_s": LIMIT_S}
+    options = {"ca_file": issuer.ca, "cert": own, "timeout_s": WAIT_S}
     with SecureEtcd("etcd-py", tmp_path, flags=files, https=True) as server:
         protect(server, f"{REGISTRY}/", **options)
         with Client(server.url, user="app", password="app's password", **options) as client:  # type: ignore[arg-type]
@@ -286,8 +286,8 @@ def test_what_the_url_of_a_token_permits(service: Service) -> None:
     assert get(f"{url}/_config/size").json()["node"]["value"] == "3"
     assert [register(f"{url}/a"), register(f"{url}/a"), register(f"{url}/b", "x" * 3000)] == [201, 412, 400]
     assert [register(url), register(f"{url}/_config/size"), register(f"{url}/a/b")] == [401, 401, 404]
-    assert requests.put(f"{url}/a", {"value": "x"}, timeout=LIMIT_S).status_code == 401
-    assert requests.delete(f"{url}/a", timeout=LIMIT_S).status_code == 405
+    assert requests.put(f"{url}/a", {"value": "x"}, timeout=WAIT_S).status_code == 401
+    assert requests.delete(f"{url}/a", timeout=WAIT_S).status_code == 405
     unknown = f"{service.url}/discovery/{'0' * 32}"
     assert register(f"{unknown}/a") == get(f"{unknown}?wait=true").status_code == 404
     assert [get(each).status_code for each in (f"{service.url}/discovery/", f"{url}/%2e%2e/")] == [404, 404]

@@ -23,10 +23,10 @@ from tests.ctl import run_ctl
 from tests.integration.doctor_support import PASSWORD, Patient
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.test_corrupt_members import change_behind_its_back
-from tests.live import wait_until
 from tests.live_cluster import LiveMember
 from tests.proxies import Proxy, free_address
 from tests.servers import available_servers, start_server
+from tests.waiting import wait_until
 
 OTHER_VERSION = "import etcd_server.version as v; v.VERSION = '0.9.0'"
 IMPATIENT = ("--command-timeout", "2s")

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import SCENARIO_S
+
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ROOT / ".venv" / "encryption"
-LIMIT_S = 380.0
 
 
 @pytest.mark.parametrize("name", ["encrypted_files", "encrypted_members", "rekey"])
@@ -35,7 +36,7 @@ def test_with_encryption(name: str, tmp_path: Path) -> None:
         env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths))},
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=SCENARIO_S,
         check=False,
     )
     assert done.returncode == 0 and "skipped" not in done.stdout, done.stdout[-8000:] + done.stderr[-4000:]

@@ -14,8 +14,8 @@ from tests.ctl import run_ctl
 from tests.etcd_programs import programs
 from tests.live import assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 PROGRAMS = programs("etcdctl")
 
 pytestmark = pytest.mark.skipif(not PROGRAMS, reason="etcdctl is not installed here")
@@ -35,7 +35,7 @@ def run(version: str, address: str, *words: str) -> subprocess.CompletedProcess[
         [PROGRAMS[version], "--endpoints", address, *words],
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_S,
         env=os.environ | {"ETCDCTL_API": "3"},
         check=False,
     )

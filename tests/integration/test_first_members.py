@@ -14,8 +14,8 @@ from etcd_server.startup.joining import PROBE_HEADER, FetchFailed, fetch_members
 from etcd_server.transport.grpc import Transport
 from etcd_server.transport.port import CLIENT, PEER
 from tests.servers import free_ports
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 PROBE = {PROBE_HEADER: "1"}
 
 
@@ -34,10 +34,10 @@ def test_a_probe_is_answered_at_once_and_other_requests_wait(beginning: tuple[Tr
     transport, peer, client = beginning
 
     def get(url: str) -> int:
-        return requests.get(url, timeout=LIMIT_S).status_code
+        return requests.get(url, timeout=WAIT_S).status_code
 
     with ThreadPoolExecutor(4) as pool:
-        probe = pool.submit(fetch_members, peer, LIMIT_S, PROBE)
+        probe = pool.submit(fetch_members, peer, WAIT_S, PROBE)
         waiting = [pool.submit(get, f"{peer}/members"), pool.submit(get, f"{client}/version")]
         while not probe.done():
             transport.answer_probes(0.02, is_probe)
@@ -54,7 +54,7 @@ def test_a_probe_is_answered_at_once_and_other_requests_wait(beginning: tuple[Tr
                 transport.respond(event[1], 200, [], b"")
             transport.answer_probes(0.0, is_probe)
         assert sorted(targets) == ["/members", "/version"]
-        assert [one.result(LIMIT_S) for one in waiting] == [200, 200]
+        assert [one.result(WAIT_S) for one in waiting] == [200, 200]
 
 
 def test_only_the_peer_port_answers_probes(beginning: tuple[Transport, str, str]) -> None:
@@ -70,4 +70,4 @@ def test_only_the_peer_port_answers_probes(beginning: tuple[Transport, str, str]
     thread.start()
     while not over.is_set():
         transport.answer_probes(0.02, is_probe)
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)

@@ -17,10 +17,9 @@ import pytest
 from etcd_agent.cli.main import main
 from etcd_agent.fleet.report import host_key, resource_key
 from etcd_client import Client
-from tests.live import wait_until
 from tests.servers import Server, available_servers, free_ports, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 PREFIX = "/_agents/status"
 STORES = [kind for kind in available_servers() if kind != "3.5"]
 PROGRAM = [sys.executable, "-m", "etcd_agent.cli.main"]
@@ -130,12 +129,12 @@ def test_watch(client: Client, config: Path, command: str) -> None:
             assert run(config, "rollout", "halt").returncode == 0
             wait_until(lambda: json.loads(lines[-1])["halted"], "the halt")
         process.send_signal(2)
-        assert process.wait(LIMIT_S) == 130
+        assert process.wait(WAIT_S) == 130
         assert "Traceback" not in process.stderr.read()
     finally:
         process.kill()
-        process.wait(LIMIT_S)
-        reader.join(LIMIT_S)
+        process.wait(WAIT_S)
+        reader.join(WAIT_S)
         process.stdout.close()
         process.stderr.close()
 

@@ -44,10 +44,9 @@ from etcd_agent.model.settings import (
     Template,
 )
 from etcd_client import Client
-from tests.live import wait_until
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 STORES = [kind for kind in available_servers() if kind != "3.5"]
 _numbers = count()
 
@@ -158,7 +157,7 @@ class Host:
                 return PassOutcome(WAITING, 1, detail=reasons.append(reason) or reason)
             self.outcomes[name] = outcomes
             answers.put([None])
-            return outcomes.get(timeout=10 * LIMIT_S)
+            return outcomes.get(timeout=10 * WAIT_S)
 
         def run() -> None:
             try:
@@ -170,7 +169,7 @@ class Host:
 
         reasons: list[str | None] = []
         threading.Thread(target=run, daemon=True).start()
-        return answers.get(timeout=LIMIT_S)
+        return answers.get(timeout=WAIT_S)
 
     def hears(self, reason: str | None, name: str = "web") -> None:
         wait_until(lambda: self.ask(name) == reason, f"{self.name}: {reason}")

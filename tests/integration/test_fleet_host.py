@@ -16,9 +16,9 @@ from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd, ask, protect
-from tests.live import wait_until
 from tests.servers import Server, available_servers, start_server
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.5"]
 SERVICE = '[service]\naddress = "10.0.0.7:{port}"\nttl = "9s"\nmetadata = {{ zone = "a" }}\n{check}'

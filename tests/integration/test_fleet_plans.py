@@ -23,8 +23,9 @@ from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
 from etcd_agent.store.follower import Store
 from etcd_client import Client
 from etcd_client.types import base64_text
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.unit.agent.support import load_config
+from tests.waiting import wait_until
 
 RESOURCE = """
 [resource]

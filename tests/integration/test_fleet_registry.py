@@ -16,10 +16,9 @@ from etcd_agent.fleet.registrar import Registrar, Watcher
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_client import Client, NotNow
 from etcd_client.registry import Endpoint, NoEndpoint, Registration, Service, find
-from tests.live import wait_until
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 STORES = [kind for kind in available_servers() if kind != "3.5"]
 _numbers = count()
 
@@ -52,14 +51,14 @@ def test_a_service_is_registered_followed_and_removed(client: Client, prefix: st
         with pytest.raises(NoEndpoint):
             service.pick()
         with Registration(client, f"{prefix}a", "10.0.0.1:80", {"weight": 3}, ttl_s=5) as first:
-            assert first.wait(LIMIT_S) and first.registered
-            assert service.wait_for(lambda found: len(found) == 1, LIMIT_S)
+            assert first.wait(WAIT_S) and first.registered
+            assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
             assert service.pick() == Endpoint("a", "10.0.0.1:80", {"weight": 3})
             with Registration(client, f"{prefix}b", "10.0.0.2:80", ttl_s=5):
-                assert service.wait_for(lambda found: len(found) == 2, LIMIT_S)
+                assert service.wait_for(lambda found: len(found) == 2, WAIT_S)
                 assert {service.pick().address for _ in range(2)} == {"10.0.0.1:80", "10.0.0.2:80"}
-            assert service.wait_for(lambda found: len(found) == 1, LIMIT_S)
-        assert service.wait_for(lambda found: not found, LIMIT_S)
+            assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
+        assert service.wait_for(lambda found: not found, WAIT_S)
         assert [len(each) for each in changes] == [1, 2, 1, 0]
     stored = client.get_prefix(prefix)
     assert stored.kvs == ()
@@ -67,7 +66,7 @@ def test_a_service_is_registered_followed_and_removed(client: Client, prefix: st
 
 def test_the_key_can_be_read_by_others(client: Client, prefix: str) -> None:
     with Registration(client, f"{prefix}a", "10.0.0.1:80", {"zone": "ö"}, ttl_s=5) as registration:
-        assert registration.wait(LIMIT_S)
+        assert registration.wait(WAIT_S)
         found = client.get(f"{prefix}a")
         assert found is not None and found.lease
         assert json.loads(found.value) == {"Op": 0, "Addr": "10.0.0.1:80", "Metadata": {"zone": "ö"}}
@@ -76,7 +75,7 @@ def test_the_key_can_be_read_by_others(client: Client, prefix: str) -> None:
 
 def test_a_lost_lease_and_a_deleted_key_are_restored(client: Client, prefix: str) -> None:
     with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=1) as registration:
-        assert registration.wait(LIMIT_S)
+        assert registration.wait(WAIT_S)
         found = client.get(f"{prefix}a")
         assert found is not None
         client.existing_lease(found.lease).revoke()
@@ -91,9 +90,9 @@ def test_a_key_of_another_host_is_not_changed(
     client: Client, prefix: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with Registration(client, f"{prefix}a", "10.0.0.1:80", ttl_s=1) as first:
-        assert first.wait(LIMIT_S)
+        assert first.wait(WAIT_S)
         with Registration(client, f"{prefix}a", "10.0.0.2:80", ttl_s=1) as second:
-            assert second.wait(LIMIT_S)
+            assert second.wait(WAIT_S)
             wait_until(lambda: "another program holds this key" in caplog.text, "it is noticed")
             assert find(client, prefix)[0].address == "10.0.0.2:80"
         wait_until(lambda: find(client, prefix), "the first takes it back")
@@ -106,9 +105,9 @@ def test_a_store_that_is_replaced(tmp_path: Path) -> None:
     with start_server(STORES[-1], tmp_path) as server, Client(server.url, timeout_s=1.0) as client:
         registration = Registration(client, "/services/web/a", "10.0.0.1:80", ttl_s=1)
         registration.start()
-        assert registration.wait(LIMIT_S)
+        assert registration.wait(WAIT_S)
         with Service(client, "/services/web/", idle_timeout_s=2.0) as service:
-            assert service.wait_for(bool, LIMIT_S)
+            assert service.wait_for(bool, WAIT_S)
             server.stop()
             wait_until(lambda: not registration.registered, "the loss is noticed")
             assert names(service) == ["a"] and not service.healthy
@@ -119,7 +118,7 @@ def test_a_store_that_is_replaced(tmp_path: Path) -> None:
             server.data_dir.rename(tmp_path / "old")
             server.start()
             wait_until(lambda: find(client, "/services/web/"), "registered in the new store, too")
-            assert service.wait_for(bool, LIMIT_S) and names(service) == ["a"]
+            assert service.wait_for(bool, WAIT_S) and names(service) == ["a"]
         registration.stop()
         assert find(client, "/services/web/") == ()
 
@@ -141,18 +140,18 @@ def test_in_the_store_while_the_check_passes(client: Client, prefix: str) -> Non
     registrar.set_services([entry(prefix, "web", tcp=address), entry(prefix, "always")])
     try:
         with Service(client, prefix) as service:
-            assert service.wait_for(lambda found: len(found) == 2, LIMIT_S)
+            assert service.wait_for(lambda found: len(found) == 2, WAIT_S)
             wait_until(lambda: set(registrar.states().values()) == {"registered"}, "both know it")
             listener.close()
-            assert service.wait_for(lambda found: len(found) == 1, LIMIT_S)
+            assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
             assert registrar.states()["web"] == f"{address}: Connection refused"
             host, _, port = address.partition(":")
             listener = socket.create_server((host, int(port)))
-            assert service.wait_for(lambda found: len(found) == 2, LIMIT_S)
+            assert service.wait_for(lambda found: len(found) == 2, WAIT_S)
             registrar.set_services([entry(prefix, "web", tcp=address, rise=1)])
-            assert service.wait_for(lambda found: [each.name for each in found] == ["web"], LIMIT_S)
+            assert service.wait_for(lambda found: [each.name for each in found] == ["web"], WAIT_S)
             registrar.close()
-            assert service.wait_for(lambda found: not found, LIMIT_S), "removed when the agent stops"
+            assert service.wait_for(lambda found: not found, WAIT_S), "removed when the agent stops"
     finally:
         registrar.close()
         listener.close()
@@ -163,10 +162,10 @@ def test_one_bad_result_changes_nothing(client: Client, prefix: str) -> None:
     watcher = Watcher(entry(prefix, "web", tcp="h:1"), client, run_check=lambda check: next(results))
     watcher.start()
     with Service(client, prefix) as service:
-        assert service.wait_for(bool, LIMIT_S)
-        assert service.wait_for(lambda found: not found, LIMIT_S)
+        assert service.wait_for(bool, WAIT_S)
+        assert service.wait_for(lambda found: not found, WAIT_S)
     watcher.stop()
-    watcher.join(LIMIT_S)
+    watcher.join(WAIT_S)
 
 
 def test_a_check_that_fails_removes_the_service(
@@ -180,7 +179,7 @@ def test_a_check_that_fails_removes_the_service(
         watcher.start()
         wait_until(lambda: watcher.reason == "RuntimeError: a bug", "the reason")
         watcher.stop()
-        watcher.join(LIMIT_S)
+        watcher.join(WAIT_S)
     assert not watcher.registered
 
 
@@ -188,7 +187,7 @@ def test_the_lease_removes_the_service_of_a_dead_host(server: Server, client: Cl
     with Client(server.url, timeout_s=1.0) as dying:
         registration = Registration(dying, f"{prefix}a", "10.0.0.1:80", ttl_s=1)
         registration.start()
-        assert registration.wait(LIMIT_S)
+        assert registration.wait(WAIT_S)
     # The client is closed, so nothing is renewed, as after the loss of the host.
     wait_until(lambda: not find(client, prefix), "the lease runs out")
     registration.stop()

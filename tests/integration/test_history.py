@@ -14,8 +14,8 @@ from etcd_client.internal_keys import PREFIXES
 from tests.ctl import run_ctl
 from tests.integration.secure_support import protect
 from tests.integration.test_changes import ROOT, Store, shared, store
-from tests.live import wait_until
 from tests.servers import available_servers, start_server
+from tests.waiting import wait_until
 
 __all__ = ["shared", "store"]
 INTERNAL = [f"{each.decode()}x" for each in PREFIXES]

@@ -17,8 +17,9 @@ from h2.events import ResponseReceived
 
 from etcd_server.api.encoding import varint
 from etcd_server.api.proto import rpc_pb2
-from tests.live import STATUS, TXN, WAIT_S, Calls
+from tests.live import STATUS, TXN, Calls
 from tests.servers import EtcdPy
+from tests.waiting import WAIT_S
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 

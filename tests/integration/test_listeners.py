@@ -10,10 +10,9 @@ import requests
 
 from etcd_server.api.proto import rpc_pb2
 from tests.servers import EtcdPy, available_servers, free_ports
+from tests.waiting import WAIT_S
 
 pytestmark = pytest.mark.skipif("etcd-py" not in available_servers(), reason="the server is not built")
-
-LIMIT_S = 60.0
 
 
 class Ports:
@@ -42,7 +41,7 @@ def put(address: str) -> int:
             request_serializer=rpc_pb2.PutRequest.SerializeToString,
             response_deserializer=rpc_pb2.PutResponse.FromString,
         )
-        return int(call(rpc_pb2.PutRequest(key=b"k", value=b"v"), timeout=LIMIT_S).header.revision)
+        return int(call(rpc_pb2.PutRequest(key=b"k", value=b"v"), timeout=WAIT_S).header.revision)
 
 
 def test_browsers_and_hosts_that_are_not_listed_are_refused(tmp_path: Path) -> None:
@@ -50,7 +49,7 @@ def test_browsers_and_hosts_that_are_not_listed_are_refused(tmp_path: Path) -> N
     with EtcdPy(tmp_path, flags=flags) as server:
 
         def ask(**headers: str) -> requests.Response:
-            return requests.get(f"{server.url}/version", headers=headers, timeout=LIMIT_S)
+            return requests.get(f"{server.url}/version", headers=headers, timeout=WAIT_S)
 
         assert ask(host="store.example").status_code == 200
         assert ask(host="evil.example").status_code == 421
@@ -64,9 +63,9 @@ def test_browsers_and_hosts_that_are_not_listed_are_refused(tmp_path: Path) -> N
 
 def test_clients_have_grpc_gateway_and_pages(ports: Ports) -> None:
     assert put(ports.client) > 1
-    answer = requests.post(f"http://{ports.client}/v3/kv/range", json={"key": "aw=="}, timeout=LIMIT_S)
+    answer = requests.post(f"http://{ports.client}/v3/kv/range", json={"key": "aw=="}, timeout=WAIT_S)
     assert answer.json()["count"] == "1"
-    assert requests.get(f"http://{ports.client}/version", timeout=LIMIT_S).json()["etcdserver"]
+    assert requests.get(f"http://{ports.client}/version", timeout=WAIT_S).json()["etcdserver"]
 
 
 @pytest.mark.parametrize("kind", ["peer", "metrics"])
@@ -75,8 +74,8 @@ def test_the_other_ports_have_only_the_pages(ports: Ports, kind: str) -> None:
     with pytest.raises(grpc.RpcError) as refused:
         put(address)
     assert refused.value.code() is grpc.StatusCode.UNIMPLEMENTED
-    assert requests.post(f"http://{address}/v3/kv/range", json={}, timeout=LIMIT_S).status_code == 404
-    assert requests.get(f"http://{address}/health", timeout=LIMIT_S).json()["health"] == "true"
-    metrics = requests.get(f"http://{address}/metrics", timeout=LIMIT_S)
+    assert requests.post(f"http://{address}/v3/kv/range", json={}, timeout=WAIT_S).status_code == 404
+    assert requests.get(f"http://{address}/health", timeout=WAIT_S).json()["health"] == "true"
+    metrics = requests.get(f"http://{address}/metrics", timeout=WAIT_S)
     assert "etcd_server_has_leader 1" in metrics.text
     assert metrics.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"

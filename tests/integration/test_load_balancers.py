@@ -15,13 +15,14 @@ import requests
 from etcd_agent.model.results import State
 from etcd_client import Client, LiveConfig, aio, lag
 from etcd_client.types import base64_text
-from tests.live import WAIT_S, Calls, WatchStream, wait_until, watch_request
+from tests.live import Calls, WatchStream, watch_request
 from tests.markdown import blocks, read, section
 from tests.proxies import Proxy, free_address
 from tests.servers import EtcdPy, available_servers, start_server
 from tests.service_support import needs, running
 from tests.unit.agent.live import LiveAgent
 from tests.unit.agent.support import KEY, configure
+from tests.waiting import WAIT_S, wait_until
 from tests.web_site import LOAD_STREAM
 from tests.websockets import WebSocketClient
 

@@ -14,15 +14,14 @@ import pytest
 from google.protobuf.message import Message
 
 from etcd_server.api.proto import lock_pb2, rpc_pb2
-from tests.live import DELETE, GRANT, RANGE, REVOKE, TXN, Calls, WatchStream, wait_until, watch_request
+from tests.live import DELETE, GRANT, RANGE, REVOKE, TXN, Calls, WatchStream, watch_request
 from tests.live_cluster import LiveCluster, LiveMember
+from tests.waiting import WAIT_S, wait_until
 
 LOCK = "/v3lockpb.Lock/Lock"
 CONTENDERS, KILLED = 50, 10
 LONG_TTL_S = 600
 """Longer than the test: the key of a killed client that waits must not stay until its lease ends."""
-LIMIT_S = 100.0
-"""For each step on a busy machine; the whole test takes about 15 s."""
 
 
 class Contender(threading.Thread):
@@ -65,7 +64,7 @@ class Contender(threading.Thread):
         """Send a request, and repeat it at the next member if it fails."""
         while True:
             try:
-                return self._connections[self._at].call(path, request, LIMIT_S)
+                return self._connections[self._at].call(path, request, WAIT_S)
             except grpc.RpcError as error:
                 # The errors of locks have the code UNKNOWN.
                 if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNKNOWN):
@@ -78,7 +77,7 @@ def queue_of(calls: Calls) -> int:
     return int(calls.range(key=b"job/", range_end=b"job0", count_only=True).count)
 
 
-@pytest.mark.timeout(3 * LIMIT_S)
+@pytest.mark.timeout(3 * WAIT_S)
 def test_one_holder_at_a_time_and_no_lost_turn(tmp_path: Path) -> None:
     with LiveCluster(tmp_path) as cluster:
         cluster.start()
@@ -91,22 +90,22 @@ def test_one_holder_at_a_time_and_no_lost_turn(tmp_path: Path) -> None:
             contenders = [Contender(1000 + number, cluster.members) for number in range(CONTENDERS)]
             for contender in contenders:
                 contender.start()
-            wait_until(lambda: queue_of(calls) == 1 + CONTENDERS, "all of them wait", LIMIT_S)
+            wait_until(lambda: queue_of(calls) == 1 + CONTENDERS, "all of them wait", WAIT_S)
             # A key stays if its client is killed before its own member has applied the key.
             cluster.catch_up()
             for contender in contenders[:KILLED]:
                 contender.kill()
             rest = contenders[KILLED:]
-            wait_until(lambda: queue_of(calls) == 1 + len(rest), "the killed ones leave", LIMIT_S)
+            wait_until(lambda: queue_of(calls) == 1 + len(rest), "the killed ones leave", WAIT_S)
             calls.call(REVOKE, rpc_pb2.LeaseRevokeRequest(ID=999))
-            wait_until(lambda: queue_of(calls) < len(rest) - 5, "the first turns", LIMIT_S)
+            wait_until(lambda: queue_of(calls) < len(rest) - 5, "the first turns", WAIT_S)
             leader.kill()
-            wait_until(lambda: not any(each.is_alive() for each in rest), "all turns", LIMIT_S)
+            wait_until(lambda: not any(each.is_alive() for each in rest), "all turns", WAIT_S)
             assert all(each.has_finished for each in rest)
             assert queue_of(calls) == 0
             watch = WatchStream(calls, watch_request(b"turn", start_revision=1))
             last = calls.range(key=b"turn").kvs[0].mod_revision
-            watch.wait(lambda seen: seen.events and seen.events[-1].kv.mod_revision == last, LIMIT_S)
+            watch.wait(lambda seen: seen.events and seen.events[-1].kv.mod_revision == last, WAIT_S)
             # A write is repeated if its response was lost.
             turns = [value.split() for value, _ in groupby(event.kv.value for event in watch.events)]
             watch.close()

@@ -14,10 +14,10 @@ import pytest
 import requests
 
 from etcd_server.api.proto import rpc_pb2
-from tests.live import STATUS, LiveServer, assert_no_traceback, assert_one_line, wait_until
+from tests.live import STATUS, LiveServer, assert_no_traceback, assert_one_line
+from tests.waiting import WAIT_S, wait_until
 
 TOKEN = "eagle-cluster"
-LIMIT_S = 60.0
 MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 Start = Callable[..., LiveServer]
 
@@ -37,11 +37,11 @@ class Eagle(LiveServer):
 
     def members(self) -> dict[str, dict[str, Any]]:
         """The members in the v2 API, by their first peer URL."""
-        listed = requests.get(f"{self.url}/v2/members", timeout=LIMIT_S).json()["members"]
+        listed = requests.get(f"{self.url}/v2/members", timeout=WAIT_S).json()["members"]
         return {member["peerURLs"][0]: member for member in listed}
 
     def add(self, peer_url: str) -> requests.Response:
-        return requests.post(f"{self.url}/v2/members", json={"peerURLs": [peer_url]}, timeout=LIMIT_S)
+        return requests.post(f"{self.url}/v2/members", json={"peerURLs": [peer_url]}, timeout=WAIT_S)
 
     def add_when_healthy(self, peer_url: str) -> dict[str, Any]:
         """Add a member; etcd requires that all have been connected for 5 s."""
@@ -51,12 +51,12 @@ class Eagle(LiveServer):
             assert answer.status_code in (201, 500), answer.text
             return answer if answer.status_code == 201 else None
 
-        answer: requests.Response = wait_until(added, f"{peer_url} added", LIMIT_S)
+        answer: requests.Response = wait_until(added, f"{peer_url} added", WAIT_S)
         told: dict[str, Any] = answer.json()
         return told
 
     def remove(self, member_id: str) -> requests.Response:
-        return requests.delete(f"{self.url}/v2/members/{member_id}", timeout=LIMIT_S)
+        return requests.delete(f"{self.url}/v2/members/{member_id}", timeout=WAIT_S)
 
     def key(self, key: bytes) -> bytes | None:
         with self.calls() as calls:
@@ -83,7 +83,7 @@ def start(server: Eagle, *, ready: bool = True) -> Eagle:
     """Start a member, which ends with the test."""
     _started.append(server)
     if ready:
-        server.start(LIMIT_S)
+        server.start(WAIT_S)
     else:
         server.launch()
     return server
@@ -114,13 +114,13 @@ def test_the_sequence_of_the_documentation(folder: Path) -> None:
     assert first.add(second.peer_url).status_code in (409, 500)
     with first.calls() as calls:
         waiting = calls.function("/etcdserverpb.KV/Put").future(
-            rpc_pb2.PutRequest(key=b"k", value=b"after"), timeout=LIMIT_S
+            rpc_pb2.PutRequest(key=b"k", value=b"after"), timeout=WAIT_S
         )
         assert not waiting.done()
         start(second)
-        assert waiting.result(LIMIT_S).header.revision == 3
+        assert waiting.result(WAIT_S).header.revision == 3
     assert second.key(b"k") == first.key(b"k") == b"after"
-    wait_until(lambda: second.members() == first.members(), "the same members", LIMIT_S)
+    wait_until(lambda: second.members() == first.members(), "the same members", WAIT_S)
     assert {member["name"] for member in second.members().values()} == {"first", "second"}
 
     # Add a third one.
@@ -147,8 +147,8 @@ def test_the_sequence_of_the_documentation(folder: Path) -> None:
         assert answer.status_code in ((204, 500, 410) if 500 in statuses else (204, 500)), answer.text
         return answer.status_code != 500
 
-    wait_until(removed, "the third removed", LIMIT_S)
-    assert third.wait_for_exit(LIMIT_S) == 0
+    wait_until(removed, "the third removed", WAIT_S)
+    assert third.wait_for_exit(WAIT_S) == 0
     assert f"member {third_id} has been permanently removed from cluster" in third.output
     assert_no_traceback(third.output)
     assert first.remove(third_id).status_code == 410
@@ -161,7 +161,7 @@ def test_the_sequence_of_the_documentation(folder: Path) -> None:
 
     # Its data can no longer be used.
     third.launch()
-    assert third.wait_for_exit(LIMIT_S) == 0
+    assert third.wait_for_exit(WAIT_S) == 0
     assert third.output.count("has been permanently removed") >= 2
     for member in (first, second):
         assert member.stop() == 0
@@ -205,10 +205,10 @@ def test_a_member_with_another_token_is_rejected(folder: Path) -> None:
     stranger = Eagle(folder, "stranger", "new", (first,))
     stranger.set_flag("--initial-cluster-token", "another-cluster")
     start(stranger, ready=False)
-    wait_until(lambda: "cluster ID mismatch" in stranger.output, "the refusal", LIMIT_S)
+    wait_until(lambda: "cluster ID mismatch" in stranger.output, "the refusal", WAIT_S)
     assert list(first.members()) == [first.peer_url]
     first.put(b"k", b"v")
-    assert json.loads(requests.get(f"{first.url}/health", timeout=LIMIT_S).text)["health"] == "true"
+    assert json.loads(requests.get(f"{first.url}/health", timeout=WAIT_S).text)["health"] == "true"
 
 
 def test_a_permanently_lost_quorum(folder: Path) -> None:
@@ -239,7 +239,7 @@ def test_a_permanently_lost_quorum(folder: Path) -> None:
     assert first.key(b"k") == b"alone"
     # The other one returns, and is informed of its removal.
     start(second, ready=False)
-    assert second.wait_for_exit(LIMIT_S) == 0
+    assert second.wait_for_exit(WAIT_S) == 0
     assert f"member {second_id} has been permanently removed" in second.output
     assert first.stop() == 0
     assert first.verify().returncode == 0

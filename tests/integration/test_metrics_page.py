@@ -13,8 +13,9 @@ from etcd_client import Client
 from etcd_client.admin.gateway import call
 from etcd_server.api.proto import rpc_pb2
 from tests import metrics_of_etcd as etcd
-from tests.live import COMPACT, DELETE, GRANT, TXN, LiveServer, wait_until, watch_request
+from tests.live import COMPACT, DELETE, GRANT, TXN, LiveServer, watch_request
 from tests.servers import start_server
+from tests.waiting import wait_until
 
 FLAGS = ["--metrics=extensive", "--feature-gates=InitialCorruptCheck=true"]
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"

@@ -20,9 +20,10 @@ from etcd_client.errors import NotFound
 from etcd_client.v2.watch import FollowV2
 from etcd_server.api.proto import rpc_pb2
 from tests.ctl import run_ctl
-from tests.integration.test_mirror import LIMIT_S, until, values
+from tests.integration.test_mirror import values
 from tests.live import Calls
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S, wait_until
 
 KINDS = [kind for kind in ("3.4", "etcd-py") if kind in available_servers()]
 
@@ -46,12 +47,12 @@ def running(migration: Migration[Any]) -> Iterator[None]:
     thread = threading.Thread(target=migration.run, daemon=True)
     thread.start()
     try:
-        until(lambda: migration.position > 0)
+        wait_until(lambda: migration.position > 0)
         yield
         assert thread.is_alive()
     finally:
         migration.stop()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)
     assert not thread.is_alive()
 
 
@@ -86,15 +87,15 @@ def test_keys_follow_a_tree(client: Client) -> None:
         assert left_s(client, "/copy/plain") == 0
         assert 500 < left_s(client, "/copy/timed") <= 1005 < left_s(client, "/copy/d/first") <= 2005
         ask("PUT", "/tree/app/d/second", value="2")
-        until(lambda: left_s(client, "/copy/d/second") > 1005)
+        wait_until(lambda: left_s(client, "/copy/d/second") > 1005)
         ask("PUT", "/tree/app/d", dir=True, prevExist=True)
-        until(lambda: left_s(client, "/copy/d/second") == 0)
+        wait_until(lambda: left_s(client, "/copy/d/second") == 0)
         assert values(client, "/copy/d/second") == {b"/copy/d/second": b"2"}
         ask("DELETE", "/tree/app/d", recursive=True)
         ask("PUT", "/tree/app/plain", dir=True)
-        until(lambda: values(client, "/copy") == {b"/copy/timed": b"1", b"/copy/d/foreign": b"stays"})
+        wait_until(lambda: values(client, "/copy") == {b"/copy/timed": b"1", b"/copy/d/foreign": b"stays"})
         ask("DELETE", "/tree", recursive=True)
-        until(lambda: values(client, "/copy") == {b"/copy/d/foreign": b"stays"})
+        wait_until(lambda: values(client, "/copy") == {b"/copy/d/foreign": b"stays"})
 
 
 def test_the_ttl_of_a_removed_directory_is_forgotten(client: Client) -> None:
@@ -103,7 +104,7 @@ def test_the_ttl_of_a_removed_directory_is_forgotten(client: Client) -> None:
     with running(ToV3(client, client, prefix="/again")):
         ask("DELETE", "/again/a", recursive=True)
         ask("PUT", "/again/a/b/lasting", value="1")
-        until(lambda: client.get("/again/a/b/lasting") is not None)
+        wait_until(lambda: client.get("/again/a/b/lasting") is not None)
     assert left_s(client, "/again/a/b/lasting") == 0
 
 
@@ -116,7 +117,7 @@ def test_a_lease_is_revoked_with_its_last_copy(client: Client) -> None:
         for key, value in (("changes", "second"), ("goes", "second"), ("changes", "third")):
             ask("PUT", f"/shared/{key}", value=value)
         ask("DELETE", "/shared/goes")
-        until(
+        wait_until(
             lambda: values(client, "/shared/") == {b"/shared/stays": b"first", b"/shared/changes": b"third"}
         )
     assert set(client.leases()) - before == {kv.lease for kv in client.get_prefix("/shared/").kvs}
@@ -131,7 +132,7 @@ def test_a_tree_follows_keys(client: Client) -> None:
         client.delete("/keys/a/b")
         client.put("/keys/a", "in the place of a directory")
         client.put("/keys/timed", b"\xff")
-        until(lambda: files(client, "/files") == {"/files/a": "in the place of a directory"})
+        wait_until(lambda: files(client, "/files") == {"/files/a": "in the place of a directory"})
 
 
 def test_a_longer_life_is_copied(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -148,8 +149,8 @@ def test_a_longer_life_is_copied(client: Client, monkeypatch: pytest.MonkeyPatch
     with running(ToV3(client, client, prefix="/beat")), running(ToV2(client, client, prefix="/pulse")):
         ask("PUT", "/beat/v2", refresh=True, ttl=1000)
         ask("PUT", "/pulse/v3", refresh=True, ttl=100)
-        until(lambda: left_s(client, "/beat/v2") > 500)
-        until(lambda: ask("GET", "/pulse/v3").node.ttl_s > 500)
+        wait_until(lambda: left_s(client, "/beat/v2") > 500)
+        wait_until(lambda: ask("GET", "/pulse/v3").node.ttl_s > 500)
     assert values(client, "/beat/") == {b"/beat/v2": b"1"}
 
 
@@ -160,7 +161,7 @@ def test_a_lost_history_is_read_again(client: Client, monkeypatch: pytest.Monkey
     migration = ToV3(client, client, prefix="/lost")
 
     def delayed(follow: FollowV2) -> Any:
-        assert not migration.position or may_follow.wait(10 * LIMIT_S)
+        assert not migration.position or may_follow.wait(10 * WAIT_S)
         return read(follow)
 
     monkeypatch.setattr(FollowV2, "__next__", delayed)
@@ -169,14 +170,14 @@ def test_a_lost_history_is_read_again(client: Client, monkeypatch: pytest.Monkey
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(lambda _: ask("PUT", "/lost/new", value="1000"), range(1001)))
         may_follow.set()
-        until(lambda: values(client, "/lost/") == {b"/lost/new": b"1000"})
+        wait_until(lambda: values(client, "/lost/") == {b"/lost/new": b"1000"})
     assert migration.written == 2
 
 
 def test_the_command(server: Server, client: Client) -> None:
     client.keys_v2().request("PUT", "/once/a", value="1")
     client.put("/once/old", "1")
-    once = (f"--command-timeout={LIMIT_S}s", "migrate", "--once")
+    once = (f"--command-timeout={WAIT_S}s", "migrate", "--once")
     done = run_ctl(server.url, *once, "--prune", "--prefix", "/once")
     assert done.returncode == 0
     assert re.search(r"copied up to index \d+: 1 written, 1 deleted, 0 skipped\n$", done.stdout)
@@ -204,16 +205,16 @@ def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
 
         def alarm(action: str) -> None:
             request = rpc_pb2.AlarmRequest(action=action, memberID=1, alarm="NOSPACE")
-            calls.call("/etcdserverpb.Maintenance/Alarm", request, LIMIT_S)
+            calls.call("/etcdserverpb.Maintenance/Alarm", request, WAIT_S)
 
         client.put("/full/a", "1")
         alarm("ACTIVATE")
         migration = ToV2(client, client, prefix="/full", on_trouble=troubles.append)
         thread = threading.Thread(target=partial(migration.run, once=True), daemon=True)
         thread.start()
-        until(lambda: bool(troubles or migration.skipped))
+        wait_until(lambda: bool(troubles or migration.skipped))
         alarm("DEACTIVATE")
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)
         assert files(client, "/full") == {"/full/a": "1"}
 
 
@@ -223,10 +224,10 @@ def test_the_server_is_away_and_back(tmp_path: Path) -> None:
         to_v3 = ToV3(client, client, prefix="/v2", on_trouble=troubles.append)
         with running(to_v3), running(ToV2(client, client, prefix="/v3")):
             server.kill()
-            until(lambda: bool(troubles))
+            wait_until(lambda: bool(troubles))
             server.start()
             with Client(server.url, timeout_s=30.0) as other:
                 other.keys_v2().request("PUT", "/v2/a", value="2")
                 other.put("/v3/a", "3")
-                until(lambda: values(other, "/v2") == {b"/v2/a": b"2"})
-                until(lambda: files(other, "/v3") == {"/v3/a": "3"})
+                wait_until(lambda: values(other, "/v2") == {b"/v2/a": b"2"})
+                wait_until(lambda: files(other, "/v3") == {"/v3/a": "3"})

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,8 +12,8 @@ from etcd_client import Client, Compacted, ops
 from etcd_client.copies.mirror import Mirror
 from etcd_client.errors import InputError
 from tests.servers import Server, available_servers, start_server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 _PAIRS = [("3.5", "etcd-py"), ("etcd-py", "3.4")]
 PAIRS = [pair for pair in _PAIRS if set(pair) <= set(available_servers())]
 
@@ -32,13 +31,6 @@ def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Ser
             server.stop()
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
-
-
 def values(client: Client, prefix: str) -> dict[bytes, bytes]:
     return {kv.key: kv.value for kv in client.get_prefix(prefix).kvs}
 
@@ -51,19 +43,19 @@ def test_a_copy_follows_its_source(servers: list[Server]) -> None:
     mirror = Mirror(source, copy, prefix="/a/", destination_prefix="/copy/", most_operations=2)
     thread = threading.Thread(target=mirror.run, daemon=True)
     thread.start()
-    until(lambda: values(copy, "") == {b"/copy/1": b"one", b"/copy/2": b"two"})
+    wait_until(lambda: values(copy, "") == {b"/copy/1": b"one", b"/copy/2": b"two"})
     source.txn(success=[ops.put(f"/a/{name}", "x") for name in "345"])
     source.delete("/a/1")
-    until(
+    wait_until(
         lambda: values(copy, "") == {b"/copy/2": b"two"} | {f"/copy/{name}".encode(): b"x" for name in "345"}
     )
     servers[1].kill()
     last = source.put("/a/2", "while the copy was away").revision
     servers[1].start()
-    until(lambda: mirror.revision == last)
+    wait_until(lambda: mirror.revision == last)
     assert values(copy, "/copy/2") == {b"/copy/2": b"while the copy was away"}
     source.close()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)
     copy.close()
 
 
@@ -74,7 +66,7 @@ def test_a_mirror_continues_from_a_revision(servers: list[Server]) -> None:
         mirror = Mirror(source, copy, revision=last)
         thread = threading.Thread(target=mirror.run, daemon=True)
         thread.start()
-        until(lambda: mirror.revision == last)
+        wait_until(lambda: mirror.revision == last)
         assert values(copy, "") == {b"/a": b"2"} and mirror.copied == 1
         with pytest.raises(InputError, match="same cluster"):
             Mirror(source, source, prefix="/a", destination_prefix="/a/copy").run()
@@ -84,4 +76,4 @@ def test_a_mirror_continues_from_a_revision(servers: list[Server]) -> None:
         with pytest.raises(Compacted):
             Mirror(source, copy, revision=last).run()
         source.close()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)

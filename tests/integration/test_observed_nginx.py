@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.integration.test_agent_nginx import NGINX, World
-from tests.live import wait_until
 from tests.servers import start_server
 from tests.service_support import needs, running
+from tests.waiting import wait_until
 
 pytestmark = needs(NGINX)
 

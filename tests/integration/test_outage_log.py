@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.live import wait_until
 from tests.live_cluster import LiveCluster, LiveMember
+from tests.waiting import wait_until
 
 
 def line(member: LiveMember, text: str, after: str = "", **fields: Any) -> dict[str, Any]:

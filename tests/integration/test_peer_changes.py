@@ -17,10 +17,10 @@ from etcd_client.admin.gateway import call
 from etcd_server.api.proto import lease_pb2, rpc_pb2
 from tests.etcd_programs import releases
 from tests.integration.test_snapshot_rpc import add_users
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.servers import Server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 60.0
 NEWEST = [each for each in releases() if tuple(map(int, each.version.split(".")[:2])) >= (3, 7)]
 TEXT = "text/plain; charset=utf-8"
 
@@ -34,7 +34,7 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 def post(server: Server, path: str, body: bytes = b"", **headers: str) -> tuple[int, str, bytes]:
     """(status, content type, body)."""
-    answer = requests.post(f"{server.peer_url}{path}", data=body, headers=headers, timeout=LIMIT_S)
+    answer = requests.post(f"{server.peer_url}{path}", data=body, headers=headers, timeout=WAIT_S)
     return answer.status_code, answer.headers["Content-Type"], answer.content
 
 
@@ -60,7 +60,7 @@ def test_leases(server: Server) -> None:
         assert post(server, path, b"\xff") == (400, TEXT, b"error unmarshalling request\n")
         too_large = b"request body too large: the limit is 65536 bytes\n"
         assert post(server, path, b"x" * 70_000) == (413, TEXT, too_large)
-        assert requests.get(f"{server.peer_url}{path}", timeout=LIMIT_S).status_code == 405
+        assert requests.get(f"{server.peer_url}{path}", timeout=WAIT_S).status_code == 405
 
 
 def test_promotions_that_are_refused(server: Server) -> None:
@@ -75,7 +75,7 @@ def test_promotions_that_are_refused(server: Server) -> None:
         *((name, 404, f"member {name} not found in cluster") for name in ("", "x", f"{learner:x}x", 1 << 64)),
     ):
         assert post(server, f"/members/promote/{name}") == (status, TEXT, f"{text}\n".encode()), name
-    refused = requests.get(f"{server.peer_url}/members/promote/7", timeout=LIMIT_S)
+    refused = requests.get(f"{server.peer_url}/members/promote/7", timeout=WAIT_S)
     assert (refused.status_code, refused.headers["Allow"]) == (405, "POST")
 
 
@@ -89,7 +89,7 @@ def test_a_learner_is_promoted(tmp_path: Path) -> None:
         with second:
             assert post(first, path, **{"X-Etcd-Cluster-ID": "1"}) == (412, TEXT, b"cluster ID mismatch\n")
             wait_until(lambda: post(first, path)[0] == 200, "the learner is ready")
-            members = requests.get(f"{first.peer_url}/members", timeout=LIMIT_S).json()
+            members = requests.get(f"{first.peer_url}/members", timeout=WAIT_S).json()
             assert len(members) == 2 and not any("isLearner" in member for member in members)
             follower = first if b"not a primary lessor" in post(first, "/leases", b"\x08\x05")[2] else second
             assert post(follower, "/leases", b"\x08\x05") == (400, TEXT, b"not a primary lessor\n")

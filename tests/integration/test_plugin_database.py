@@ -23,15 +23,10 @@ from psycopg import sql
 from etcd_agent import Applied
 from etcd_client import Client
 from tests import postgres
-from tests.plugin_support import (
-    AgentProcess,
-    plugin_module,
-    rendered,
-    resource_of,
-    wait_for,
-)
+from tests.plugin_support import AgentProcess, plugin_module, rendered, resource_of
 from tests.postgres import Cluster, Pgbouncer
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
+from tests.waiting import wait_until
 
 QUERIES = 10_000
 STORES = stores_of_plugins()
@@ -166,7 +161,7 @@ interval = "100ms"
         return row[0].removesuffix(" blue") if row else ""
 
     def wait_answer(self, wanted: str) -> None:
-        wait_for(
+        wait_until(
             lambda: self.answer() == wanted,
             lambda: f"{wanted} answers, not {self.answer()}; agent:\n{self.agent.tail()}\n{self.log}",
         )
@@ -254,7 +249,7 @@ def test_a_password_is_rotated(world: World) -> None:
     cluster.execute("ALTER ROLE blue PASSWORD 'n\\e''w \"p'")
     try:
         world.point("one", password="n\\e'w \"p")
-        wait_for(lambda: "n\\e''w \"p" in world.ini.read_text(), "the file has it")
+        wait_until(lambda: "n\\e''w \"p" in world.ini.read_text(), "the file has it")
         world.agent.wait_status("pool", state="APPLIED", reload_pending=False)
         with world.connect("admin", "ad'min", "pgbouncer") as console:
             console.execute("RECONNECT")
@@ -271,7 +266,7 @@ def test_a_bad_value_changes_nothing(world: World) -> None:
     world.put("/databases/app", json.dumps({"host": "two words", "user": "u"}))
     assert "/demo/databases/app: host: expected" in world.agent.wait_status("pool", state="FAILED")["error"]
     world.point("two", pgbouncer={"pool_sise": "5"})
-    wait_for(lambda: "unknown setting 'pool_sise'" in world.agent.status("pool")["error"], "it is refused")
+    wait_until(lambda: "unknown setting 'pool_sise'" in world.agent.status("pool")["error"], "it is refused")
     assert world.ini.read_text() == good and world.answer() == "one"
     world.point("two", pgbouncer={"pool_size": "5"})
     world.wait_answer("two")
@@ -351,7 +346,7 @@ def test_psql_and_pgbouncer_read_the_files(clusters: tuple[Cluster, Cluster], tm
     pgbouncer = Pgbouncer(run / "pgbouncer.ini", run / "log")
     try:
         for each in databases:
-            wait_for(lambda each=each: _logs_in(port, each.name, each.user, each.password), each.user)
+            wait_until(lambda each=each: _logs_in(port, each.name, each.user, each.password), each.user)
     finally:
         pgbouncer.stop()
         shutil.rmtree(run)
@@ -481,7 +476,7 @@ def test_pgbouncer_serves(
         postgres.give(shared_folder / name)
     pool = Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log")
     try:
-        wait_for(lambda: who(port, dbname) == expected, lambda: (tmp_path / "log").read_text())
+        wait_until(lambda: who(port, dbname) == expected, lambda: (tmp_path / "log").read_text())
     finally:
         pool.stop()
     assert " ERROR " not in (tmp_path / "log").read_text()
@@ -505,7 +500,7 @@ def test_an_included_file_is_healthy_only_with_the_tls_that_it_needs(
     plugin = plugin_module("database")
     pool = Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log")
     try:
-        wait_for(lambda: plugin.pool.held(plugin.settings_of(resource).console, 30), "pgbouncer answers")
+        wait_until(lambda: plugin.pool.held(plugin.settings_of(resource).console, 30), "pgbouncer answers")
         problem = plugin.agent_health(resource=resource, applied=Applied(1, (str(included),), ()))
     finally:
         pool.stop()
@@ -553,10 +548,10 @@ def test_pgbouncer_follows_patroni(
         agent.start()
         agent.wait_status("pool", state="NOT_RUNNING")
         stack.callback(Pgbouncer(shared_folder / "pgbouncer.ini", tmp_path / "log").stop)
-        wait_for(lambda: who(port, "app") == "one blue", agent.tail)
+        wait_until(lambda: who(port, "app") == "one blue", agent.tail)
         write("/main/leader", None)
         agent.wait_status("pool", state="FAILED")
         assert who(port, "app") == "one blue"
         write("/main/leader", "two")
-        wait_for(lambda: who(port, "app") == "two blue", agent.tail)
+        wait_until(lambda: who(port, "app") == "two blue", agent.tail)
         agent.wait_status("pool", state="APPLIED")

@@ -15,8 +15,9 @@ import pytest
 
 from etcd_client import Client
 from tests.plugin_load import NGINX, Backends, HttpLoad, ask
-from tests.plugin_support import AgentProcess, ended, plugin_module, wait_for
+from tests.plugin_support import AgentProcess, ended, plugin_module
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
+from tests.waiting import wait_until
 
 HAPROXY = "/usr/sbin/haproxy"
 REQUESTS = 10_000
@@ -104,7 +105,7 @@ interval = "100ms"
             return str(error)
 
     def wait_answer(self, wanted: str) -> None:
-        wait_for(
+        wait_until(
             lambda: self.answer() == wanted, lambda: f"{wanted} answers; agent's log:\n{self.agent.tail()}"
         )
 
@@ -169,7 +170,7 @@ def test_a_bad_value_changes_nothing(world: World) -> None:
     world.serve("one")
     world.put("/backends/app/mode", "tcp")
     world.agent.wait_status("haproxy", state="FAILED")
-    wait_for(lambda: "haproxy -c: " in world.agent.status("haproxy")["error"], "haproxy -c refuses")
+    wait_until(lambda: "haproxy -c: " in world.agent.status("haproxy")["error"], "haproxy -c refuses")
     assert (world.output.read_text(), world.worker(), world.answer()) == (good, worker, "one")
 
     world.client.delete("/demo/haproxy/backends/app/mode")
@@ -205,7 +206,7 @@ def test_the_health_test_finds_a_reload_command_without_effect(world: World) -> 
     error = world.agent.wait_status("haproxy", state="ROLLED_BACK")["error"]
     assert "a server is not as the file says: app/a" in error
     world.serve("one", maxconn=5)
-    wait_for(
+    wait_until(
         lambda: "another configuration than the one on disk" in world.agent.status("haproxy")["error"],
         "the structure differs",
     )
@@ -220,5 +221,5 @@ def test_a_restart_of_haproxy_keeps_the_changes_through_the_socket(world: World)
     world.agent.wait_status("haproxy", state="APPLIED")
     assert world.worker() == worker
     plugin_module("haproxy.control").reload(f"{world.folder}/master.sock", "")
-    wait_for(lambda: world.worker() != worker, "HAProxy reloads")
+    wait_until(lambda: world.worker() != worker, "HAProxy reloads")
     world.wait_answer("two")

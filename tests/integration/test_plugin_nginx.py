@@ -12,9 +12,10 @@ import pytest
 
 from etcd_client import Client
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
-from tests.plugin_support import AgentProcess, ended, wait_for
+from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 
 REQUESTS = 10_000
 STORES = stores_of_plugins()
@@ -83,14 +84,14 @@ interval = "100ms"
                 return str(error)
 
         try:
-            wait_for(lambda: answer() == "one", "nginx serves")
+            wait_until(lambda: answer() == "one", "nginx serves")
             agent.start()
             moves = 0
             with HttpLoad(port) as load:
                 while load.total < REQUESTS or moves < 6:
                     name = "two" if answer() == "one" else "one"
                     client.put(server, backends.address(name))
-                    wait_for(lambda name=name: answer() == name, agent.tail)
+                    wait_until(lambda name=name: answer() == name, agent.tail)
                     moves += 1
             assert load.errors == []
             assert set(load.answers) == {"one", "two"}

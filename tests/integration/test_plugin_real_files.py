@@ -17,9 +17,10 @@ import dns.query
 import pytest
 import yaml
 
-from tests.plugin_support import LIMIT_S, ended, rendered, resource_of, wait_for
+from tests.plugin_support import ended, rendered, resource_of
 from tests.servers import free_ports
 from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S, wait_until
 from tests.web_site import flat
 
 DNSMASQ = "/usr/sbin/dnsmasq"
@@ -35,7 +36,7 @@ def text_of(source: str, keys: dict[str, Any], **settings: Any) -> str:
 
 
 def output_of(*command: str, **options: Any) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, **options)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -67,13 +68,13 @@ def test_dnsmasq_answers(name: str, tmp_path: Path) -> None:
 
     def answers() -> set[str]:
         try:
-            answer = dns.query.tcp(dns.message.make_query(*question.split()), "127.0.0.1", LIMIT_S, port)
+            answer = dns.query.tcp(dns.message.make_query(*question.split()), "127.0.0.1", WAIT_S, port)
         except ConnectionError:
             return set()
         return {str(item) for records in answer.answer for item in records}
 
     try:
-        wait_for(lambda: wanted in answers(), lambda: str(answers()))
+        wait_until(lambda: wanted in answers(), lambda: str(answers()))
     finally:
         ended([process])
 

@@ -23,12 +23,13 @@ from etcd_server.api.proto import rpc_pb2
 from tests import markdown, proxies, servers
 from tests.integration.secure_support import SecureEtcd, protect
 from tests.integration.test_agent_v2 import configuration
-from tests.live import Calls, WatchStream, assert_one_line, wait_until, watch_request
+from tests.live import Calls, WatchStream, assert_one_line, watch_request
 from tests.live_cluster import LiveCluster
 from tests.name_server import DOMAIN, PLAIN, NameServer, needs_dnsmasq
-from tests.proxies import LIMIT_S, Proxy, Watching, etcdctl, needs_etcdctl, try_etcdctl
+from tests.proxies import Proxy, Watching, etcdctl, needs_etcdctl, try_etcdctl
 from tests.tls import Issuer
 from tests.unit.agent.live import LiveAgent
+from tests.waiting import WAIT_S, wait_until
 
 pytestmark = needs_etcdctl
 Pair = tuple[servers.Server, Proxy]
@@ -48,7 +49,7 @@ def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 
 def metric(proxy: Proxy, name: str) -> float:
-    page = requests.get(f"{proxy.url}/proxy/metrics", timeout=LIMIT_S).text
+    page = requests.get(f"{proxy.url}/proxy/metrics", timeout=WAIT_S).text
     return next(float(line.split()[1]) for line in page.splitlines() if line.startswith(f"{name} "))
 
 
@@ -74,7 +75,7 @@ def test_every_unary_rpc_ends_as_at_the_member(pair: Pair) -> None:
         if rpc.method.startswith("Member"):
             pair[0].settle()
         try:
-            calls.call(path, request, LIMIT_S)
+            calls.call(path, request, WAIT_S)
         except grpc.RpcError as error:
             return error.code(), error.details()
         return "OK"
@@ -87,7 +88,7 @@ def test_every_unary_rpc_ends_as_at_the_member(pair: Pair) -> None:
 
 def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
     proxy = pair[1]
-    with Calls(proxy.address) as calls, Client(proxy.url, timeout_s=LIMIT_S) as client:
+    with Calls(proxy.address) as calls, Client(proxy.url, timeout_s=WAIT_S) as client:
         calls.metadata = (("hasleader", "true"),)  # as the library
         streams = [WatchStream(calls, watch_request(b"w", progress_notify=True)) for _ in range(3)]
         for stream in streams:
@@ -107,7 +108,7 @@ def test_grpc_and_json_share_a_watch(pair: Pair) -> None:
 def test_an_agent_follows_through_the_proxy(pair: Pair, tmp_path: Path) -> None:
     member, proxy = pair
     out = tmp_path / "out"
-    with Client(member.url, timeout_s=LIMIT_S) as client:
+    with Client(member.url, timeout_s=WAIT_S) as client:
         client.put("n//site", "first")
         agent = LiveAgent(load(str(configuration(tmp_path, proxy, extra=""))))  # type: ignore[arg-type]
         try:
@@ -121,10 +122,10 @@ def test_an_agent_follows_through_the_proxy(pair: Pair, tmp_path: Path) -> None:
 def test_large_messages_and_a_slow_client(pair: Pair) -> None:
     proxy, value = pair[1], os.urandom(1_000_000)
     with Calls(proxy.address) as calls:
-        start = calls.put(b"large", b"", LIMIT_S).header.revision + 1
+        start = calls.put(b"large", b"", WAIT_S).header.revision + 1
         slow = WatchStream(calls, watch_request(b"large", start_revision=start), read_nothing=True)
         for _ in range(20):
-            calls.put(b"large", value, LIMIT_S)
+            calls.put(b"large", value, WAIT_S)
         slow.read()
         slow.wait(lambda each: len(each.events) >= 20)
         assert [(each.kv.mod_revision, each.kv.value) for each in slow.events] == [
@@ -135,7 +136,7 @@ def test_large_messages_and_a_slow_client(pair: Pair) -> None:
 
 def test_pages(pair: Pair) -> None:
     def page(path: str) -> str:
-        answer = requests.get(pair[1].url + path, timeout=LIMIT_S)
+        answer = requests.get(pair[1].url + path, timeout=WAIT_S)
         assert answer.status_code == 200, answer.text
         return answer.text
 
@@ -172,7 +173,7 @@ def test_no_user_gets_what_only_another_may_read(pair: Pair) -> None:
         def watch(user: str, key: bytes) -> WatchStream:
             calls = stack.enter_context(Calls(proxy.address))
             login = rpc_pb2.AuthenticateRequest(name=user, password=f"{user}'s password")
-            token = calls.call("/etcdserverpb.Auth/Authenticate", login, LIMIT_S).token if user else ""
+            token = calls.call("/etcdserverpb.Auth/Authenticate", login, WAIT_S).token if user else ""
             calls.metadata = (("token", token),) if user else ()
             stream = WatchStream(calls, watch_request(key))
             stack.callback(stream.close)
@@ -183,9 +184,7 @@ def test_no_user_gets_what_only_another_may_read(pair: Pair) -> None:
         refused = [watch("app", b"secret"), watch("", b"secret"), watch("", b"app/a")]
         wait_until(lambda: metric(proxy, "etcdpy_proxy_member_watches") == 2, "a feed for each user")
         root, app = (
-            stack.enter_context(
-                Client(proxy.url, user=user, password=f"{user}'s password", timeout_s=LIMIT_S)
-            )
+            stack.enter_context(Client(proxy.url, user=user, password=f"{user}'s password", timeout_s=WAIT_S))
             for user in ("root", "app")
         )
         root.put("secret", "1")
@@ -202,7 +201,7 @@ def test_no_user_gets_what_only_another_may_read(pair: Pair) -> None:
         with pytest.raises(PermissionDenied):
             app.get("secret", serializable=True)
     assert etcdctl(proxy.address, "--user=app:app's password", "get", "app/a") == "app/a\n2\n"
-    assert requests.get(f"{proxy.url}/health", timeout=LIMIT_S).status_code == 200
+    assert requests.get(f"{proxy.url}/health", timeout=WAIT_S).status_code == 200
 
 
 def test_tls_on_both_sides(tmp_path: Path) -> None:
@@ -216,7 +215,7 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
     with SecureEtcd("etcd-py", tmp_path, flags=of_member, https=True) as member:
         own = [f"--endpoints={member.address}", *flags(serving, outside.ca, *outside.issue("proxy"))]
         named = proxies.command("grpc-proxy", *own, *flags(calling, inside.ca, *inside.issue("root")))
-        done = subprocess.run(named, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+        done = subprocess.run(named, capture_output=True, text=True, timeout=WAIT_S, check=False)
         assert_one_line(done.stderr, 'has the common name "root", expected none')
         nameless, monitoring = inside.issue("proxy", use=Use.CLIENT), f"http://{proxies.free_address()}"
         own += [f"--metrics-addr={monitoring}", "--enable-pprof"]
@@ -224,15 +223,15 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
             url = f"https://{proxy.address}"
             assert etcdctl(url, *flags(calling, outside.ca, *outside.issue("c")), "put", "a", "1") == "OK\n"
             with pytest.raises(requests.ConnectionError):
-                requests.get(f"{url}/health", verify=outside.ca, timeout=LIMIT_S)
-            assert "etcd_server_has_leader" in requests.get(f"{monitoring}/metrics", timeout=LIMIT_S).text
-            assert requests.post(f"{monitoring}/v3/kv/range", "{}", timeout=LIMIT_S).status_code == 404
+                requests.get(f"{url}/health", verify=outside.ca, timeout=WAIT_S)
+            assert "etcd_server_has_leader" in requests.get(f"{monitoring}/metrics", timeout=WAIT_S).text
+            assert requests.post(f"{monitoring}/v3/kv/range", "{}", timeout=WAIT_S).status_code == 404
             assert proxy.log().count("setting has no effect here") == 1
         untrusting = (f"--endpoints={member.url}", "--auto-tls", *flags(calling, outside.ca, *nameless))
         with Proxy("grpc-proxy", tmp_path, *untrusting) as proxy:
             wait_until(lambda: "CERTIFICATE_VERIFY_FAILED" in proxy.log(), "the refusal of the member")
             generated = str(tmp_path / "default.proxy/fixtures/proxy/cert.pem")
-            page = requests.get(f"https://{proxy.address}/metrics", verify=generated, timeout=LIMIT_S)
+            page = requests.get(f"https://{proxy.address}/metrics", verify=generated, timeout=WAIT_S)
             assert (page.status_code, page.text) == (503, "no member is connected\n")
 
 
@@ -264,9 +263,7 @@ def test_the_documented_fleet_survives_the_loss_of_each_member(tmp_path: Path) -
         ]
 
         def put(proxy: Proxy, key: str) -> None:
-            wait_until(
-                lambda: try_etcdctl(proxy.address, "put", key, "v").returncode == 0, "a put", 2 * LIMIT_S
-            )
+            wait_until(lambda: try_etcdctl(proxy.address, "put", key, "v").returncode == 0, "a put")
             wait_until(lambda: all(key in each.text() for each in watches), "its event")
 
         def is_each_change_shown_once() -> bool:

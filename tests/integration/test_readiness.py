@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import signal
 
-from tests.live import systemd_socket, wait_until
+from tests.live import systemd_socket
 from tests.live_cluster import LiveCluster
+from tests.waiting import wait_until
 
 
 def test_a_reload_does_not_end_the_wait_for_a_quorum(tmp_path):

@@ -29,8 +29,8 @@ from tests.integration.recovery_support import (
     listed,
     raise_nospace,
 )
-from tests.live import wait_until
 from tests.servers import RealEtcd
+from tests.waiting import wait_until
 
 # Each feature is off in other three of five rows, which is the smallest table that covers all pairs.
 OFF_IN = dict(zip(FEATURES, combinations(range(5), 3), strict=False))

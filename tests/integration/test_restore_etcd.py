@@ -19,9 +19,10 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.utl.main import commands
 from tests.etcd_programs import Programs, newest_utility, releases
 from tests.integration.test_snapshot_rpc import add_users, content, fill, log_in, save
-from tests.live import STATUS, Calls, LiveServer, wait_until
+from tests.live import STATUS, Calls, LiveServer
 from tests.servers import Server
 from tests.unit.server.test_restore import rows
+from tests.waiting import wait_until
 
 
 def run(*words: object, status: int = 0) -> str:

@@ -13,9 +13,10 @@ from etcd_server.utl.main import commands
 from tests import markdown
 from tests.etcd_programs import releases
 from tests.integration.test_snapshot_rpc import save
-from tests.live import Calls, assert_one_line, wait_until
+from tests.live import Calls, assert_one_line
 from tests.live_cluster import LiveCluster, LiveMember
 from tests.servers import Server
+from tests.waiting import wait_until
 
 
 def as_printed(cluster: LiveCluster, member: LiveMember, source: Path) -> list[str]:

@@ -20,9 +20,9 @@ from etcd_agent.disk.locks import is_locked
 from etcd_client import Client, PermissionDenied, changelog, ops
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.plugin_load import NGINX
 from tests.servers import free_ports, start_server, stores_of_plugins
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
 

@@ -14,8 +14,8 @@ from etcd_agent.fleet.records import Paths
 from etcd_client import Client, changeset
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.servers import start_server
+from tests.waiting import wait_until
 
 PATHS = Paths("/_agents/rollout", "web")
 TEMPLATE = "{% include 'part.j2' %} {{ getv('/app/value') }} {{ ls('/app/servers') | join }}"

@@ -14,8 +14,8 @@ import pytest
 from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.servers import start_server
+from tests.waiting import wait_until
 
 
 class Day:

@@ -13,7 +13,8 @@ from click.testing import CliRunner
 from etcd_server.utl.root_password import reset_root_password
 from tests import markdown
 from tests.integration.recovery_support import V2_ROOT, Gateway, Host, Site, fill
-from tests.live import LiveServer, assert_one_line, wait_until
+from tests.live import LiveServer, assert_one_line
+from tests.waiting import wait_until
 
 DONE, REFUSED = "reset the password of root", "the password of root was not reset"
 

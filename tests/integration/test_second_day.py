@@ -13,15 +13,14 @@ from pathlib import Path
 from etcd_client.certificates.issue import Use
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.live_cluster import LiveMember
 from tests.markdown import blocks, read
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
 PAGE = blocks(read("docs/second-day.md"))
 HOSTS = {"h00": ("web1", "staging"), "h01": ("web2", "staging"), "h02": ("web3", "production")}
 PASSWORD = "correct horse"
-LIMIT_S = 120
 _VARIABLE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?<=revision )\d+|\b[0-9a-f]{12,16}\b")
 
 
@@ -94,7 +93,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
 
     def agent(name: str, *words: str) -> str:
         command = [sys.executable, "-m", "etcd_agent.cli", "--config", fleet.config(name), *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False).stdout
+        return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False).stdout
 
     with running(members), AgentFleet(tmp_path, 3, [each.url for each in first]) as fleet:
         wait_until(lambda: ctl("role", "add", "shop"), "the cluster serves")
@@ -120,7 +119,7 @@ def test_each_command_of_the_page(tmp_path: Path) -> None:
         *steps, replacing = (step.splitlines() for step in re.split(r"(?m)^\$ ", text)[1:])
         script = "\necho =====\n".join(step[0] for step in steps)
         with shell(script, ETCDCTL_USER="alice") as process:
-            outputs = process.communicate(timeout=LIMIT_S)[0].split("=====\n")
+            outputs = process.communicate(timeout=WAIT_S)[0].split("=====\n")
         assert process.returncode == 0, (steps[len(outputs) - 1], outputs[-1])
         for (command, *expected), output in zip(steps, outputs, strict=True):
             assert_printed(command, expected, output)

@@ -30,9 +30,9 @@ from tests.live import (
     assert_one_line,
     systemd_socket,
     verify,
-    wait_until,
     watch_request,
 )
+from tests.waiting import wait_until
 
 STOPPED = "etcdserver: server stopped"
 

@@ -15,7 +15,7 @@ import requests
 from etcd_client import Client
 from etcd_client.past import times_of
 from tests import servers
-from tests.live import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

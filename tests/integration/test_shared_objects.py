@@ -9,9 +9,10 @@ import requests
 
 from etcd_client import Client
 from etcd_server.api.proto import rpc_pb2
-from tests.live import assert_no_traceback, wait_until
+from tests.live import assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster
 from tests.markdown import code, read, rows, section
+from tests.waiting import wait_until
 
 FLAGS = ("--snapshot-count", "20", "--snapshot-catchup-entries", "5", "--bcrypt-cost", "4", *STEADY)
 ALWAYS_SLOW = ("--warning-apply-duration", "1ns")

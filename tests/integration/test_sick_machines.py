@@ -17,8 +17,9 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.runtime.descriptors import connection_limits
-from tests.live import LiveServer, assert_one_line, wait_until
+from tests.live import LiveServer, assert_one_line
 from tests.live_cluster import LiveCluster, LiveMember
+from tests.waiting import wait_until
 
 MEMBER_LIST, MEMBER_ADD = "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Cluster/MemberAdd"
 WITH_FEW_DESCRIPTORS = """

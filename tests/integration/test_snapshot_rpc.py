@@ -17,8 +17,9 @@ import requests
 
 from etcd_server.api.proto import rpc_pb2
 from tests.etcd_programs import Programs, releases
-from tests.live import COMPACT, DELETE, GRANT, LEASES, PUT, Calls, LiveServer, wait_until
+from tests.live import COMPACT, DELETE, GRANT, LEASES, PUT, Calls, LiveServer
 from tests.servers import Server
+from tests.waiting import wait_until
 
 HASH_KV = "/etcdserverpb.Maintenance/HashKV"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"

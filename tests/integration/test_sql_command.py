@@ -7,7 +7,8 @@ import signal
 from pathlib import Path
 
 from tests.integration.test_restore_etcd import run
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
+from tests.waiting import wait_until
 
 
 def test_queries_on_a_member(tmp_path: Path) -> None:

@@ -22,8 +22,8 @@ from tests.etcd_programs import newest_utility
 from tests.integration.test_restore_etcd import flags_of, run
 from tests.live import Calls
 from tests.servers import EtcdPy, Server
+from tests.waiting import WAIT_S, wait_until
 
-LIMIT_S = 120.0
 TTL_S = 600
 PAUSE_S = 0.02
 """Between two writes, so that the copy can catch up on any machine."""
@@ -94,7 +94,7 @@ class Writer(threading.Thread):
                 self._write(client)  # On a busy machine, none may have been refused yet.
             except Corrupt:
                 refused_s = time.monotonic()
-        assert self.moved.wait(LIMIT_S)
+        assert self.moved.wait(WAIT_S)
         with Client(new.url) as client:
             self._write(client)
             self.pause_s = time.monotonic() - refused_s
@@ -110,13 +110,6 @@ class Writer(threading.Thread):
         else:
             changes = [ops.delete(f"new/{(number + 1) % 11}"), ops.put(key, str(number))]
             self.written[f"{key}={number}"] = client.txn(success=changes).revision
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)
 
 
 def keeper_of(output: str) -> int:
@@ -141,13 +134,13 @@ def test_no_acknowledged_write_is_lost(
     source, copy = servers
     writer = Writer(source, copy)
     writer.start()
-    until(lambda: len(writer.written) > 200 or not writer.is_alive())
+    wait_until(lambda: len(writer.written) > 200 or not writer.is_alive())
     done = run_ctl(source.url, "make-mirror", "--move", copy.url)
     writer.moved.set()
     assert done.returncode == 0, done.stderr
     os.kill(keeper_of(done.stdout), signal.SIGTERM)
     assert "has replaced the source at revision" in done.stdout
-    writer.join(LIMIT_S)
+    writer.join(WAIT_S)
     assert not writer.is_alive() and writer.pause_s
     record_property("pause_s", round(writer.pause_s, 3))
     print(f"pause of the client: {writer.pause_s:.3f} s; {done.stdout}")
@@ -180,7 +173,7 @@ def test_a_snapshot_without_history(tmp_path: Path) -> None:
             takeover = Takeover(old, new)
             running = threading.Thread(target=takeover.run, daemon=True)
             running.start()
-            running.join(LIMIT_S)
+            running.join(WAIT_S)
             assert not running.is_alive() and takeover.pause_s
             with pytest.raises(Corrupt):
                 old.put("a", "1")
@@ -202,7 +195,7 @@ def test_a_deletion_that_is_compacted_before_it_is_copied(
         monkeypatch.setattr(source, "leases", compact_meanwhile)
         try:
             with pytest.raises(InputError, match="has compacted its changes after revision"):
-                threads.submit(Takeover(source, copy).run).result(LIMIT_S)
+                threads.submit(Takeover(source, copy).run).result(WAIT_S)
             assert source.put("a", "1").revision
         finally:
             source.close()

@@ -21,12 +21,12 @@ from etcd_ctl.grpc.connection import Connection
 from tests.ctl import Done, run_ctl
 from tests.etcd_programs import newest_utility
 from tests.integration.test_restore_etcd import flags_of, run
-from tests.integration.test_takeover import keeper_of, until
+from tests.integration.test_takeover import keeper_of
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers, free_ports
+from tests.waiting import WAIT_S, wait_until
 
 ETCD = newest_utility()
 FLAGS = ("--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4")
-LIMIT_S = 120.0
 
 
 class Pair(NamedTuple):
@@ -71,7 +71,7 @@ def started(
 
     source_kind, copy_kind = kinds.split(">")
     source = stack.enter_context(server(source_kind, "source", *FLAGS))
-    old = stack.enter_context(Client(source.url, timeout_s=LIMIT_S, user=user, password="first"))
+    old = stack.enter_context(Client(source.url, timeout_s=WAIT_S, user=user, password="first"))
     fill(old)
     old.get("a")  # It logs in, if that is needed now.
     with (folder / "saved.db").open("wb") as file:
@@ -84,7 +84,7 @@ def started(
         source,
         copy,
         old,
-        stack.enter_context(Client(copy.url, timeout_s=LIMIT_S, user=user, password="first")),
+        stack.enter_context(Client(copy.url, timeout_s=WAIT_S, user=user, password="first")),
     )
 
 
@@ -175,7 +175,7 @@ def test_a_lease_lives_while_it_is_renewed_at_the_source(stack: ExitStack, tmp_p
     keeper = keeper_of(done.stdout)
     try:
         left.stop_keeping_alive()
-        until(lambda: pair.new.get("left") is None)
+        wait_until(lambda: pair.new.get("left") is None)
         assert pair.new.get("held") is not None and not held.lost.is_set()
     finally:
         os.kill(keeper, signal.SIGTERM)
@@ -190,7 +190,7 @@ def test_a_lease_lives_while_it_is_renewed_at_the_source(stack: ExitStack, tmp_p
         pair.source.kill()
         waiting = threading.Thread(target=takeover.wait, daemon=True)
         waiting.start()
-        waiting.join(LIMIT_S)
+        waiting.join(WAIT_S)
         assert not waiting.is_alive()
     assert own.lease_id in pair.new.leases()
 
@@ -309,7 +309,7 @@ def test_two_clusters_with_one_id_are_not_the_same(stack: ExitStack, tmp_path: P
     for name in ("source", "copy"):
         (tmp_path / name).mkdir()
         servers.append(stack.enter_context(EtcdPy(tmp_path / name, flags=(*FLAGS, *peers))))
-    old, new = (stack.enter_context(Client(each.url, timeout_s=LIMIT_S)) for each in servers)
+    old, new = (stack.enter_context(Client(each.url, timeout_s=WAIT_S)) for each in servers)
     assert old.put("a", "1").revision and old.range("a").cluster_id == new.range("a").cluster_id
     Takeover(old, new).run()
     assert new.get("a") == old.get("a")

@@ -13,11 +13,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests import proxies
-from tests.live import assert_one_line, wait_until
+from tests.live import assert_one_line
 from tests.name_server import DOMAIN, PLAIN, TLS, NameServer, needs_dnsmasq
-from tests.proxies import LIMIT_S, Proxy
+from tests.proxies import Proxy
 from tests.servers import free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
 
 @contextmanager
@@ -47,7 +48,7 @@ def member(port: int, certificate: tuple[str, str] | None = None) -> Iterator[No
 
 
 def connect(gateway: Proxy) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", int(gateway.address.partition(":")[2])), LIMIT_S)
+    return socket.create_connection(("127.0.0.1", int(gateway.address.partition(":")[2])), WAIT_S)
 
 
 def ask(gateway: Proxy, sent: bytes = b"") -> int | None:
@@ -101,7 +102,7 @@ def test_members_from_dns_need_a_certificate_for_the_domain(tmp_path: Path) -> N
         names.serve(f"{TLS},localhost,{good}", f"{TLS},localhost,{forged}")
         done = subprocess.run(
             proxies.command("gateway", *flags),
-            env=os.environ | names.variable, capture_output=True, text=True, timeout=LIMIT_S, check=False,
+            env=os.environ | names.variable, capture_output=True, text=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
         assert done.returncode == 1
         assert_one_line(done.stderr, f"no member has shown a certificate for {DOMAIN}")

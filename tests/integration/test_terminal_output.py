@@ -21,7 +21,8 @@ from etcd_client import Client
 from etcd_ctl import main as ctl
 from etcd_server.utl.main import main as utl
 from tests.ctl import run_ctl
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
+from tests.waiting import wait_until
 
 NAME = "中x\x1b]0;t\x07\x1b[8m\x9b2J\u202e\r\nFORGED"
 KEY = f"/app/{NAME}"

@@ -14,13 +14,13 @@ import requests
 
 from etcd_client.certificates.issue import Use
 from tests.etcd_programs import programs
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S, wait_until
 
 pytestmark = pytest.mark.skipif("etcd-py" not in available_servers(), reason="the server is not built")
 
-LIMIT_S = 60.0
 ETCDCTL = [*programs("etcdctl").values()]
 Identity = tuple[str, str]
 
@@ -76,7 +76,7 @@ def server(tmp_path: Path, issuer: Issuer) -> Iterator[SecureServer]:
 
 def run(*command: str) -> tuple[int, str]:
     """Exit status and all output of a client."""
-    done = subprocess.run(command, input="", capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    done = subprocess.run(command, input="", capture_output=True, text=True, timeout=WAIT_S, check=False)
     return done.returncode, done.stdout + done.stderr
 
 
@@ -88,7 +88,7 @@ def openssl(server: SecureServer, ca: str, identity: Identity | None, *more: str
         input="GET /health HTTP/1.0\r\n\r\n",
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=WAIT_S,
         check=False,
     )
     return 0 if '"health":"true"' in done.stdout else 1, done.stdout + done.stderr
@@ -182,7 +182,7 @@ def test_certificates_are_replaced_under_load_without_a_failure(server: SecureSe
     finally:
         over.set()
         for client in clients:
-            client.join(LIMIT_S)
+            client.join(WAIT_S)
     assert not failures
     assert answered[0] > 10
 
@@ -207,7 +207,7 @@ def test_every_listener_checks_certificates_and_revocations(tmp_path: Path, issu
     server = SecureServer(tmp_path, issuer, *flags, "--listen-metrics-urls", urls[1])
     grpc_url, server.url = server.url, urls[0]
     with server:
-        trust = {"verify": issuer.ca, "cert": server.client, "timeout": LIMIT_S}
+        trust = {"verify": issuer.ca, "cert": server.client, "timeout": WAIT_S}
         assert server.get(urls[1]).status_code == 200
         assert requests.post(f"{grpc_url}/v3/kv/range", **trust).status_code == 404  # type: ignore[arg-type]
         answer = requests.post(f"{urls[0]}/v3/kv/range", json={"key": "aw=="}, **trust)  # type: ignore[arg-type]
@@ -215,7 +215,7 @@ def test_every_listener_checks_certificates_and_revocations(tmp_path: Path, issu
         for url in (*urls, grpc_url):
             for identity in (revoked, None):
                 with pytest.raises(requests.ConnectionError):
-                    requests.get(url, cert=identity, verify=issuer.ca, timeout=LIMIT_S)
+                    requests.get(url, cert=identity, verify=issuer.ca, timeout=WAIT_S)
         server.url = grpc_url
         for path in ETCDCTL:
             assert etcdctl(path, server, issuer.ca, server.client)[0] == 0
@@ -231,7 +231,7 @@ def test_generated_certificates(tmp_path: Path) -> None:
         server.launch()
         try:
             wait_until(lambda start=start: server.log_path.read_text().count("ready to") == start, "served")
-            assert requests.get(f"{url}/health", verify=str(certificate), timeout=LIMIT_S).ok
+            assert requests.get(f"{url}/health", verify=str(certificate), timeout=WAIT_S).ok
         finally:
             server.stop()
         assert (server.data_dir / "fixtures" / "client" / "key.pem").stat().st_mode & 0o777 == 0o600

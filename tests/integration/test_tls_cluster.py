@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from etcd_server.api.proto import rpc_pb2
-from tests.live import assert_no_traceback, wait_until
+from tests.live import assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster, LiveMember
 from tests.servers import available_servers
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif("etcd-py" not in available_servers(), reason="the server is not built")
 

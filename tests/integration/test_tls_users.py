@@ -15,8 +15,7 @@ from etcd_server.api.proto import rpc_pb2
 from tests.integration.test_tls import Identity, SecureServer
 from tests.live import PUT
 from tests.tls import Issuer
-
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 def put(server: SecureServer, identity: Identity, key: bytes, token: str = "") -> str:
@@ -27,7 +26,7 @@ def put(server: SecureServer, identity: Identity, key: bytes, token: str = "") -
     with grpc.secure_channel(server.address, grpc.ssl_channel_credentials(*files)) as channel:
         call = channel.unary_unary(PUT, rpc.request.SerializeToString, rpc.response.FromString)
         try:
-            call(rpc_pb2.PutRequest(key=key), timeout=LIMIT_S, metadata=(("token", token),))
+            call(rpc_pb2.PutRequest(key=key), timeout=WAIT_S, metadata=(("token", token),))
         except grpc.RpcError as error:
             return str(error.details())
     return ""
@@ -40,9 +39,7 @@ def test_a_certificate_names_its_user_over_grpc_but_not_at_the_gateway(tmp_path:
 
     def post(path: str, identity: Identity = root, token: str = "", **body: Any) -> requests.Response:
         url, headers = f"{server.url}/v3/{path}", {"Authorization": token}
-        return requests.post(
-            url, json=body, headers=headers, cert=identity, verify=issuer.ca, timeout=LIMIT_S
-        )
+        return requests.post(url, json=body, headers=headers, cert=identity, verify=issuer.ca, timeout=WAIT_S)
 
     with SecureServer(tmp_path, issuer, "--client-cert-auth") as server:
         assert isinstance(server, SecureServer)

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.live import WAIT_S, LiveServer, assert_no_traceback
+from tests.live import LiveServer, assert_no_traceback
+from tests.waiting import WAIT_S
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 

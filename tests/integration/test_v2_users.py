@@ -10,8 +10,8 @@ import requests
 
 from tests.integration.test_tls import SecureServer
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60
 PAGE = "https://page.example"
 SECRET = "a-secret-password"
 
@@ -39,7 +39,7 @@ def use(server: SecureServer, ca: str) -> None:
             headers={"Origin": PAGE},
             cert=server.client,
             verify=ca,
-            timeout=LIMIT_S,
+            timeout=WAIT_S,
             **content,
         )
         assert answer.headers["Access-Control-Allow-Origin"] == PAGE

@@ -17,9 +17,9 @@ from etcd_client import Client, EtcdError
 from etcd_client.admin.users import Users
 from etcd_client.v2.watch import WatchV2
 from tests.etcd_programs import newest_utility
-from tests.live import wait_until
-from tests.proxies import LIMIT_S, Proxy
+from tests.proxies import Proxy
 from tests.servers import EtcdPy
+from tests.waiting import WAIT_S, wait_until
 
 GO = newest_utility()
 pytestmark = pytest.mark.skipif(GO is None, reason="etcdctl 3.5 or later is not installed")
@@ -40,7 +40,7 @@ def of_the_library(
 
     thread = threading.Thread(target=follow)
     thread.start()
-    stack.callback(thread.join, LIMIT_S)
+    stack.callback(thread.join, WAIT_S)
     stack.callback(cancel)
     return seen.copy
 
@@ -56,7 +56,7 @@ def of_etcdctl(stack: ExitStack, url: str, output: Path) -> Callable[[], list[st
             stdout=file,
             stderr=subprocess.DEVNULL,
         )
-    stack.callback(process.wait, LIMIT_S)
+    stack.callback(process.wait, WAIT_S)
     stack.callback(process.kill)
 
     def seen() -> list[str]:
@@ -71,7 +71,7 @@ def test_watches_go_on_until_the_permission_is_gone(tmp_path: Path) -> None:
         server = stack.enter_context(EtcdPy(tmp_path, flags=["--bcrypt-cost=4"]))
         proxy = stack.enter_context(Proxy("grpc-proxy", tmp_path, f"--endpoints={server.url}"))
         root, app = (
-            stack.enter_context(Client(server.url, user=name, password="secret", timeout_s=LIMIT_S))
+            stack.enter_context(Client(server.url, user=name, password="secret", timeout_s=WAIT_S))
             for name in ("root", "app")
         )
         users = Users(root)
@@ -93,7 +93,7 @@ def test_watches_go_on_until_the_permission_is_gone(tmp_path: Path) -> None:
             root.put("k", value)
             auth = ("root", "secret")
             requests.put(
-                f"{server.url}/v2/keys/k", {"value": value}, auth=auth, timeout=LIMIT_S
+                f"{server.url}/v2/keys/k", {"value": value}, auth=auth, timeout=WAIT_S
             ).raise_for_status()
             expected.append(seen_as)
             for number, seen in enumerate(watches):
@@ -109,7 +109,7 @@ def test_watches_go_on_until_the_permission_is_gone(tmp_path: Path) -> None:
         # Logins of one address, through the proxy: each third has an old password.
         def log_in(password: str) -> int:
             body = {"name": "app", "password": password}
-            return requests.post(f"{proxy.url}/v3/auth/authenticate", json=body, timeout=LIMIT_S).status_code
+            return requests.post(f"{proxy.url}/v3/auth/authenticate", json=body, timeout=WAIT_S).status_code
 
         with ThreadPoolExecutor(30) as pool:
             assert list(pool.map(log_in, ["old", "secret", "secret"] * 10)) == [400, 200, 200] * 10

@@ -11,19 +11,9 @@ import pytest
 import requests
 
 from tests.integration.wire_support import Http2Client
-from tests.live import LiveServer, wait_until
-from tests.websockets import (
-    ACCEPTED,
-    BINARY,
-    CLOSE,
-    LIMIT_S,
-    PING,
-    PONG,
-    TEXT,
-    WebSocketClient,
-    frame,
-    handshake,
-)
+from tests.live import LiveServer
+from tests.waiting import WAIT_S, wait_until
+from tests.websockets import ACCEPTED, BINARY, CLOSE, PING, PONG, TEXT, WebSocketClient, frame, handshake
 
 KEY = b64encode(b"k").decode()
 
@@ -38,7 +28,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
 
 def put(server: LiveServer, value: bytes) -> None:
     request = {"key": KEY, "value": b64encode(value).decode()}
-    assert requests.post(f"{server.url}/v3/kv/put", json=request, timeout=LIMIT_S).ok
+    assert requests.post(f"{server.url}/v3/kv/put", json=request, timeout=WAIT_S).ok
 
 
 def test_a_watch(server: LiveServer) -> None:
@@ -59,7 +49,7 @@ def test_a_watch(server: LiveServer) -> None:
 
 def test_the_end_of_the_client_ends_its_watches(server: LiveServer) -> None:
     def open_streams() -> bool:
-        metrics = requests.get(f"{server.url}/metrics", timeout=LIMIT_S).text
+        metrics = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
         [count] = re.findall(r"^etcd_debugging_mvcc_watch_stream_total (\S+)$", metrics, re.MULTILINE)
         return float(count) > 0
 
@@ -76,7 +66,7 @@ def test_the_end_of_the_client_ends_its_watches(server: LiveServer) -> None:
 
 
 def test_keeping_a_lease_alive(server: LiveServer) -> None:
-    lease = requests.post(f"{server.url}/v3/lease/grant", json={"TTL": "100"}, timeout=LIMIT_S).json()["ID"]
+    lease = requests.post(f"{server.url}/v3/lease/grant", json={"TTL": "100"}, timeout=WAIT_S).json()["ID"]
     with WebSocketClient(server.client_port, "/v3/lease/keepalive") as client:
         for _ in range(3):
             client.tell({"ID": lease})
@@ -141,7 +131,7 @@ def test_the_token_of_a_user(tmp_path: Path) -> None:
     try:
 
         def call(path: str, **fields: str) -> dict[str, str]:
-            answer = requests.post(f"{server.url}/v3/auth/{path}", json=fields, timeout=LIMIT_S)
+            answer = requests.post(f"{server.url}/v3/auth/{path}", json=fields, timeout=WAIT_S)
             assert answer.ok, answer.text
             return dict(answer.json())
 
@@ -183,7 +173,7 @@ def test_other_requests_are_not_upgraded(server: LiveServer) -> None:
         assert client.status.startswith("HTTP/1.1 405")
     assert b"websocket" in handshake("/v3/watch")
     without_key = {"Connection": "Upgrade", "Upgrade": "websocket"}
-    answer = requests.get(f"{server.url}/v3/watch", headers=without_key, timeout=LIMIT_S)
+    answer = requests.get(f"{server.url}/v3/watch", headers=without_key, timeout=WAIT_S)
     assert answer.status_code == 405
 
 
@@ -200,5 +190,5 @@ def test_a_method_with_the_name_of_the_event_opens_nothing(server: LiveServer) -
         refused = client.finish(client.request([*headers, ("upgrade", "websocket")]))
         assert refused.reset is not None or refused.headers[":status"] == "400"
     for more in ({}, {"Connection": "Upgrade", "Upgrade": "websocket"}):
-        answer = requests.request("WEBSOCKET", f"{server.url}/v3/watch", headers=more, timeout=LIMIT_S)
+        answer = requests.request("WEBSOCKET", f"{server.url}/v3/watch", headers=more, timeout=WAIT_S)
         assert answer.status_code == 405

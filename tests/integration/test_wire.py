@@ -27,7 +27,6 @@ from tests.integration.wire_support import (
     LIST,
     PREFACE,
     SETTINGS,
-    WAIT_S,
     Http2Client,
     Owner,
     frame,
@@ -36,6 +35,7 @@ from tests.integration.wire_support import (
     literal,
     owner,
 )
+from tests.waiting import WAIT_S
 
 MAX_MESSAGE_BYTES = 100_000
 

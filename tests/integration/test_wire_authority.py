@@ -21,7 +21,6 @@ from tests.integration.wire_support import (
     ECHO,
     PREFACE,
     SETTINGS,
-    WAIT_S,
     Http2Client,
     Owner,
     frame,
@@ -29,6 +28,7 @@ from tests.integration.wire_support import (
     grpc_headers,
     owner,
 )
+from tests.waiting import WAIT_S
 
 HEADERS, CONTINUATION = 1, 9
 END_STREAM, END_HEADERS, PADDED, PRIORITY = 1, 4, 8, 32

@@ -10,15 +10,8 @@ import grpc
 import pytest
 
 from etcd_server.transport import _wire
-from tests.integration.wire_support import (
-    HOLD,
-    PREFACE,
-    SETTINGS,
-    WAIT_S,
-    frame,
-    owner,
-    read_to_end,
-)
+from tests.integration.wire_support import HOLD, PREFACE, SETTINGS, frame, owner, read_to_end
+from tests.waiting import WAIT_S
 
 
 def test_stop_accepting_lets_open_calls_finish() -> None:

@@ -15,9 +15,9 @@ from etcd_server.services.member.engine import SERVED
 from etcd_server.services.turn.events import Effects
 from etcd_server.transport.grpc import Transport
 from etcd_server.transport.port import CLIENT
+from tests.waiting import WAIT_S
 
 RANGE = "/etcdserverpb.KV/Range"
-LIMIT_S = 60.0
 
 
 class Mistake(Exception):
@@ -48,7 +48,7 @@ def test_a_call_that_cannot_be_read_is_refused(
         ThreadPoolExecutor() as pool,
     ):
         call = channel.unary_unary(RANGE, request_serializer=None, response_deserializer=None)
-        answer = pool.submit(call, b"", timeout=LIMIT_S)
+        answer = pool.submit(call, b"", timeout=WAIT_S)
         while not answer.done():
             batch, _, _ = transport.gather(0.05)
             assert not batch.calls
@@ -61,7 +61,7 @@ def test_a_call_that_cannot_be_read_is_refused(
 def test_a_response_that_cannot_be_sent_fails_alone(port: tuple[Transport, str]) -> None:
     transport, address = port
     with ThreadPoolExecutor() as pool:
-        waiting = [pool.submit(requests.get, f"{address}/{name}", timeout=LIMIT_S) for name in ("a", "b")]
+        waiting = [pool.submit(requests.get, f"{address}/{name}", timeout=WAIT_S) for name in ("a", "b")]
         events: list[tuple[Any, ...]] = []
         while len(events) < 2:
             events += transport.gather(0.05)[2]

@@ -4,7 +4,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 from etcd_server.transport import _wire
-from tests.integration.wire_support import WAIT_S, owner
+from tests.integration.wire_support import owner
+from tests.waiting import WAIT_S
 
 
 def test_requests_with_the_same_headers_share_their_list() -> None:

@@ -17,7 +17,6 @@ from tests.integration.wire_support import (
     HOLD,
     PREFACE,
     SETTINGS,
-    WAIT_S,
     Http2Client,
     Owner,
     frame,
@@ -27,6 +26,7 @@ from tests.integration.wire_support import (
     owner,
     read_to_end,
 )
+from tests.waiting import WAIT_S
 
 HEADERS, RST_STREAM, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 1, 3, 6, 7, 8, 9
 PROTOCOL_ERROR, FLOW_CONTROL_ERROR, FRAME_SIZE_ERROR, REFUSED_STREAM, ENHANCE_YOUR_CALM = 1, 3, 6, 7, 11

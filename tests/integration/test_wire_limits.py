@@ -19,7 +19,6 @@ from tests.integration.wire_support import (
     PREFACE,
     SETTINGS,
     SWITCHING,
-    WAIT_S,
     Http2Client,
     Owner,
     frame,
@@ -32,6 +31,7 @@ from tests.integration.wire_support import (
     read_head,
     read_to_end,
 )
+from tests.waiting import WAIT_S
 from tests.websockets import BINARY, PING, handshake
 from tests.websockets import frame as websocket_frame
 

@@ -12,7 +12,8 @@ import pytest
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire, WireError
-from tests.integration.wire_support import WAIT_S, Event, Owner, free_url, owner
+from tests.integration.wire_support import Event, Owner, free_url, owner
+from tests.waiting import WAIT_S
 
 LINK = 0xFFFF_FFFF_FFFF_FFF7
 HELLO = [("x-etcd-cluster-id", "cdf818194e3a8c32"), ("x-etcd-member-id", "8e9e05c52164694d"), ("x-name", "é")]

@@ -15,15 +15,8 @@ import pytest
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
-from tests.integration.wire_support import (
-    WAIT_S,
-    Owner,
-    RawPeer,
-    free_url,
-    owner,
-    read_head,
-    read_to_end,
-)
+from tests.integration.wire_support import Owner, RawPeer, free_url, owner, read_head, read_to_end
+from tests.waiting import WAIT_S
 
 FILE = 42
 TIMEOUT_S = 0.9

@@ -20,7 +20,6 @@ from tests.integration.wire_support import (
     PING,
     PONG,
     SWITCHING,
-    WAIT_S,
     Owner,
     RawPeer,
     free_url,
@@ -30,6 +29,7 @@ from tests.integration.wire_support import (
     read_head,
     read_to_end,
 )
+from tests.waiting import WAIT_S
 
 LINK = 7
 TIMEOUT_S = 0.9

@@ -10,8 +10,9 @@ import pytest
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
-from tests.integration.wire_support import ECHO, WAIT_S, owner, read_to_end
+from tests.integration.wire_support import ECHO, owner, read_to_end
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
 
 @pytest.mark.parametrize("schemes", [("http", "https"), ("https", "http"), ("unix", "unixs")])

@@ -16,8 +16,9 @@ import pytest
 from etcd_client.certificates.issue import Use
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
-from tests.integration.wire_support import ECHO, WAIT_S, Owner, owner, read_to_end
+from tests.integration.wire_support import ECHO, Owner, owner, read_to_end
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
 QUICK = {"link_ping_s": 0.05, "link_timeout_s": 2.0}
 FRAMES = [bytes([number]) * size for number, size in enumerate((0, 1, 9000, 300_000, 2_000_000, 5))]

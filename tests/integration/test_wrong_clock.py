@@ -11,7 +11,8 @@ from etcd_server.interchange.archive import check
 from etcd_server.storage import revision_ages
 from etcd_server.storage.archive import folder as archive
 from tests.archives import restored
-from tests.live import Calls, LiveServer, wait_until
+from tests.live import Calls, LiveServer
+from tests.waiting import wait_until
 
 DAY_S = 86_400
 CLOCK = """

@@ -16,12 +16,12 @@ import h2.settings
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire
+from tests.waiting import WAIT_S
 
 Event = tuple[Any, ...]
 
 ECHO, HOLD, LIST, CHAT, FAIL = "/t.S/Echo", "/t.S/Hold", "/t.S/List", "/t.S/Chat", "/t.S/Fail"
 METHODS = {ECHO: _wire.ONE, HOLD: _wire.ONE, LIST: _wire.ONE, FAIL: _wire.ONE, CHAT: _wire.MANY}
-WAIT_S = 60.0
 
 
 class Owner:

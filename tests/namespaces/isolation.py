@@ -14,7 +14,8 @@ import sys
 from functools import cache
 from pathlib import Path
 
-from tests.live import LIMIT_S, ROOT
+from tests.live import ROOT
+from tests.waiting import SCENARIO_S
 
 _APART = (
     *("unshare", "--mount", "--propagation", "private", "--net"),
@@ -51,7 +52,7 @@ def perform(scenario: str, folder: Path, seed: int) -> str:
         text=True, cwd=ROOT, start_new_session=True,
     )  # fmt: skip
     try:
-        told, errors = process.communicate(timeout=LIMIT_S)
+        told, errors = process.communicate(timeout=SCENARIO_S)
     finally:
         # End the remaining processes: on loopback there is no namespace that ends them.
         with contextlib.suppress(ProcessLookupError):

@@ -11,12 +11,10 @@ from pathlib import Path
 import grpc
 import requests
 
-from tests.live import wait_until
 from tests.live_cluster import TOKEN, LiveCluster, LiveMember
 from tests.namespaces.network import Loopback, run
 from tests.tls import Issuer
-
-RECOVERY_LIMIT_S = 60.0
+from tests.waiting import WAIT_S, wait_until
 
 
 class Machine(LiveMember):
@@ -129,7 +127,7 @@ class Machines(LiveCluster):
             leaders = {0 if status is None else status.leader for status in told}
             return len(leaders) == 1 and 0 not in leaders and all(map(_answers, self.machines))
 
-        wait_until(is_well, f"all are well again\n{self.describe()}", RECOVERY_LIMIT_S)
+        wait_until(is_well, f"all are well again\n{self.describe()}", WAIT_S)
         return time.monotonic() - begun_s
 
     def describe(self) -> str:

@@ -15,13 +15,14 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-LIMIT_S = 60
+from tests.waiting import WAIT_S
+
 SUBNET = "10.77.0"
 
 
 def run(*command: str) -> str:
     """Run a command that must succeed; returns its output."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert done.returncode == 0, f"{' '.join(command)}: {done.stderr}"
     return done.stdout
 

@@ -16,13 +16,13 @@ from pathlib import Path
 import grpc
 
 from tests.faults.test_full_disk import Junk
-from tests.live import wait_until
 from tests.namespaces.machines import Machine, Machines
 from tests.namespaces.network import Loopback, Network
 from tests.namespaces.scenario import QUICK, Scenario
 from tests.namespaces.traffic import Traffic
 from tests.namespaces.transfers import receiver_killed, sender_killed
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 NO_SPACE = "etcdserver: no space left on device"
 

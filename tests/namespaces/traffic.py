@@ -22,7 +22,7 @@ from google.protobuf.message import Message
 
 from etcd_server.api.errors import EtcdError, OutcomeUnknown, every_error
 from etcd_server.api.proto import rpc_pb2
-from tests.live import GRANT, LEASES, WATCH, Calls, wait_until
+from tests.live import GRANT, LEASES, WATCH, Calls
 from tests.sim.history import (
     DELETE,
     LEASE_REVOKE,
@@ -37,14 +37,13 @@ from tests.sim.history import (
     WatchSession,
 )
 from tests.sim.world import Violation
+from tests.waiting import WAIT_S, wait_until
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 KEYS = 8
 THINK_S = 0.06
 # How often a client changes its member without a failure, so that all members always have clients.
 WANDER = 0.05
-JOIN_LIMIT_S = 60.0
-LEASE_LIMIT_S = 60.0
 
 R = rpc_pb2.RangeRequest
 C = rpc_pb2.Compare
@@ -116,7 +115,7 @@ class Traffic:
         try:
             for client in self._askers:
                 client.join()
-            wait_until(self._no_lease_is_left, "the end of all leases", LEASE_LIMIT_S)
+            wait_until(self._no_lease_is_left, "the end of all leases", WAIT_S)
             for watcher in self.watchers:
                 watcher.catch_up()
         finally:
@@ -166,12 +165,12 @@ class Client:
         raise NotImplementedError
 
     def join(self) -> None:
-        self._thread.join(JOIN_LIMIT_S)
+        self._thread.join(WAIT_S)
         assert not self._thread.is_alive(), f"{self._thread.name} does not end"
 
     def leave(self) -> None:
         if self._thread.ident is not None:
-            self._thread.join(JOIN_LIMIT_S)
+            self._thread.join(WAIT_S)
         for calls in self.calls.values():
             calls.channel.close()
 

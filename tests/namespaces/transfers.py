@@ -12,11 +12,11 @@ import json
 from pathlib import Path
 
 from etcd_server.api.proto import rpc_pb2
-from tests.live import wait_until
 from tests.namespaces.machines import Machine, Machines
 from tests.namespaces.scenario import Scenario
 from tests.namespaces.traffic import Client, Traffic
 from tests.sim.history import PUT
+from tests.waiting import wait_until
 
 MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader"
 CUTS_EARLY = ("--snapshot-count", "100", "--snapshot-catchup-entries", "10")

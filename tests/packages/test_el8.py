@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.live import LIMIT_S, WAIT_S, LiveServer, wait_until
+from tests.live import LiveServer
 from tests.markdown import ROOT, read
 from tests.servers import free_ports
+from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
 pytestmark = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd-analyze")
 
@@ -42,7 +43,7 @@ def confined(unit: str, *command: object) -> list[str]:
 
 
 def run(command: list[str], **options) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False, **options)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=SCENARIO_S, check=False, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 

@@ -21,11 +21,11 @@ import yaml
 
 from etcd_agent.daemon.metrics import Metrics
 from tests.integration.fleet_support import AgentFleet
-from tests.live import wait_until
 from tests.live_cluster import LiveCluster
 from tests.markdown import ROOT, code, read, rows, section
 from tests.servers import free_ports
 from tests.tls import Issuer
+from tests.waiting import wait_until
 
 FOLDER = ROOT / "packaging/monitoring"
 ALERTS = {
@@ -139,7 +139,7 @@ def test_each_query_of_a_panel_has_data(watched: Watched) -> None:
     """The agent fails for lack of its key; then it alternates between a good value and a rollback."""
     empty = {target["expr"] for panel in PANELS for target in panel.get("targets", ())}
     assert len(empty) > 40
-    wait_until(lambda: watched.query("etcd_agent_failures_total"), "the failure is scraped", 120)
+    wait_until(lambda: watched.query("etcd_agent_failures_total"), "the failure is scraped")
     until = time.monotonic() + 120
     for value in itertools.cycle((b"good", b"BAD")):
         with watched.cluster.members[0].calls() as calls, suppress(grpc.RpcError):  # during an election

@@ -20,12 +20,13 @@ from etcd_server.storage.extensions.checksums import PLAIN_VFS
 from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
-from tests.live import ROOT, LiveServer, wait_until
+from tests.live import ROOT, LiveServer
 from tests.stored import content
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import FIXTURES, unpack
 from tests.stored.waves import Group
+from tests.waiting import wait_until
 
 PROGRAMS = Path(sys.executable).parent
 ENCRYPTION = ROOT / ".venv" / "encryption"

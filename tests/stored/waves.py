@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.live import wait_until
+from tests.waiting import wait_until
 
 HOSTS = ("a", "b", "c")
 _SETTINGS = """\

@@ -15,13 +15,13 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from tests.live import wait_until
 from tests.servers import Server
 from tests.stored import content
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.packing import EXPECTED, pack
 from tests.stored.waves import HOSTS, Group
+from tests.waiting import wait_until
 
 CENTURY_S = 100 * 365 * 86400
 LEASE = 0x1234

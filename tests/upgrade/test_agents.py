@@ -10,7 +10,8 @@ import pytest
 
 from etcd_client import Client
 from tests.integration.fleet_support import AgentFleet
-from tests.live import LiveServer, wait_until
+from tests.live import LiveServer
+from tests.waiting import wait_until
 
 
 @pytest.mark.parametrize("canary_is_old", [False, True])

@@ -16,9 +16,10 @@ from google.protobuf.message import Message
 from etcd_server.api.levels import FIRST_LEVEL_NESTED
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.version import VERSION
-from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback, wait_until
+from tests.live import CALL_S, COMPACT, GRANT, TXN, Calls, LiveServer, assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
 from tests.servers import etcd_py_command
+from tests.waiting import wait_until
 
 AUTH = "/etcdserverpb.Auth"
 REFUSED = "upgrade all members first"

@@ -18,9 +18,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
-from tests.plugin_support import plugin_module, wait_for
+from tests.plugin_support import plugin_module
 from tests.servers import free_ports
 from tests.service_support import running
+from tests.waiting import wait_until
 
 HARD = [
     "plain", "p@ss:w/ord?#&=%+", "it's", 'say "hi"', "back\\slash", "\\", "'", '"', "''", "$HOME `id` ${x}",
@@ -304,7 +305,7 @@ def test_redis_accepts_its_url(tmp_path: Path) -> None:
         return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
 
     with running(need("redis-server"), tmp_path / "conf"):
-        wait_for(lambda: info("plain"), "Redis answers")
+        wait_until(lambda: info("plain"), "Redis answers")
         for password in passwords:
             assert {"db=3", "user=a@b"} <= set(info(password).split()), password
 

@@ -15,8 +15,9 @@ from hypothesis import strategies as st
 
 from etcd_agent import Applied, commands
 from tests import postgres
-from tests.plugin_support import plugin_module, rendered, resource_of, wait_for
+from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 SERVER = {"host": "127.0.0.1", "port": 1}
 OWNER = {**SERVER, "user": "owner", "password": "it's"}
@@ -47,7 +48,7 @@ class Pool:
     def start(self) -> None:
         self.stop()
         self.process = postgres.Pgbouncer(self.folder / "ini", self.folder / "log")
-        wait_for(lambda: "process up" in (self.folder / "log").read_text(), (self.folder / "log").read_text)
+        wait_until(lambda: "process up" in (self.folder / "log").read_text(), (self.folder / "log").read_text)
 
     def stop(self) -> None:
         if self.process is not None:

@@ -6,9 +6,9 @@ import socket
 from pathlib import Path
 
 from etcd_agent.model.results import Applied
-from tests.live import wait_until
 from tests.plugin_support import plugin_module, resource_of
 from tests.service_support import needs, running
+from tests.waiting import wait_until
 from tests.web_site import HAPROXY, site_of
 
 pytestmark = needs(HAPROXY)

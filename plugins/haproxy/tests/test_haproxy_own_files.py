@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugin_support import plugin_module, rendered, resource_of, wait_for
+from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 from tests.web_site import HAPROXY, site_of
 
 BLOG = {"/backends/blog/servers/a": "10.0.0.2:80"}
@@ -92,5 +93,5 @@ def test_an_own_frontend_answers_503_and_the_others_follow_their_keys(tmp_path: 
         site.start({"/backends/shop/servers/a": site.a.address})
         assert (status("/shop"), status("/")) == (200, 503)
         outcome = site.change({"/backends/shop/servers/a": None, "/backends/blog/servers/a": site.b.address})
-        wait_for(lambda: (status("/shop"), status("/")) == (503, 200), "the backends follow their keys")
+        wait_until(lambda: (status("/shop"), status("/")) == (503, 200), "the backends follow their keys")
         assert outcome.warnings == ("backend shop has no servers; its clients are refused",)

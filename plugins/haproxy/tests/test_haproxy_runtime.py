@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from etcd_agent import CheckError, Staged, StagedFile
-from tests.plugin_support import ended, plugin_module, wait_for
+from tests.plugin_support import ended, plugin_module
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 HAPROXY = "/usr/sbin/haproxy"
 HEAD = "    setenv ETCD_PY_AGENT_WEB 0123456789abcdef\n"
@@ -71,7 +72,7 @@ def test_every_transition_works_with_a_real_haproxy(tmp_path: Path, runtime: Any
     )
     process = subprocess.Popen([HAPROXY, "-db", "-f", conf], stdin=subprocess.DEVNULL)
     try:
-        wait_for(lambda: control.look(socket, "ETCD_PY_AGENT_WEB"), "haproxy answers")
+        wait_until(lambda: control.look(socket, "ETCD_PY_AGENT_WEB"), "haproxy answers")
         states = [
             runtime.ServerState(address, weight, maintenance)
             for address in (("127.0.0.1", 80), ("::1", 81))

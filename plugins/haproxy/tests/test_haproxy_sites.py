@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import CheckError, RenderError
-from tests.plugin_support import LIMIT_S, wait_for
+from tests.waiting import WAIT_S, wait_until
 from tests.web_origin import connected, get, handshake, proxy_line
 from tests.web_site import HAPROXY, Site, site_of
 from tests.websockets import WebSocketClient
@@ -59,7 +59,7 @@ def test_https_with_certificates_from_keys(site: Site) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
 
     site.change({"/certificates/web": (second := site.pem("second"))})
-    wait_for(lambda: "second" in handshake(site.port, tls)[1], "the old process has stopped listening")
+    wait_until(lambda: "second" in handshake(site.port, tls)[1], "the old process has stopped listening")
     for wrong in (Path(site.issuer.ca).read_text(), None):  # without its private key; deleted
         with pytest.raises(CheckError):
             site.change({"/certificates/web": wrong})
@@ -107,16 +107,16 @@ def test_a_database_whose_primary_is_found_by_http_checks(site: Site) -> None:
         },
         "/frontends/db/": {"mode": "tcp", "bind": site.address, "backend": "primary", "maxconn": 50},
     })  # fmt: skip
-    wait_for(lambda: len(patroni.seen) > 2, "checks")
+    wait_until(lambda: len(patroni.seen) > 2, "checks")
     assert (patroni.seen[0]["method"], patroni.seen[0]["host"]) == ("OPTIONS", "db.example")
     with ThreadPoolExecutor() as pool:
-        wait_for(lambda: pool.submit(get, site.port).exception() is None, "the server is up")
+        wait_until(lambda: pool.submit(get, site.port).exception() is None, "the server is up")
         session = pool.submit(get, site.port, "/hold")
-        assert site.a.holding.wait(LIMIT_S)
+        assert site.a.holding.wait(WAIT_S)
         patroni.health = 503
         assert isinstance(session.exception(), ConnectionError)
         patroni.health = 200
-        wait_for(lambda: pool.submit(get, site.port).exception() is None, "the server is up again")
+        wait_until(lambda: pool.submit(get, site.port).exception() is None, "the server is up again")
 
 
 def test_a_shop_with_cookies_whose_server_is_drained_without_a_reload(site: Site) -> None:
@@ -211,7 +211,7 @@ def test_many_hosts_and_redirects_in_maps(site: Site) -> None:
     assert (name("Shop.example:80"), name("blog.example")) == ("b", "a")
     assert get(site.port, "/old").headers["Location"] == "https://example.com/new?a=b"
     site.change({"/maps/hosts/blog.example": "b"})
-    wait_for(lambda: name("blog.example") == "b", "the old process has stopped listening")
+    wait_until(lambda: name("blog.example") == "b", "the old process has stopped listening")
     with pytest.raises(RenderError, match="/maps/hosts: expected the name of a backend, not '/c'"):
         site.change({"/maps/hosts/wiki.example": "/c"})
     with pytest.raises(CheckError, match=r"maps/moved\.map"):
@@ -255,7 +255,7 @@ def test_a_relay_with_the_proxy_protocol_and_a_limit_of_connections(site: Site) 
     with pytest.raises(ConnectionError):
         get(site.port, first=proxy_line("10.1.0.1"))
     assert get(site.port, first=proxy_line("10.2.0.1"))["proxied"] == "v2 10.2.0.1"
-    wait_for(lambda: "mail b/one" in (site.folder / "log").read_text(), "the connection is logged")
+    wait_until(lambda: "mail b/one" in (site.folder / "log").read_text(), "the connection is logged")
 
 
 def test_an_api_with_a_rate_limit_statistics_and_metrics(site: Site) -> None:

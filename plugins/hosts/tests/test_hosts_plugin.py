@@ -15,16 +15,9 @@ from etcd_agent import ReloadError, RenderError
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.results import Applied, Staged, StagedFile
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import (
-    SECTIONS,
-    Readme,
-    ended,
-    plugin_module,
-    rendered,
-    resource_of,
-    wait_for,
-)
+from tests.plugin_support import SECTIONS, Readme, ended, plugin_module, rendered, resource_of
 from tests.servers import free_ports
+from tests.waiting import wait_until
 
 DNSMASQ = "/usr/sbin/dnsmasq"
 KEYS = {
@@ -148,7 +141,7 @@ def test_dnsmasq_checks_reads_and_answers(tmp_path: Path) -> None:
         return str(module.agent_health(resource=resource, applied=applied))
 
     try:
-        wait_for(lambda: (tmp_path / "pid").exists() and health() == "None", health)
+        wait_until(lambda: (tmp_path / "pid").exists() and health() == "None", health)
         hosts.write_text(
             text_of({**KEYS, "/hosts/db1.example": "10.0.0.7", "/hosts/new": "::7"}, localhost=False)
         )
@@ -156,7 +149,7 @@ def test_dnsmasq_checks_reads_and_answers(tmp_path: Path) -> None:
         assert (
             module.agent_reload(resource=resource, applied=applied) == "dnsmasq reads its hosts files again"
         )
-        wait_for(lambda: health() == "None", health)
+        wait_until(lambda: health() == "None", health)
         # A file on disk that is not a hosts file of this dnsmasq.
         hosts.write_text("10.0.0.9 unknown.example\n")
         assert "unknown.example: answered with " in health()

@@ -15,15 +15,9 @@ from etcd_agent import CheckError, RenderError
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Resource, Template
 from tests.namespaces.isolation import why_not
-from tests.plugin_support import (
-    SECTIONS,
-    Readme,
-    plugin_module,
-    rendered,
-    resource_of,
-    wait_for,
-)
+from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 from tests.service_support import install, needs, reloads, running, settings_of
+from tests.waiting import wait_until
 
 KEEPALIVED = "/usr/sbin/keepalived"
 pytestmark = needs(KEEPALIVED)
@@ -137,7 +131,7 @@ def hosts() -> Iterator[dict[str, int]]:
     hold = ("unshare", "--net", "sleep", "infinity")
     with running(*hold) as one, running(*hold) as two:
         pids = {"lb1": one.pid, "lb2": two.pid}
-        wait_for(
+        wait_until(
             lambda: all(Path(f"/proc/{pid}/comm").read_text() == "sleep\n" for pid in pids.values()),
             "unshare",
         )
@@ -197,13 +191,13 @@ def test_a_reload_moves_the_address(hosts: dict[str, int], tmp_path: Path) -> No
                 f"{file}.2",
             )
             daemons[host] = stack.enter_context(running(*inside(pid, KEEPALIVED, "-f", file, *options)))
-        wait_for(lambda: holders() == ["lb1"], "lb1 has the address")
+        wait_until(lambda: holders() == ["lb1"], "lb1 has the address")
         # keepalived handles SIGHUP only after it has started its child.
-        wait_for((tmp_path / "lb2.2").exists, "lb2 has started")
+        wait_until((tmp_path / "lb2.2").exists, "lb2 has started")
         resource = write(tmp_path, hosts, {**keys, "/instances/web/hosts/lb2/priority": 200}, "lb2")
         calls = reloads("keepalived", resource, tmp_path, f"kill -HUP {daemons['lb2'].pid}")
         assert calls == ["try-reload-or-restart -- keepalived.service"]
-        wait_for(lambda: holders() == ["lb2"], "lb2 has the address")
+        wait_until(lambda: holders() == ["lb2"], "lb2 has the address")
 
 
 def test_the_check_and_extra_lines(hosts: dict[str, int], tmp_path: Path) -> None:

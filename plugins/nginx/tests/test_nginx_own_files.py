@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import Applied, CheckError, Staged, StagedFile
-from tests.live import wait_until
 from tests.plugin_load import NGINX, TEMPORARY
 from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.servers import free_ports
 from tests.service_support import running
 from tests.tls import Issuer
 from tests.unit.agent.support import write_tree
+from tests.waiting import wait_until
 
 HEADER = "# Written by etcd-py-agent; changes made here are overwritten.\n"
 needs_nginx = pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed")

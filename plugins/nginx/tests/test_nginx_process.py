@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from etcd_agent import Activity, procfs
-from tests.live import wait_until
 from tests.service_support import needs, running
 from tests.unit.agent.support import nginx_module, write_tree
+from tests.waiting import wait_until
 
 NGINX = "/usr/sbin/nginx"
 

@@ -16,8 +16,8 @@ import pytest
 
 from etcd_agent import CheckError, RenderError
 from tests.plugin_load import NGINX
-from tests.plugin_support import LIMIT_S, wait_for
 from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S, wait_until
 from tests.web_origin import Origin, get, handshake, proxy_line
 from tests.web_site import Site, site_of
 from tests.websockets import WebSocketClient
@@ -135,7 +135,7 @@ def test_an_api_gateway_with_limits_and_timeouts(site: Site) -> None:
     assert get(site.port, "/slow/hold").status == 504
     with ThreadPoolExecutor() as pool:
         held = pool.submit(get, site.port, "/export/hold")
-        assert site.a.holding.wait(LIMIT_S) and get(site.port, "/export/").status == 429
+        assert site.a.holding.wait(WAIT_S) and get(site.port, "/export/").status == 429
         site.a.release.set()
         assert held.result().status == 200
 
@@ -179,7 +179,7 @@ def test_a_cache_before_shards_with_consistent_hashing(site: Site) -> None:
         },
     })  # fmt: skip
     assert get(site.port).headers["X-Cache"] == "MISS"
-    wait_for(lambda: get(site.port).headers["X-Cache"] == "HIT", "the page is in the cache")
+    wait_until(lambda: get(site.port).headers["X-Cache"] == "HIT", "the page is in the cache")
     assert get(site.port, "/?new=1").headers["X-Cache"] == "BYPASS"
     other = get(site.port, headers={"Host": "other.example"})
     assert other.headers["X-Cache"] == "MISS" and "X-Powered-By" not in other.headers
@@ -246,7 +246,7 @@ def test_an_intranet_behind_a_load_balancer_with_a_json_log(site: Site) -> None:
     )
     assert [get(site.port, first=proxy_line(each)).status for each in ("10.6.6.6", "192.0.2.1")] == [403, 403]
     log = site.folder / "logs/web.log"
-    wait_for(lambda: log.read_text().count("\n") == 3, log.read_text)
+    wait_until(lambda: log.read_text().count("\n") == 3, log.read_text)
     assert json.loads(log.read_text().splitlines()[0]) == {"client": "10.1.2.3", "agent": 'a "b"'}
 
 
@@ -264,8 +264,8 @@ def test_streams_for_a_database_and_dns(site: Site) -> None:
                 "servers/a": f"127.0.0.1:{dns.getsockname()[1]}",
             },
         })  # fmt: skip
-        dns.settimeout(LIMIT_S)
-        client.settimeout(LIMIT_S)
+        dns.settimeout(WAIT_S)
+        client.settimeout(WAIT_S)
         client.sendto(b"question", ("127.0.0.1", site.ports[1]))
         question, sender = dns.recvfrom(100)
         dns.sendto(question + b" answered", sender)
@@ -274,7 +274,7 @@ def test_streams_for_a_database_and_dns(site: Site) -> None:
     assert (answer["name"], answer["proxied"]) == ("a", "v1 127.0.0.2")
     with ThreadPoolExecutor() as pool:
         pool.submit(get, site.port, "/hold")
-        assert site.a.holding.wait(LIMIT_S)
+        assert site.a.holding.wait(WAIT_S)
         for refused in ("127.0.0.9", "127.0.0.1"):  # not allowed; its second connection
             with pytest.raises(ConnectionError):
                 get(site.port, source=refused)

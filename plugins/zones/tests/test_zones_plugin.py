@@ -14,16 +14,10 @@ import pytest
 
 from etcd_agent import CheckError, RenderError
 from etcd_agent.model.settings import Resource, Template
-from tests.plugin_support import (
-    SECTIONS,
-    Readme,
-    plugin_module,
-    rendered,
-    resource_of,
-    wait_for,
-)
+from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 from tests.servers import free_ports
 from tests.service_support import install, needs, reloads, running, settings_of
+from tests.waiting import wait_until
 
 pytestmark = needs(*(f"/usr/sbin/{name}" for name in ("unbound", "nsd", "dnsmasq")))
 DKIM = 'v=DKIM1; n="a\\b (ü)"; p=' + "A" * 300
@@ -132,7 +126,7 @@ def test_the_server_answers(server: str, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     write(tmp_path, server, KEYS)
     with running(*command(tmp_path, server, port)) as process:
-        wait_for(lambda: answer(port, "office.test", "nas A") == ["10.0.0.5"], f"{server} answers")
+        wait_until(lambda: answer(port, "office.test", "nas A") == ["10.0.0.5"], f"{server} answers")
         for zone, (_, question, expected) in KINDS.items():
             assert answer(port, zone, question) == expected, zone
         assert answer(port, "office.test", "none A") == ["NXDOMAIN"]
@@ -140,7 +134,7 @@ def test_the_server_answers(server: str, tmp_path: Path) -> None:
         if server == "unbound":
             calls = reloads("zones", resource, tmp_path, f"kill -HUP {process.pid}")
             assert calls == ["try-reload-or-restart -- unbound.service"]
-            wait_for(lambda: answer(port, "office.test", "nas A") == ["10.0.0.6"], "the new address")
+            wait_until(lambda: answer(port, "office.test", "nas A") == ["10.0.0.6"], "the new address")
         else:
             assert (
                 reloads("zones", resource, tmp_path)

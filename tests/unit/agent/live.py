@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import queue
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
@@ -20,15 +19,7 @@ from etcd_agent.model.results import Entry, ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client import Event, EventKind, KeyValue, StoreReplaced, WatchBatch
-
-LIMIT_S = 60.0
-
-
-def wait_for(condition: Callable[[], object], what: str = "", limit_s: float = LIMIT_S) -> None:
-    deadline_s = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline_s, f"not within {limit_s} s: {what}"
-        time.sleep(0.005)
+from tests.waiting import WAIT_S, wait_until
 
 
 class MemoryWatch:
@@ -140,12 +131,12 @@ class LiveAgent:
                 for field, value in wanted.items()
             )
 
-        wait_for(matches, f"{name}: {wanted}")
+        wait_until(matches, f"{name}: {wanted}")
         return self.status(name)
 
     def stop(self) -> None:
         self.agent.stop()
-        self.thread.join(LIMIT_S)
+        self.thread.join(WAIT_S)
         assert not self.thread.is_alive()
 
 

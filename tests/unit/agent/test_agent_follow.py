@@ -16,6 +16,7 @@ from etcd_agent.store.follower import Follower, Store, changes
 from etcd_agent.store.keyspace import Mirror
 from etcd_client import Compacted, Event, EventKind, KeyValue, PermissionDenied, WatchBatch
 from tests.unit.agent.support import snapshot
+from tests.waiting import wait_until
 
 
 def put(key: str, value: str, revision: int) -> WatchBatch:
@@ -123,19 +124,12 @@ def follow() -> Iterator[Callable[..., Followed]]:
         each.close()
 
 
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + 5
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.005)
-
-
 def test_list_then_watch_from_the_next_revision(follow: Callable[..., Followed]) -> None:
     store = ScriptedStore([snapshot({"/a/x": "1"}, 10)], [[put("/a/x", "2", 11), put("/ab", "other", 12)]])
     followed = follow(store)
     followed.wait_change()
     followed.wait_change()
-    wait_for(lambda: followed.mirror.revision == 12)
+    wait_until(lambda: followed.mirror.revision == 12)
     assert followed.values() == {"/a/x": "2"}
     assert store.starts == [11]
     assert not followed.changes.acquire(blocking=False), "a change outside the subtree is not reported"
@@ -147,7 +141,7 @@ def test_compaction_lists_again_at_once(follow: Callable[..., Followed]) -> None
     followed = follow(store)
     followed.wait_change()
     followed.wait_change()
-    wait_for(lambda: store.starts == [11, 51])
+    wait_until(lambda: store.starts == [11, 51])
     assert followed.values() == {"/a/x": "9"}
 
 
@@ -165,7 +159,7 @@ def test_an_unavailable_store_is_retried_with_backoff(
     assert followed.follower.trouble(0.0) is not None
     assert followed.values()["/a/x"] in ("1b", "2")
     followed.wait_change()
-    wait_for(lambda: followed.follower.trouble(0.0) is None)
+    wait_until(lambda: followed.follower.trouble(0.0) is None)
     assert followed.values() == {"/a/x": "2"}
     gaps = [later - earlier for earlier, later in zip(store.read_at_s, store.read_at_s[1:], strict=False)]
     assert gaps[1] >= 0.04 and gaps[3] >= 0.08, "each failure waits longer, up to the limit"
@@ -174,7 +168,7 @@ def test_an_unavailable_store_is_retried_with_backoff(
 def test_a_watch_that_is_always_refused_is_retried_with_backoff(follow: Callable[..., Followed]) -> None:
     store = ScriptedStore([snapshot({"/a/x": "1"}, 10)], [[PermissionDenied("no")]])
     followed = follow(store)
-    wait_for(lambda: len(store.starts) >= 5)
+    wait_until(lambda: len(store.starts) >= 5)
     assert store.read_at_s[4] - store.read_at_s[0] >= 0.02 + 0.04 + 0.08 + 0.08
     assert "no" in str(followed.follower.trouble(0.0)) or followed.follower.trouble(0.0) is None
 
@@ -195,7 +189,7 @@ def test_relist_finds_changes_that_the_watch_missed(follow: Callable[..., Follow
     followed.wait_change()
     assert followed.values() == {"/a/x": "2"}
     followed.follower.relist()
-    wait_for(lambda: len(store.read_at_s) == 3)
+    wait_until(lambda: len(store.read_at_s) == 3)
     assert not followed.changes.acquire(timeout=0.05), "the same keys are not reported again"
 
 
@@ -205,13 +199,13 @@ def test_without_watch_only_relist_reads(follow: Callable[..., Followed]) -> Non
     followed.wait_change()
     assert store.starts == []
     followed.follower.relist()
-    wait_for(lambda: len(store.read_at_s) == 2)
+    wait_until(lambda: len(store.read_at_s) == 2)
 
 
 def test_a_watch_that_is_replaced_within_a_second_is_no_failure(follow: Callable[..., Followed]) -> None:
     followed = follow(ScriptedStore([snapshot({"/a/x": "1"}, 10)], [[]]))
     followed.wait_change()
-    wait_for(lambda: followed.follower._watch is not None)
+    wait_until(lambda: followed.follower._watch is not None)
     watch = cast(ScriptedWatch, followed.follower._watch)
     watch.last_error = RuntimeError("idle")
     assert followed.follower.trouble(100.0) is None

@@ -30,8 +30,9 @@ from etcd_agent.store import schema
 from etcd_agent.store.follower import Store
 from etcd_agent.store.watch_groups import Group, GroupChanged, GroupFailed, GroupListed, WatchGroups
 from etcd_client import Event, EventKind, KeyValue, WatchBatch
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import load_config, snapshot
+from tests.waiting import wait_until
 
 
 class StillFollower:
@@ -324,7 +325,7 @@ def test_the_control_socket_is_private_and_may_have_a_long_path(tmp_path: Path) 
         assert given == [{"a": "b c"}]
     finally:
         listener.close()
-    wait_for(lambda: not (folder / CONTROL).exists())
+    wait_until(lambda: not (folder / CONTROL).exists())
     with pytest.raises(FilesError, match="the running agent does not answer"):
         order(str(folder), "/accept", {}, 5.0)
 

@@ -23,8 +23,9 @@ from etcd_agent.model.gate import ApplyKind, ApplyStep
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Applied, PassOutcome, Problem, State
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout
 from etcd_client import Compacted
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import Host, Service, configure, load_config, make_applier, snapshot
+from tests.waiting import wait_until
 
 FAST = '[backend.retry]\nbackoff = "20ms"\nmax_backoff = "100ms"\n'
 
@@ -63,7 +64,7 @@ def test_01_a_failing_reload_does_not_end_the_agent(tmp_path: Path, monkeypatch:
         store.put({"/app/value": "two"})
         live.wait(state=State.ROLLED_BACK, reload_pending=True)
         store.put({"/other/value": "2"})
-        wait_for(lambda: text(tmp_path / "other.conf") == "2\n")
+        wait_until(lambda: text(tmp_path / "other.conf") == "2\n")
         (tmp_path / "broken").unlink()
         live.wait(reload_pending=False)
         assert live.thread.is_alive()
@@ -81,7 +82,7 @@ def test_02_one_bad_template_stops_no_other_and_reruns_none(
         live.wait(state=State.FAILED, error=lambda error: "'missing' is undefined" in error)
         live.wait("other", state=State.APPLIED)
         passes = live.status().passes
-        wait_for(lambda: live.status().passes >= passes + 3, "the bad one is tried again and again")
+        wait_until(lambda: live.status().passes >= passes + 3, "the bad one is tried again and again")
     assert text(tmp_path / "reloads") == "\n"
 
 
@@ -94,7 +95,7 @@ def test_03_a_failing_command_does_not_ask_the_store_again(
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.FAILED)
         reads, passes, began_s = store.reads, live.status().passes, time.monotonic()
-        wait_for(lambda: live.status().passes >= passes + 5)
+        wait_until(lambda: live.status().passes >= passes + 5)
         assert store.reads == reads
         assert time.monotonic() - began_s >= 5 * 0.5 * 0.02, "with backoff"
 
@@ -121,21 +122,21 @@ def test_05_no_watch_event_is_lost_and_none_is_acknowledged_before_it_is_applied
     store.put({"/app/value": "one", "/other/value": "1"})
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED)
-        wait_for(lambda: "/app/value" in store.watches)
+        wait_until(lambda: "/app/value" in store.watches)
         broken = store.watches.pop("/app/value")
         store.put({"/app/value": "two"})  # there is no watch
         store.log.clear()
         broken.items.put(Compacted("etcdserver: mvcc: required revision has been compacted"))
-        wait_for(
+        wait_until(
             lambda: text(tmp_path / "app.conf") == "two\n", "what happened in the gap is found by a list"
         )
         flag.touch()
-        wait_for(lambda: "/app/value" in store.watches)
+        wait_until(lambda: "/app/value" in store.watches)
         store.put({"/app/value": "three"})
         status = live.wait(state=State.FAILED)
         assert status.revision == 3, "the revision changes only after the apply"
         flag.unlink()
-        wait_for(lambda: text(tmp_path / "app.conf") == "three\n", "tried again without another change")
+        wait_until(lambda: text(tmp_path / "app.conf") == "three\n", "tried again without another change")
 
 
 def can_mount() -> bool:
@@ -250,7 +251,7 @@ def test_11_a_storm_of_changes_is_no_storm_of_reloads(
         for number in range(1, 101):
             store.put({"/app/value": str(number)})
             time.sleep(0.002)
-        wait_for(lambda: text(tmp_path / "app.conf") == "100\n", "files do not wait for the reload")
+        wait_until(lambda: text(tmp_path / "app.conf") == "100\n", "files do not wait for the reload")
         live.wait(state=State.APPLIED, revision=store.revision, reload_pending=False)
         most = 2 + (time.monotonic() - began_s) / 0.4
         assert len(text(tmp_path / "reloads")) <= most, "the first one, then one every 400 ms"

@@ -31,9 +31,10 @@ from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import APPLIED, RESUMED, ROLLED_BACK, UNCHANGED, State
 from etcd_agent.model.settings import AgentConfig
 from tests.servers import free_ports
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import ROOT, Host, Service, configure, load_config, make_applier, snapshot
 from tests.unit.agent.test_complaints import FAST, can_mount, one_file, several, text
+from tests.waiting import wait_until
 
 
 def test_17_status_health_and_metrics_tell_whether_it_is_up_to_date(
@@ -49,7 +50,7 @@ def test_17_status_health_and_metrics_tell_whether_it_is_up_to_date(
 
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED)
-        wait_for(lambda: page("readyz").status_code == 200)
+        wait_until(lambda: page("readyz").status_code == 200)
         assert page("readyz").text == "rev 2, 2/2 applied, watching\n"
         assert page("healthz").text == "ok\n"
         shown = page("status").json()
@@ -77,7 +78,7 @@ def test_18_ready_is_said_when_the_files_exist(tmp_path: Path, monkeypatch: pyte
         live.wait(state=State.UNKNOWN)
         assert "READY=1" not in live.sent
         store.is_away = False
-        wait_for(lambda: "READY=1" in live.sent)
+        wait_until(lambda: "READY=1" in live.sent)
         assert text(tmp_path / "app.conf") == "one\n" and text(tmp_path / "other.conf") == "1\n"
 
 
@@ -88,16 +89,16 @@ def test_19_a_start_without_the_store_serves_the_last_good_files(
     store = MemoryStore()
     store.put({"/app/value": "one", "/other/value": "1"})
     with running(monkeypatch, config, store) as live:
-        wait_for(lambda: "READY=1" in live.sent)
+        wait_until(lambda: "READY=1" in live.sent)
     again = MemoryStore()
     again.is_away = True
     with running(monkeypatch, config, again) as live:
-        wait_for(lambda: "READY=1" in live.sent)
+        wait_until(lambda: "READY=1" in live.sent)
         assert any(line.startswith("STATUS=degraded: ") and "store unreachable" in line for line in live.sent)
         assert text(tmp_path / "app.conf") == "one\n"
         again.revision, again.is_away = 10, False
         again.put({"/app/value": "two", "/other/value": "1"})
-        wait_for(lambda: text(tmp_path / "app.conf") == "two\n", "and goes on when it is back")
+        wait_until(lambda: text(tmp_path / "app.conf") == "two\n", "and goes on when it is back")
 
 
 def test_20_a_command_that_asks_or_leaves_a_child_blocks_nothing(tmp_path: Path) -> None:
@@ -127,7 +128,7 @@ def test_22_a_plugin_that_breaks_down_costs_its_resource_alone(
         status = live.wait(state=State.ROLLED_BACK)
         assert "a plugin failed: ZeroDivisionError: oops" in status.error
         store.put({"/other/value": "2"})
-        wait_for(lambda: text(tmp_path / "other.conf") == "2\n")
+        wait_until(lambda: text(tmp_path / "other.conf") == "2\n")
 
 
 def test_23_a_new_configuration_replaces_the_old_one_or_is_refused_whole(
@@ -148,19 +149,19 @@ def test_23_a_new_configuration_replaces_the_old_one_or_is_refused_whole(
         good = resource.read_text()
         resource.write_text(good + "nonsense = 1\n")
         live.agent.reload()
-        wait_for(lambda: live.sent.count("READY=1") >= 2)
+        wait_until(lambda: live.sent.count("READY=1") >= 2)
         store.put({"/other/value": "2"})
-        wait_for(lambda: text(tmp_path / "other.conf") == "2\n", "the old one is still at work")
+        wait_until(lambda: text(tmp_path / "other.conf") == "2\n", "the old one is still at work")
         resource.unlink()
         (tmp_path / "conf.d/third.toml").write_text(good.replace("other.conf", "third.conf"))
         live.agent.reload()
-        wait_for(lambda: text(tmp_path / "third.conf") == "2\n", "what is new is rendered")
+        wait_until(lambda: text(tmp_path / "third.conf") == "2\n", "what is new is rendered")
         assert {each.name for each in live.agent.status().resources} == {"app", "third"}, (
             "replaced, not merged"
         )
         (tmp_path / "third.conf").unlink()
         live.agent.reload()
-        wait_for(lambda: text(tmp_path / "third.conf") == "2\n", "what is missing is rendered")
+        wait_until(lambda: text(tmp_path / "third.conf") == "2\n", "what is missing is rendered")
     assert text(tmp_path / "reloads") == "\n", "unchanged resources are not reloaded"
 
 

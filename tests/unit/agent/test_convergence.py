@@ -29,8 +29,9 @@ from etcd_agent.model.results import (
     State,
 )
 from etcd_agent.model.settings import Resource
-from tests.unit.agent.live import LIMIT_S, LiveAgent, MemoryStore, running, wait_for
+from tests.unit.agent.live import LiveAgent, MemoryStore, running
 from tests.unit.agent.support import KEY, Host, Service, configure, load_config, make_applier, snapshot
+from tests.waiting import WAIT_S, wait_until
 
 FAST = '[backend.retry]\nbackoff = "10ms"\nmax_backoff = "40ms"\n'
 
@@ -76,7 +77,7 @@ def attempt(host: Host, value: str) -> PassOutcome:
 def order(live: LiveAgent, kind: str) -> int:
     given = Order(kind, "app")
     live.agent.give(given)
-    return int(given.answer.get(timeout=LIMIT_S)["exit_status"])
+    return int(given.answer.get(timeout=WAIT_S)["exit_status"])
 
 
 @pytest.mark.parametrize("is_quiet", [False, True], ids=["reload", "health"])
@@ -246,7 +247,7 @@ def test_a_repair_is_not_reported_as_applied_before_its_end(
     class Slow:
         @hookimpl
         def agent_reload(self) -> str:
-            may_reload.wait(LIMIT_S)
+            may_reload.wait(WAIT_S)
             return "reloaded"
 
     store = MemoryStore()
@@ -277,7 +278,7 @@ def test_warnings_are_shown_and_checked_again(
     with running(monkeypatch, configure(tmp_path, head=FAST), store, Resolver()) as live:
         warned = live.wait(state=State.APPLIED, warnings=tuple(warnings), passes=lambda passes: passes > 2)
         warnings.clear()
-        wait_for(lambda: not live.status().warnings)
+        wait_until(lambda: not live.status().warnings)
     assert caplog.text.count("app: db does not resolve") == 1
     before, after = (document_of(each, sensitive=False) for each in (warned, replace(warned, warnings=())))
     assert before["warnings"] == ["db does not resolve"] and is_news(before, after)

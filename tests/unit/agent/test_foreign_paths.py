@@ -14,8 +14,9 @@ from etcd_agent.errors import FilesError
 from etcd_agent.hooks.loader import BROKEN, LOADED, PluginSet
 from etcd_agent.model.results import APPLIED
 from etcd_agent.model.settings import PluginsConfig
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import Host, configure, load_config
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
@@ -200,6 +201,6 @@ def test_a_configuration_that_others_could_change_is_reported(
     (tmp_path / "conf.d/app.toml").symlink_to(theirs / "app.toml")
     said = f"another user can have commands run by this agent: {theirs} belongs to uid {STRANGER}"
     with running(monkeypatch, config, MemoryStore()) as live:
-        wait_for(lambda: caplog.text.count(said) == 1, "it is said at the start")
+        wait_until(lambda: caplog.text.count(said) == 1, "it is said at the start")
         live.agent.reload()
-        wait_for(lambda: caplog.text.count(said) == 2, "and when the configuration is loaded again")
+        wait_until(lambda: caplog.text.count(said) == 2, "and when the configuration is loaded again")

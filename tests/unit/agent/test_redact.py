@@ -22,8 +22,9 @@ from etcd_agent.model.results import Event, Problem, State
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
 from tests.plugin_support import plugin_module
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, configure, load_config, make_applier, snapshot
+from tests.waiting import wait_until
 
 PASSWORD = "S3cret/PW:1+é"
 VALUES = {
@@ -184,14 +185,16 @@ def test_no_output_of_the_agent_contains_a_value(tmp_path: Path, monkeypatch: py
         logs.set_up("debug", "text", log)
         try:
             with running(monkeypatch, config, store, chatty) as live:
-                wait_for(lambda: live.agent._endpoints._pages, "the pages")
+                wait_until(lambda: live.agent._endpoints._pages, "the pages")
                 [port] = [listener.port for listener in live.agent._endpoints._pages.values()]
                 for number, at in enumerate(OCCASIONS):
                     chatty.at = at
                     store.put({KEY: json.dumps({"password": PASSWORD, "number": number})})
                     wanted = State.APPLIED if at in ("", "event") else (State.FAILED, State.ROLLED_BACK)
                     live.wait(state=lambda state, wanted=wanted: state in wanted)
-                    wait_for(lambda at=at: at in "".join(map(str, chatty.events)) or at in ("", "event"), at)
+                    wait_until(
+                        lambda at=at: at in "".join(map(str, chatty.events)) or at in ("", "event"), at
+                    )
                     with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=60) as page:
                         said.append(page.read().decode())
         finally:

@@ -12,10 +12,9 @@ from etcd_agent.apply.reloads import Reloads, targets
 from etcd_agent.errors import ReloadError
 from etcd_agent.model.results import Applied, State
 from etcd_agent.model.settings import Reload, Resource
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import load_config
-
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S, wait_until
 
 
 def resource(name: str, reload: Reload, **plugins: dict[str, object]) -> Resource:
@@ -38,7 +37,7 @@ class Service:
 
     def reload(self, applied: Applied) -> str:
         self.begun.append(applied)
-        assert self._turns.acquire(timeout=LIMIT_S)
+        assert self._turns.acquire(timeout=WAIT_S)
         if self.refuses & set(applied.files):
             raise ReloadError("refused")
         return f"reload {len(self.begun)}"
@@ -63,7 +62,7 @@ class Service:
 
     def join(self) -> None:
         for thread in self._threads:
-            thread.join(LIMIT_S)
+            thread.join(WAIT_S)
             assert not thread.is_alive()
 
 
@@ -75,7 +74,7 @@ def service() -> Service:
 def test_waiting_resources_share_the_next_reload(service: Service) -> None:
     for name in "abc":
         service.start(resource(name, Reload(unit="web.service" if name == "b" else "web")))
-        wait_for(lambda name=name: len(service.begun) + service.waiting() == ord(name) - 96)  # type: ignore[misc]
+        wait_until(lambda name=name: len(service.begun) + service.waiting() == ord(name) - 96)  # type: ignore[misc]
     assert len(service.begun) == 1, "the others wait"
     service.let(2)
     service.join()
@@ -88,7 +87,7 @@ def test_a_failure_is_not_shared(service: Service) -> None:
     service.refuses = {"/b"}
     for count, name in enumerate("abc", 1):
         service.start(resource(name, Reload(cmd="reload web")))
-        wait_for(lambda count=count: len(service.begun) + service.waiting() == count)  # type: ignore[misc]
+        wait_until(lambda count=count: len(service.begun) + service.waiting() == count)  # type: ignore[misc]
     service.let(3)
     service.join()
     assert service.results == {"a": "reload 1", "b": "refused", "c": "reload 3"}
@@ -100,10 +99,10 @@ def test_a_failure_is_not_shared(service: Service) -> None:
 def test_a_reload_that_depends_on_the_resource_is_run_for_each(service: Service, reload: Reload) -> None:
     first, second = (resource(name, reload, nginx={"conf": "/x"}) for name in "ab")
     service.start(first)
-    wait_for(lambda: service.begun)
+    wait_until(lambda: service.begun)
     service.start(second)
     service.start(resource("c", Reload(), nginx={"conf": "/another"}))
-    wait_for(lambda: len(service.begun) == 2, "another service does not wait")
+    wait_until(lambda: len(service.begun) == 2, "another service does not wait")
     assert {each.resources for each in service.begun} == {("a",), ("c",)}
     service.let(3)
     service.join()
@@ -140,7 +139,7 @@ reload_cmd = "sh {tmp_path}/reload"
     store.put({"/a": "1"})
     with running(monkeypatch, load_config(tmp_path, resources, {}), store) as live:
         coming = live.agent._reloads._coming
-        wait_for(
+        wait_until(
             lambda: sum(len(each.applied.resources) for each in coming.values()) == 5, "all but one wait"
         )
         (tmp_path / "go").touch()

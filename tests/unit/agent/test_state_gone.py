@@ -15,8 +15,9 @@ from etcd_agent.daemon.http import order
 from etcd_agent.disk.locks import DestinationLocks, StateLock, is_locked
 from etcd_agent.errors import LockedError
 from etcd_agent.model.results import State
-from tests.unit.agent.live import MemoryStore, running, wait_for
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, ROOT, configure
+from tests.waiting import wait_until
 
 SECOND = """
 import sys
@@ -44,14 +45,16 @@ def test_the_agent_locks_it_again_and_no_second_one_can_start(
         live.wait(state=State.APPLIED)
         os.rename(state, tmp_path / "moved")
         assert "another agent" in second(tmp_path / "run/destinations.lock", state), "not even immediately"
-        wait_for(lambda: is_locked(str(state)), "it is taken again")
+        wait_until(lambda: is_locked(str(state)), "it is taken again")
         with pytest.raises(LockedError, match="in use by another agent"):
             StateLock(str(state))
-        wait_for(lambda: (state / "resources/app/manifest.json").exists(), "what is in force is noted again")
+        wait_until(
+            lambda: (state / "resources/app/manifest.json").exists(), "what is in force is noted again"
+        )
         answer = order(str(state), "/apply", {"resource": "app"}, 10.0)
         assert answer["exit_status"] == 0, "commands reach the agent"
         store.put({KEY: "two"})
-        wait_for(lambda: (tmp_path / "a.conf").read_text() == "two\n", "it goes on")
+        wait_until(lambda: (tmp_path / "a.conf").read_text() == "two\n", "it goes on")
     assert live.result == 0
     errors = [each.message for each in caplog.records if each.levelno >= logging.ERROR]
     assert len(errors) == 1 and "was removed or replaced while the agent runs" in errors[0]

@@ -12,8 +12,9 @@ from etcd_agent.daemon.control import Order
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, State
 from etcd_agent.model.settings import AgentConfig
-from tests.unit.agent.live import LiveAgent, MemoryStore, running, wait_for
+from tests.unit.agent.live import LiveAgent, MemoryStore, running
 from tests.unit.agent.support import KEY, Host, configure, snapshot
+from tests.waiting import wait_until
 
 RETRY = '[backend.retry]\nbackoff = "10ms"\nmax_backoff = "50ms"\n'
 
@@ -44,17 +45,19 @@ def test_changes_are_held_until_the_store_is_accepted(
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED, revision=101)
         store.restore(values, 50)
-        wait_for(lambda: "accept-cluster" in live.agent.status().store_error, "the status names the command")
+        wait_until(
+            lambda: "accept-cluster" in live.agent.status().store_error, "the status names the command"
+        )
         store.put({KEY: "newer"})
         live.agent.reload()  # must not accept it
-        wait_for(lambda: "configuration loaded again" in caplog.text, "the reload")
+        wait_until(lambda: "configuration loaded again" in caplog.text, "the reload")
         assert "accept-cluster" in live.agent.status().store_error and file.read_text() == "new\n"
         assert order(live, "accept-cluster") == "cluster 7 is accepted"
-        wait_for(lambda: file.read_text() == "newer\n", "it is followed")
+        wait_until(lambda: file.read_text() == "newer\n", "it is followed")
         live.wait(state=State.APPLIED, revision=51)
-        wait_for(lambda: not live.agent.status().store_error, "all is well")
+        wait_until(lambda: not live.agent.status().store_error, "all is well")
         store.put({KEY: "newest"})
-        wait_for(lambda: file.read_text() == "newest\n", "and so is what comes after it")
+        wait_until(lambda: file.read_text() == "newest\n", "and so is what comes after it")
     warnings = [record.message for record in caplog.records if record.levelno == logging.WARNING]
     assert sum("revision 50, but revision 101" in each for each in warnings) == 1, "logged once"
     with running(monkeypatch, config, store) as live:
@@ -68,9 +71,9 @@ def test_an_agent_that_starts_later_knows_its_last_applied_revision(
     store = MemoryStore()
     store.restore({KEY: "old"}, 50)
     with running(monkeypatch, config, store) as live:
-        wait_for(lambda: "accept-cluster" in live.agent.status().store_error, "it is held")
+        wait_until(lambda: "accept-cluster" in live.agent.status().store_error, "it is held")
         assert order(live, "accept-cluster") == "cluster 7 is accepted"
-        wait_for(lambda: (tmp_path / "a.conf").read_text() == "old\n", "it is followed")
+        wait_until(lambda: (tmp_path / "a.conf").read_text() == "old\n", "it is followed")
 
 
 def test_it_is_followed_at_once_if_so_configured(
@@ -83,7 +86,7 @@ def test_it_is_followed_at_once_if_so_configured(
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED, revision=101)
         store.restore({KEY: "old"}, 50)
-        wait_for(lambda: (tmp_path / "a.conf").read_text() == "old\n", "it is followed")
+        wait_until(lambda: (tmp_path / "a.conf").read_text() == "old\n", "it is followed")
         live.wait(state=State.APPLIED, revision=50)
     assert "its present keys are accepted, at revision 50" in caplog.text
 
@@ -97,10 +100,10 @@ def test_a_restored_store_is_accepted_once_it_exceeds_the_lost_revision(
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED, revision=101)
         store.restore({KEY: "old"}, 99)
-        wait_for(lambda: live.agent.status().store_error, "it is held")
+        wait_until(lambda: live.agent.status().store_error, "it is held")
         for number in range(3):
             store.put({"/app/value/else": str(number)})
-        wait_for(lambda: (tmp_path / "a.conf").read_text() == "old\n", "nothing of the old store is left")
+        wait_until(lambda: (tmp_path / "a.conf").read_text() == "old\n", "nothing of the old store is left")
 
 
 @pytest.mark.parametrize("cluster_id", [7, 8])

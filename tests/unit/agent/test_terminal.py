@@ -17,8 +17,8 @@ from etcd_agent.daemon.status import AgentStatus, write_status
 from etcd_agent.disk.locks import state_lock
 from etcd_agent.model.results import ResourceStatus, State
 from tests.unit.agent.command import run
-from tests.unit.agent.live import wait_for
 from tests.unit.agent.support import KEY, Host, configure, load_config, snapshot
+from tests.waiting import wait_until
 
 
 class Screen(io.StringIO):
@@ -41,7 +41,7 @@ def test_progress_names_the_innermost_step_and_is_erased(monkeypatch: pytest.Mon
         assert screen.getvalue() == ""
     monkeypatch.setattr(terminal, "QUIET_S", 0.0)
     with terminal.progress("outer"), terminal.progress("inner"):
-        wait_for(lambda: " s] inner ...\r" in screen.getvalue(), "the line of progress")
+        wait_until(lambda: " s] inner ...\r" in screen.getvalue(), "the line of progress")
     assert screen.getvalue().endswith("\x1b[K\r") and "\n" not in screen.getvalue()
 
 

@@ -17,9 +17,9 @@ from urllib.parse import urlsplit
 from etcd_client import Client
 from etcd_client.connection.session import Session
 from etcd_client.connection.transport import ConnectionLost, Request
+from tests.waiting import WAIT_S
 
 A, B, C = "http://a:2379", "http://b:2379", "http://c:2379"
-LIMIT_S = 60.0
 CLUSTER = 7
 
 
@@ -53,7 +53,7 @@ class Held(FakeResponse):
 
     def read(self) -> bytes:
         self.asked.set()
-        if not self.release.wait(LIMIT_S):
+        if not self.release.wait(WAIT_S):
             raise AssertionError("a held answer was never released")
         return super().read()
 
@@ -77,7 +77,7 @@ class Stream(FakeResponse):
         if isinstance(self._end, Exception):
             raise self._end
         if self._end is Stream.hold:
-            if not self._aborted.wait(LIMIT_S):
+            if not self._aborted.wait(WAIT_S):
                 raise AssertionError("a held stream was never aborted")
             raise ConnectionLost("aborted")
 

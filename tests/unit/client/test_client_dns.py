@@ -17,8 +17,7 @@ from etcd_client.connection.srv import DNS_SERVER, Srv, Target, look_up
 from etcd_client.connection.transport import ConnectFailed
 from tests.name_server import DOMAIN, PLAIN, TLS, NameServer, needs_dnsmasq
 from tests.unit.client.fakes import A, B, C, Clock, FakeTransport, Stream, created, ok, put_events
-
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture(scope="module")
@@ -37,15 +36,15 @@ def test_the_records_of_a_domain(name_server: NameServer) -> None:
         f"_etcd-client-ssl-eu._tcp.{DOMAIN},{b},1", f"_none._tcp.{DOMAIN},,1,1",
     )  # fmt: skip
     secure = {f"https://{c}:2379": Target(c, 2379, 30, 0)}
-    assert Srv(DOMAIN).targets(LIMIT_S) == secure and Srv(DOMAIN).server_name == DOMAIN
-    found = Srv(DOMAIN, insecure=True).targets(LIMIT_S)
+    assert Srv(DOMAIN).targets(WAIT_S) == secure and Srv(DOMAIN).server_name == DOMAIN
+    found = Srv(DOMAIN, insecure=True).targets(WAIT_S)
     assert list(found) == [*secure, f"http://{a}:2479", f"http://{b}:2379"], "TLS first, then by priority"
     assert found[f"http://{b}:2379"].weight == 5
-    assert list(Srv(DOMAIN, "eu", insecure=True).targets(LIMIT_S)) == [f"https://{b}:1"]
+    assert list(Srv(DOMAIN, "eu", insecure=True).targets(WAIT_S)) == [f"https://{b}:1"]
     with pytest.raises(LookupError, match=r"^SRV _none._tcp.test.example: names no host$"):
-        look_up(f"_none._tcp.{DOMAIN}", LIMIT_S)
+        look_up(f"_none._tcp.{DOMAIN}", WAIT_S)
     with pytest.raises(LookupError) as caught:
-        Srv(DOMAIN, "x", insecure=True).targets(LIMIT_S)
+        Srv(DOMAIN, "x", insecure=True).targets(WAIT_S)
     service = f"-x._tcp.{DOMAIN}"
     expected = (
         f"there is no SRV record _etcd-client-ssl{service}; there is no SRV record _etcd-client{service}"
@@ -59,7 +58,7 @@ def test_a_malformed_host_is_left_out(host: str, monkeypatch: pytest.MonkeyPatch
     records = dns.rrset.from_text(f"{PLAIN}.", 1, "IN", "SRV", f"0 0 1 {host}", "0 0 2 good.example.")
     resolver = SimpleNamespace(resolve=lambda *_, **__: SimpleNamespace(rrset=records))
     monkeypatch.setattr(srv, "_resolver", lambda: resolver)
-    assert look_up(PLAIN, LIMIT_S) == (Target("good.example", 2, 0, 0),)
+    assert look_up(PLAIN, WAIT_S) == (Target("good.example", 2, 0, 0),)
 
 
 def test_errors_are_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,7 +70,7 @@ def test_errors_are_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     for wrong in ("ns1", "10.0.0.2:dns", "10.0.0.2:99999"):
         monkeypatch.setenv(DNS_SERVER, wrong)
         with pytest.raises(LookupError, match=f"{wrong}: expected an address such as 10.0.0.2 or"):
-            look_up(PLAIN, LIMIT_S)
+            look_up(PLAIN, WAIT_S)
 
 
 class Names:
@@ -130,6 +129,6 @@ def test_a_watch_finds_new_endpoints() -> None:
     session = session_of(transport, names, clock)
     assert session.preferred() == A
     clock.now_s += 60
-    with Watch(session, {"key": "aw=="}, start_revision=0, idle_timeout_s=LIMIT_S) as watch:
+    with Watch(session, {"key": "aw=="}, start_revision=0, idle_timeout_s=WAIT_S) as watch:
         assert next(watch).revision == 6
     assert (transport.asked, session.endpoints) == ("ab", (B,))

@@ -10,9 +10,9 @@ import pytest
 
 from etcd_client.connection.srv import DNS_SERVER, NoTarget, Srv, look_up
 from tests.name_server import DOMAIN, NameServer, needs_dnsmasq
+from tests.waiting import WAIT_S
 
 pytestmark = needs_dnsmasq
-LIMIT_S = 60.0
 Configure = Callable[[str], None]
 
 
@@ -58,19 +58,19 @@ def test_the_first_name_with_a_record_counts(
     configure: Configure, lines: str, domain: str, host: str
 ) -> None:
     configure(lines)
-    assert [target.host for target in look_up(f"_s._tcp.{domain}", LIMIT_S)] == [host]
+    assert [target.host for target in look_up(f"_s._tcp.{domain}", WAIT_S)] == [host]
 
 
 def test_clients_find_a_short_domain(configure: Configure) -> None:
     configure(f"search b.{DOMAIN}")
-    assert list(Srv("etcd").targets(LIMIT_S)) == ["https://member:2379"]
+    assert list(Srv("etcd").targets(WAIT_S)) == ["https://member:2379"]
 
 
 def test_errors_name_what_was_tried(configure: Configure) -> None:
     record = f"_none._tcp.{DOMAIN}"
     configure(f"search b.{DOMAIN}")
     with pytest.raises(NoTarget, match=f"^there is no SRV record {record} or {record}.b.{DOMAIN}$"):
-        look_up(record, LIMIT_S)
+        look_up(record, WAIT_S)
     configure("search refused.test")
     with pytest.raises(LookupError, match=f"^SRV {record}.refused.test: refused"):
-        look_up(record, LIMIT_S)
+        look_up(record, WAIT_S)

@@ -11,18 +11,8 @@ from base64 import b64decode
 import pytest
 
 from etcd_client import Follow, Listing, LiveConfig, lag
-from tests.live import wait_until
-from tests.unit.client.fakes import (
-    LIMIT_S,
-    A,
-    FakeResponse,
-    created,
-    fake_client,
-    kv,
-    ok,
-    put_events,
-    refused,
-)
+from tests.unit.client.fakes import A, FakeResponse, created, fake_client, kv, ok, put_events, refused
+from tests.waiting import WAIT_S, wait_until
 
 
 class OpenStream(FakeResponse):
@@ -34,7 +24,7 @@ class OpenStream(FakeResponse):
         self.frames.put(created(revision))
 
     def chunks(self):
-        while (frame := self.frames.get(timeout=LIMIT_S)) is not None:
+        while (frame := self.frames.get(timeout=WAIT_S)) is not None:
             yield json.dumps(frame).encode() + b"\n"
 
     def abort(self):
@@ -108,25 +98,25 @@ def deliver(store, key):
 @pytest.mark.parametrize(("key", "value"), [("a", "2"), ("a", None), ("new", "1")])
 def test_a_silent_watch_is_replaced_by_reading_with_one_warning(store, caplog, key, value):
     with live(store) as config:
-        assert config.wait_for(store.write(f"/app/{key}", value), LIMIT_S)
+        assert config.wait_for(store.write(f"/app/{key}", value), WAIT_S)
         assert config.get(key) == value
-        assert config.wait_for(store.write("/app/b", "2"), LIMIT_S)
+        assert config.wait_for(store.write("/app/b", "2"), WAIT_S)
     (warning,) = warnings(caplog)
     assert "watch of /app/: a change up to revision 2 has not arrived" in warning and A in warning
 
 
 def test_a_lag_ends_when_a_watch_delivers_in_time(store, caplog):
     with live(store) as config:
-        config.wait_for(store.write("/app/a", "2"), LIMIT_S)
+        config.wait_for(store.write("/app/a", "2"), WAIT_S)
         wait_until(lambda: len(store.streams) == 2, "the next watch")
         store.wait_for_checks()
         assert "in time again" not in caplog.text, "silence proves nothing"
         with store.no_check:
             revision = store.write("/app/a", "3")
             deliver(store, "/app/a")
-            assert config.wait_for(revision, LIMIT_S)
+            assert config.wait_for(revision, WAIT_S)
         wait_until(lambda: "in time again" in caplog.text, "the end of the lag")
-        assert config.wait_for(store.write("/app/a", "4"), LIMIT_S)
+        assert config.wait_for(store.write("/app/a", "4"), WAIT_S)
     assert len(warnings(caplog)) == 2
 
 
@@ -146,7 +136,7 @@ def test_an_idle_store_is_not_scanned_and_other_keys_are_no_lag(store, caplog):
 def test_keys_that_cannot_be_compared_after_a_compaction_are_listed(store, caplog):
     with live(store) as config:
         store.compacted = 2
-        assert config.wait_for(store.write("/app/a", None), LIMIT_S)
+        assert config.wait_for(store.write("/app/a", None), WAIT_S)
         assert "a" not in config
     assert warnings(caplog) == []
 

@@ -10,7 +10,6 @@ import pytest
 from etcd_client import Changes, Follow, Listing, LiveConfig, errors
 from etcd_client.connection.transport import ConnectFailed
 from tests.unit.client.fakes import (
-    LIMIT_S,
     A,
     FakeTransport,
     Held,
@@ -24,6 +23,7 @@ from tests.unit.client.fakes import (
     put_events,
     refused,
 )
+from tests.waiting import WAIT_S
 
 
 def listing(revision: int, **values: str) -> Any:
@@ -45,7 +45,7 @@ class Recorder:
 
     def wait(self, count: int) -> list[Changes]:
         with self._more:
-            assert self._more.wait_for(lambda: len(self.seen) >= count, LIMIT_S), self.seen
+            assert self._more.wait_for(lambda: len(self.seen) >= count, WAIT_S), self.seen
             return self.seen
 
 
@@ -63,7 +63,7 @@ def test_it_loads_then_follows_and_reports_changes() -> None:
         assert second == Changes(7, {}, frozenset({"b"}))
         assert dict(config) == {"a": "9"}
         assert (config["a"], config.revision, len(config), config.get("b", "none")) == ("9", 7, 1, "none")
-        assert config.wait_for(7, LIMIT_S)
+        assert config.wait_for(7, WAIT_S)
         assert not config.wait_for(8, 0.01)
         assert config.healthy
     assert not config.healthy
@@ -94,7 +94,7 @@ def test_after_a_compaction_it_lists_again_and_reports_the_difference_once() -> 
     told = Recorder()
     with LiveConfig(fake_client(transport), "/app/", told) as config:
         assert told.wait(1) == [Changes(50, {"b": "changed", "d": "new"}, frozenset({"c"}))]
-        assert config.wait_for(50, LIMIT_S)
+        assert config.wait_for(50, WAIT_S)
         assert config.revision == 50
 
 
@@ -114,7 +114,7 @@ def test_a_store_restored_from_a_backup_is_listed_again(caplog: pytest.LogCaptur
     client = fake_client(transport, A)
     told = Recorder()
     with LiveConfig(client, "/app/", told) as config:
-        assert second.asked.wait(LIMIT_S)
+        assert second.asked.wait(WAIT_S)
         assert not config.healthy, "the current values are no longer in the store"
         assert isinstance(config.last_error, errors.StoreReplaced)
         assert not config.wait_for(6, 0.01), "revision 6 of the restored store is a different one"
@@ -141,7 +141,7 @@ def test_the_last_values_stay_valid_without_a_server() -> None:
     gone: list[Any] = [ConnectFailed("refused")] * 1000
     transport = FakeTransport(a=[listing(5, a="1"), stream, *gone], b=gone)
     with LiveConfig(fake_client(transport), "/app/") as config:
-        assert stream.reached_end.wait(LIMIT_S)
+        assert stream.reached_end.wait(WAIT_S)
         waiting = threading.Event()
         while config.healthy:
             waiting.wait(0.01)
@@ -183,15 +183,15 @@ def test_a_callback_may_close_it() -> None:
     made: list[LiveConfig] = []
 
     def close(changes: Changes) -> None:
-        assert ready.wait(LIMIT_S)
+        assert ready.wait(WAIT_S)
         made[0].close()
         closed.set()
 
     made.append(LiveConfig(fake_client(transport), "/app/", close))
     ready.set()
-    assert closed.wait(LIMIT_S)
+    assert closed.wait(WAIT_S)
     made[0].close()
-    assert not made[0].wait_for(99, LIMIT_S), "returns at once, because no more revisions follow"
+    assert not made[0].wait_for(99, WAIT_S), "returns at once, because no more revisions follow"
 
 
 def test_bytes_that_are_not_text_are_kept() -> None:
@@ -207,9 +207,9 @@ def test_closing_the_client_ends_it() -> None:
     stream = Stream(created(5), end=Stream.hold)
     client = fake_client(FakeTransport(a=[listing(5, a="1"), stream]))
     config = LiveConfig(client, "/app/")
-    assert stream.reached_end.wait(LIMIT_S)
+    assert stream.reached_end.wait(WAIT_S)
     client.close()
-    assert not config.wait_for(6, LIMIT_S)
+    assert not config.wait_for(6, WAIT_S)
     assert not config.healthy
     assert config["a"] == "1"
 

@@ -15,9 +15,9 @@ import pytest
 
 from etcd_client import Client, Unreachable
 from etcd_client.connection.refusals import _listed
+from tests.waiting import WAIT_S
 
 OPENSSL = shutil.which("openssl")
-LIMIT_S = 60.0
 ANSWER = b'{"header":{"revision":"7"},"count":"0"}'
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason="the openssl program is not installed")
@@ -76,7 +76,7 @@ class TlsServer:
                 # A failed handshake, or the end of the test, which the loop's condition checks.
                 continue
             with connection:
-                connection.settimeout(LIMIT_S)
+                connection.settimeout(WAIT_S)
                 shown: Any = connection.getpeercert()
                 self.names.append(dict(pair for group in shown["subject"] for pair in group)["commonName"])
                 read = b""
@@ -87,7 +87,7 @@ class TlsServer:
     def close(self) -> None:
         self._closing.set()
         self._listener.shutdown(socket.SHUT_RDWR)
-        self._thread.join(LIMIT_S)
+        self._thread.join(WAIT_S)
         self._listener.close()
         assert not self._thread.is_alive()
 

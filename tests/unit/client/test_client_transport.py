@@ -22,8 +22,8 @@ from etcd_client.connection.transport import (
     Transport,
     TransportError,
 )
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 Make = Callable[[], Transport]
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"
 CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -54,7 +54,7 @@ def read_request(connection: socket.socket) -> bool:
 def served(answer: Callable[[socket.socket], object]) -> Iterator[str]:
     """A server that reads one request from each connection, and then calls `answer`."""
     listener = socket.create_server(("127.0.0.1", 0))
-    listener.settimeout(LIMIT_S)
+    listener.settimeout(WAIT_S)
     ending = threading.Event()
 
     def serve() -> None:
@@ -64,7 +64,7 @@ def served(answer: Callable[[socket.socket], object]) -> Iterator[str]:
             except OSError:
                 return
             with connection:
-                connection.settimeout(LIMIT_S)
+                connection.settimeout(WAIT_S)
                 with suppress(TimeoutError):
                     if read_request(connection):
                         answer(connection)
@@ -77,7 +77,7 @@ def served(answer: Callable[[socket.socket], object]) -> Iterator[str]:
         ending.set()
         listener.shutdown(socket.SHUT_RDWR)
         listener.close()
-        thread.join(LIMIT_S)
+        thread.join(WAIT_S)
         assert not thread.is_alive()
 
 
@@ -174,7 +174,7 @@ def test_abort_from_another_thread_ends_a_blocked_read(make: Make) -> None:
         connection.recv(1)
 
     with served(answer) as url:
-        response = make().send(request(url, read_timeout_s=LIMIT_S, body_timeout_s=60))
+        response = make().send(request(url, read_timeout_s=WAIT_S, body_timeout_s=60))
         chunks = response.chunks()
         assert next(chunks) == b"a"
         threading.Timer(0.1, response.abort).start()
@@ -197,9 +197,9 @@ def test_the_server_sees_an_abort_without_a_further_read(make: Make) -> None:
         ended.set()
 
     with served(answer) as url:
-        response = make().send(request(url, read_timeout_s=LIMIT_S))
+        response = make().send(request(url, read_timeout_s=WAIT_S))
         response.abort()
-        was_seen = ended.wait(LIMIT_S)
+        was_seen = ended.wait(WAIT_S)
         response.close()
     assert was_seen
 
@@ -232,7 +232,7 @@ def test_connections_are_reused(make_one: Make) -> None:
     with served(answer) as url:
         transport = make_one()
         for _ in range(3):
-            response = transport.send(request(url, read_timeout_s=LIMIT_S))
+            response = transport.send(request(url, read_timeout_s=WAIT_S))
             assert response.read() == b"{}"
             response.close()
         # urllib3 closes the connections of a pool once nothing refers to the pool.
@@ -252,8 +252,8 @@ def test_a_kept_connection_that_the_server_has_closed_is_not_used() -> None:
     with served(answer) as url:
         transport = keeping()
         for _ in range(3):
-            response = transport.send(request(url, read_timeout_s=LIMIT_S))
+            response = transport.send(request(url, read_timeout_s=WAIT_S))
             assert response.read() == b"{}"
             response.close()
-            assert closed.acquire(timeout=LIMIT_S)
+            assert closed.acquire(timeout=WAIT_S)
         transport.close()

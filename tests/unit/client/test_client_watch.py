@@ -11,7 +11,6 @@ import pytest
 from etcd_client import Compacted, Watch, WatchBatch, errors, ops
 from etcd_client.connection.transport import ConnectFailed, ConnectionLost, IdleTimeout
 from tests.unit.client.fakes import (
-    LIMIT_S,
     A,
     FakeResponse,
     FakeTransport,
@@ -26,6 +25,7 @@ from tests.unit.client.fakes import (
     put_events,
     refused,
 )
+from tests.waiting import WAIT_S
 
 
 def start_revisions(transport: FakeTransport) -> list[int]:
@@ -256,10 +256,10 @@ def test_cancel_from_another_thread_ends_a_blocked_next() -> None:
     seen: list[list[WatchBatch]] = []
     thread = threading.Thread(target=lambda: seen.append(list(watch)))
     thread.start()
-    assert stream.reached_end.wait(LIMIT_S)
+    assert stream.reached_end.wait(WAIT_S)
     watch.cancel()
     watch.cancel()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)
     assert seen == [[]]
     assert stream.closed
     assert not watch.connected
@@ -271,7 +271,7 @@ def test_cancel_ends_the_wait_between_attempts() -> None:
     thread = threading.Thread(target=lambda: list(watch))
     thread.start()
     watch.cancel()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)
     assert not thread.is_alive()
     assert list(watch) == []
 
@@ -282,9 +282,9 @@ def test_closing_the_client_ends_its_watches() -> None:
     watch = client.watch("k")
     thread = threading.Thread(target=lambda: list(watch))
     thread.start()
-    assert stream.reached_end.wait(LIMIT_S)
+    assert stream.reached_end.wait(WAIT_S)
     client.close()
-    thread.join(LIMIT_S)
+    thread.join(WAIT_S)
     assert not thread.is_alive()
 
 

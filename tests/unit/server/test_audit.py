@@ -24,12 +24,11 @@ from etcd_server.services.rpc.v2.auth import V2Auth
 from etcd_server.services.rpc.v2.keys import KEYS, WATCH
 from etcd_server.services.turn.caller import SELF, Caller, CallerKind
 from etcd_server.services.turn.events import STREAM_MESSAGE, STREAM_OPEN, Batch, Effects
-from tests.live import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PUT, RANGE, TXN = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn"
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 ALICE = Caller(CallerKind.CLIENT, "alice-cn", "10.0.0.1:4711", token="secret-token")
-LIMIT_S = 60.0
 put = rpc_pb2.PutRequest
 
 
@@ -193,11 +192,11 @@ def test_the_file_is_private_and_follows_a_rotation(tmp_path: Path) -> None:
     path, news = tmp_path / "audit.log", list[object]()
     writer = AuditWriter(FileOutput(str(path)), no_failure, news.append)
     writer.write([record()])
-    wait_until(lambda: writer.written_total == 1, "the first line", LIMIT_S)
+    wait_until(lambda: writer.written_total == 1, "the first line", WAIT_S)
     assert path.stat().st_mode & 0o777 == 0o600
     path.rename(tmp_path / "audit.log.1")
     writer.write([record(), record()])
-    writer.close(LIMIT_S)
+    writer.close(WAIT_S)
     assert [len(path.read_text().splitlines()), len((tmp_path / "audit.log.1").read_text().splitlines())] == [
         2,
         1,
@@ -213,7 +212,7 @@ class Stuck:
         self._has_failed = False
 
     def write(self, lines: Iterable[str]) -> None:
-        assert self.may_go.wait(LIMIT_S)
+        assert self.may_go.wait(WAIT_S)
         if not self._has_failed:
             self._has_failed = True
             raise OSError("no space")
@@ -228,8 +227,8 @@ def test_lines_that_do_not_fit_are_counted_and_reported() -> None:
     writer = AuditWriter(output, failures.append, news.append, max_waiting=3)
     writer.write([record()] * 5)
     output.may_go.set()
-    wait_until(lambda: writer.written_total == 3, "the lines after the failure", LIMIT_S)
-    writer.close(LIMIT_S)
+    wait_until(lambda: writer.written_total == 3, "the lines after the failure", WAIT_S)
+    writer.close(WAIT_S)
     assert (writer.dropped_total, len(failures)) == (2, 1)
     assert json.loads(output.lines[-1]) == {"dropped": 2}
 
@@ -238,7 +237,7 @@ def test_the_journal_gets_a_message_for_each_line(tmp_path: Path) -> None:
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journal:
         journal.bind(path)
-        journal.settimeout(LIMIT_S)
+        journal.settimeout(WAIT_S)
         output = JournalOutput(path)
         output.write(['{"a":1}'])
         output.close()

@@ -11,8 +11,7 @@ from etcd_server.runtime.snapshots.backups import BackupRead, Backups
 from etcd_server.services.turn.events import Effects
 from etcd_server.storage.directory.datadir import DataDirectory
 from tests.unit.machine.machines import Lab
-
-WAIT_S = 30.0
+from tests.waiting import WAIT_S
 
 
 def test_no_process_reads_the_state_while_it_is_replaced(tmp_path: Path) -> None:

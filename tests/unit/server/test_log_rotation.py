@@ -12,7 +12,7 @@ import pytest
 from etcd_server.config.log_rotation import DAY_S, MIB, LogRotation, parse
 from etcd_server.config.settings import ConfigError, load, parse_command_line
 from etcd_server.runtime.log_rotation import RotatedFile
-from tests.live import wait_until
+from tests.waiting import wait_until
 
 
 def write(handler: RotatedFile, text: str) -> None:

@@ -15,8 +15,7 @@ from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.reports import DiskState, Failed, Persisted
 from etcd_server.storage.errors import DiskFull, SyncFailed
 from etcd_server.storage.raftlog import RaftLog
-
-WAIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 class Log:

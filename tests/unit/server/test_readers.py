@@ -22,8 +22,8 @@ from etcd_server.runtime.readers import LONG_JOURNAL_BYTES, MAX_UNHANDLED_READS,
 from etcd_server.services.turn.state import NoGuard
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
+from tests.waiting import WAIT_S
 
-WAIT_S = 60.0
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 
 

@@ -14,8 +14,7 @@ from etcd_server.runtime.reports import Failed
 from etcd_server.runtime.tls.certificates import Certificates, TlsUse
 from etcd_server.services.turn.events import PasswordWork
 from tests.markdown import ROOT
-
-LIMIT_S = 60.0
+from tests.waiting import WAIT_S
 
 
 class Broken(Exception):
@@ -44,7 +43,7 @@ class BrokenOutput:
 
 def failure(news: queue.SimpleQueue[object]) -> BaseException:
     """The error that a thread has reported."""
-    report = news.get(timeout=LIMIT_S)
+    report = news.get(timeout=WAIT_S)
     assert isinstance(report, Failed)
     return report.error
 
@@ -54,7 +53,7 @@ def test_the_thread_of_the_audit_log() -> None:
     writer = AuditWriter(BrokenOutput(), lambda error: None, news.put)
     writer.write([cast(Record, None)])
     assert isinstance(failure(news), AttributeError)
-    writer.close(LIMIT_S)
+    writer.close(WAIT_S)
 
 
 def test_the_thread_of_the_certificates() -> None:
@@ -63,7 +62,7 @@ def test_the_thread_of_the_certificates() -> None:
     certificates.follow(news.put)
     certificates.reload()
     assert isinstance(failure(news), Broken)
-    certificates.close(LIMIT_S)
+    certificates.close(WAIT_S)
 
 
 def test_the_threads_of_the_passwords() -> None:

@@ -21,8 +21,8 @@ from etcd_server.storage.sql import VIEWS, QueryFailed, query
 from etcd_server.utl.sql import sql, write
 from tests.unit.machine.auth_commands import READWRITE, add_role, add_user
 from tests.unit.machine.machines import Lab
+from tests.waiting import WAIT_S
 
-LIMIT_S = 60.0
 TOO_LONG = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT max(n) FROM r"
 
 
@@ -52,7 +52,7 @@ def path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def rows(path: str, statement: str) -> list[tuple[Any, ...]]:
-    with query(path, statement, LIMIT_S) as found:
+    with query(path, statement, WAIT_S) as found:
         return [*found]
 
 
@@ -87,7 +87,7 @@ def test_the_columns_are_in_the_help(path: str) -> None:
         name, *columns = line.split()
         documented[name] = columns
     for name in VIEWS:
-        with query(path, f"SELECT * FROM {name}", LIMIT_S) as found:
+        with query(path, f"SELECT * FROM {name}", WAIT_S) as found:
             assert documented.pop(name) == [*found.titles]
     assert not documented
 
@@ -131,10 +131,10 @@ def test_a_copy_stays_as_it_is(path: str, tmp_path: Path) -> None:
     assert make(path, copy) is not None
     assert rows(copy, "SELECT key FROM keys") == [("/app/a",)]
     assert os.listdir(tmp_path) == ["copy ?#%.db"]
-    with pytest.raises(QueryFailed, match="started during the query"), query(copy, "SELECT 1", LIMIT_S):
+    with pytest.raises(QueryFailed, match="started during the query"), query(copy, "SELECT 1", WAIT_S):
         (tmp_path / "copy ?#%.db-wal").touch()
     os.unlink(f"{copy}-wal")
-    with pytest.raises(QueryFailed, match="started during the query"), query(copy, "SELECT 1", LIMIT_S):
+    with pytest.raises(QueryFailed, match="started during the query"), query(copy, "SELECT 1", WAIT_S):
         os.utime(copy, (1, 1))  # As a member that was started, wrote, and was stopped.
 
 

@@ -26,11 +26,10 @@ from etcd_server.transport.http.pages import Pages
 from etcd_server.transport.http.routes import find
 from etcd_server.transport.http_streams import MAX_MESSAGES_PER_TURN
 from etcd_server.transport.port import CLIENT, PEER
-from tests.live import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PUT, WATCH, LOCK = "/v3/kv/put", "/v3/watch", "/v3/lock/lock"
 FAR = "99999999H"
-LIMIT_S = 60.0
 
 
 class Front:
@@ -265,7 +264,7 @@ def test_a_long_body_is_parsed_in_parts(front: Front) -> None:
     batch = front.take(WATCH, FAR, 100.0, b"{}" * 3 * MAX_MESSAGES_PER_TURN)
     assert kinds(batch, 1) == {STREAM_OPEN: 1, STREAM_MESSAGE: MAX_MESSAGES_PER_TURN}
     front.take(WATCH, FAR, 100.0)
-    turns = [front.transport.gather(LIMIT_S)[0] for _ in range(3)]
+    turns = [front.transport.gather(WAIT_S)[0] for _ in range(3)]
     assert sum((kinds(turn, 1) for turn in turns), Counter()) == {
         STREAM_MESSAGE: 2 * MAX_MESSAGES_PER_TURN,
         STREAM_HALF_CLOSE: 1,
@@ -295,14 +294,14 @@ def test_a_request_of_a_disconnected_client_is_not_started(front: Front, is_serv
     """No event would report the end of the call, and a watch would never be removed."""
     front.transport.is_serving = is_serving
     host, port = front.transport.listen("http://127.0.0.1:0", CLIENT).removeprefix("http://").split(":")
-    with socket.create_connection((host, int(port)), timeout=LIMIT_S) as client:
+    with socket.create_connection((host, int(port)), timeout=WAIT_S) as client:
         client.sendall(b"POST /v3/watch HTTP/1.1\r\nHost: t\r\nContent-Length: 2\r\n\r\n{}")
         wait_until(lambda: front.transport.statistics()["inbox_events"] == 1, "the request has come")
         if not is_serving:
-            _, _, (event,) = front.transport.gather(LIMIT_S)
+            _, _, (event,) = front.transport.gather(WAIT_S)
             front.front.take(event, Batch(), 100.0)
     wait_until(lambda: front.transport.statistics()["connections_open"] == 0, "the connection has ended")
-    batch, _, events = front.transport.gather(LIMIT_S)
+    batch, _, events = front.transport.gather(WAIT_S)
     if not is_serving:
         # The cancellation has been held, too.
         front.transport.is_serving = True
