@@ -55,6 +55,8 @@ class Pacer:
     reloaded_at: float = -math.inf
     reload_not_before: float = -math.inf
     reload_waits: bool = False
+    is_deferred: bool = False
+    """It was too early for a reload when the last pass started. The time may have come since."""
     woken: bool = False
     waits_for_slot: bool = False
     passed_at: float | None = None
@@ -84,12 +86,13 @@ class Pacer:
         self.first_change_at = None
         self.retry_at = None
         self.woken = False
-        return self.reload_at() > now
+        self.is_deferred = self.reload_at() > now
+        return self.is_deferred
 
     def started_settling(self) -> None:
         """A pass starts that only does pending work; changes wait for another pass."""
         self.retry_at = None
-        self.woken = False
+        self.woken = self.is_deferred = False
 
     def reload_at(self) -> float:
         """The earliest time of the next reload."""
@@ -100,7 +103,7 @@ class Pacer:
         self.settled_once = True
         self.failures = 0
         self.passed_at = now
-        self.waits_for_slot = outcome.kind == WAITING and self.reload_at() <= now
+        self.waits_for_slot = outcome.kind == WAITING and not self.is_deferred
         self.reload_waits = outcome.kind == WRITTEN or (outcome.kind == WAITING and not self.waits_for_slot)
         if outcome.reloaded:
             self.reloaded_at = now
@@ -118,7 +121,7 @@ class Pacer:
         self.settled_once = True
         self.passed_at = now
         self.waits_for_slot = False
-        self.reload_waits = self.reload_waits and pending and self.reload_at() > now
+        self.reload_waits = self.reload_waits and pending and self.is_deferred
         retries = self.on_error == "retry" or (rolled_back and self.on_error == "exit")
         if retries and not 0 < self.retry.attempts <= self.failures:
             self.retry_at = now + backoff_s(self.retry, self.failures, self.random)

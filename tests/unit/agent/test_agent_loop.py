@@ -131,6 +131,24 @@ def test_min_interval_delays_only_the_reload_and_drops_none() -> None:
     )
 
 
+@pytest.mark.parametrize("delay", [Reload(min_interval_s=5.0), Reload(splay_s=2.0)])
+@pytest.mark.parametrize("ending", [WAITING, WRITTEN, "error"])
+def test_a_reload_that_falls_due_during_a_deferred_pass_is_not_lost(delay, ending) -> None:
+    """In a group such a pass has asked for no slot, so nothing else would wake it."""
+    each = pacer(replace(RESOURCE, reload=delay), on_error="hold")
+    applied(each, 100.0)
+    each.changed(102.0)
+    assert each.started(104.0)
+    if ending == "error":
+        each.succeeded(104.1, PassOutcome(WRITTEN, 8), complete=True)
+        assert each.started(104.2)
+        each.failed(106.0, pending=True)
+    else:
+        each.succeeded(106.0, PassOutcome(ending, 8), complete=True)
+    assert each.due_at() == 105.0
+    assert not each.started(106.0)
+
+
 def test_splay_spreads_all_reloads_except_the_first() -> None:
     each = pacer(replace(RESOURCE, reload=Reload(splay_s=10.0)))
     each.changed(50.0)
