@@ -21,7 +21,7 @@ from pathlib import Path
 ROOT = "/usr/lib/etcd-py/site-packages"
 
 PACKAGE_OF = {
-    "apsw": "server", "protobuf": "server", "google-crc32c": "server",
+    "apsw": "server", "protobuf": "server", "google-crc32c": "server", "javaproperties": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
     "attrs": "agent", "google-re2": "agent",
