@@ -11,11 +11,13 @@ AGENTS = "/_agents"
 """Reports, plans and rollouts."""
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
+PROPOSALS = "/_proposals"
+"""Changes that wait for approval."""
 SCHEMAS = "/_schemas"
 SECRETS = "/_secrets"
 DISCOVERY = "/_etcd/registry"
 
-RECORDS = tuple(f"{each}/".encode() for each in (AGENTS, DISCOVERY, LAST_GOOD))
+RECORDS = tuple(f"{each}/".encode() for each in (AGENTS, DISCOVERY, LAST_GOOD, PROPOSALS))
 """Programs write these. An old value is a wrong one."""
 DECLARATIONS = tuple(f"{each}/".encode() for each in (SCHEMAS, SECRETS))
 """People write these."""

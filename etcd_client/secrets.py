@@ -18,15 +18,15 @@ from etcd_client import capabilities
 from etcd_client.capabilities import Capability
 from etcd_client.client import Client
 from etcd_client.errors import Unsupported
-from etcd_client.internal_keys import LAST_GOOD, SECRETS
+from etcd_client.internal_keys import LAST_GOOD, PROPOSALS, SECRETS
 from etcd_client.secret_places import MASK, Fields, Place, places, whole
 from etcd_client.types import RangeResult
 
 __all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
 
 PREFIX = f"{SECRETS}/"
-_COPIES = f"{LAST_GOOD}/".encode()
-"""Compressed copies of any keys, in which short values can still be read."""
+_COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
+"""These have values of any keys, compressed or in base64."""
 _PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
 """Below the agents' prefix. Its value has a key and the value that is proposed for it, both in base64."""
 

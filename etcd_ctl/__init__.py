@@ -40,6 +40,7 @@ FAMILIES = {
         "apply": "data.transfer:apply",
         "log": "data.log:log",
         "revert": "data.revert:revert",
+        "proposal": "data.proposals:proposal",
         "grep": "data.grep:grep",
         "secret": "data.secrets:secret",
     },

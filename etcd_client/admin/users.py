@@ -9,12 +9,13 @@ Each call that changes something returns the store's revision. It raises the err
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 
-from etcd_client.admin.permissions import EVERYTHING, ROOT, Permission, Span
+from etcd_client.admin.permissions import EVERYTHING, ROOT, Permission, Span, grants, readable
 from etcd_client.client import Client
 from etcd_client.connection.runtime import finish
-from etcd_client.errors import FailedPrecondition, Unsupported
+from etcd_client.errors import Compacted, FailedPrecondition, PermissionDenied, Unsupported
 from etcd_client.types import Header, Json, base64_text
 
 _ROOT_LACKS_ITS_ROLE = "root user does not have root role"
@@ -101,6 +102,31 @@ class Users:
             if role == ROOT
             else tuple(Permission.from_json(each) for each in answer.get("perm", ()))
         )
+
+    def readable(self, user: str | None, wanted: Span) -> list[Span]:
+        """The parts of `wanted` that the client may read. Raises PermissionDenied if there are none.
+
+        user: the client's own, if that is known. Any user may call this.
+        """
+        # Where the roles tell it, no request is tried: its refusal would be in the audit log.
+        if user and self.is_logged_in() and (granted := self._granted(user, wanted)):
+            return granted
+        try:
+            with suppress(Compacted):  # revision 1 has no keys to count, and permissions are checked first
+                self._client.range(wanted.key, wanted.range_end or None, limit=1, keys_only=True, revision=1)
+        except PermissionDenied:
+            if user and (granted := self._granted(user, wanted)):
+                return granted
+            raise
+        return [wanted]
+
+    def _granted(self, user: str, wanted: Span) -> list[Span]:
+        """The parts of `wanted` that the user's roles let them read."""
+        names = self.roles_of(user)
+        roles = {ROOT: ()} if ROOT in names else {role: self.permissions_of(role) for role in names}
+        if grants(roles, "read", wanted).gap is None:
+            return [wanted]
+        return readable((each for permissions in roles.values() for each in permissions), wanted)
 
     def add_role(self, role: str) -> int:
         return self._change("role/add", {"name": role})

@@ -1,4 +1,4 @@
-"""What `apply` and `revert` do with their plan: show it, check it, ask, and make it."""
+"""What `apply` and `revert` do with their plan: show it, check it, ask, and make it or propose it."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.changes import make, transactions
+from etcd_ctl.data.proposing import submit
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.notes import NOTE, warn_of_lost_note
+from etcd_ctl.settings import Settings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -54,8 +56,22 @@ def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") 
         click.confirm(question, abort=True)
 
 
-def carry_out(client: Client, changes: Sequence[KeyChange], *, dry_run: bool, yes: bool, note: str) -> None:
-    """Raises Failure. Reviewers often may only read, so in a dry run that is no failure."""
+def carry_out(
+    client: Client,
+    changes: Sequence[KeyChange],
+    *,
+    dry_run: bool,
+    yes: bool,
+    note: str,
+    propose_as: Settings | None = None,
+) -> None:
+    """Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
+
+    propose_as: with --propose, the settings. A proposal changes no key, so nobody is asked.
+    """
+    if propose_as is not None:
+        submit(propose_as, client, changes, note, dry_run=dry_run)
+        return
     denials: list[bool] = []
     with waiting(f"checking {len(changes)} changes"):
         parts = transactions(client, changes, (lambda: denials.append(True)) if dry_run else None)

@@ -19,6 +19,7 @@ from etcd_common.display.streams import echo
 from etcd_common.textfiles import MARK
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.proposing import PROPOSE, submit
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference
 from etcd_ctl.notes import NOTE, warn_of_lost_note
@@ -35,10 +36,12 @@ _KEPT = re.compile(r"etcd-pyctl-(?P<key>[0-9a-f]{8})-rev(?P<revision>[0-9]{1,18}
 )  # fmt: skip
 @SHOW_SECRETS
 @NOTE
+@PROPOSE
 @with_settings
 def edit(
-    settings: Settings, *, key: str, begun: Path | None, note: str = "", show_secrets: bool = False
-) -> None:
+    settings: Settings, *, key: str, begun: Path | None, note: str = "", show_secrets: bool = False,
+    propose: bool = False,
+) -> None:  # fmt: skip
     """Open the value of KEY in $VISUAL or $EDITOR, and write it if it was changed.
 
     If the key has changed meanwhile, nothing is written: the command shows the change and keeps your text in
@@ -55,7 +58,7 @@ def edit(
             then = None
             with suppress(OutOfRange):  # compacted: all of the present value is shown
                 then = client.get(key, revision=seen) if seen else None
-            raise _conflict(key, then, before, begun, secrets_of(client, show_secrets))
+            raise _conflict(key, then, before, begun, secrets_of(client, show_secrets), propose=propose)
         with tempfile.NamedTemporaryFile(
             prefix=_file_prefix(key, before), suffix=Path(key).suffix, mode="wb", delete=False
         ) as file:
@@ -69,12 +72,17 @@ def edit(
                 os.unlink(path)
                 echo("not changed")
                 return
-            with suppress(changeset.KeysChanged):
-                change = changeset.KeyChange.of(to_bytes(key), content, before)
-                revision = changeset.write(client, [change], note=note)
+            change = changeset.KeyChange.of(to_bytes(key), content, before)
+            if not propose:
+                with suppress(changeset.KeysChanged):
+                    revision = changeset.write(client, [change], note=note)
+                    os.unlink(path)
+                    echo(f"saved at revision {revision}")
+                    warn_of_lost_note(client, note)
+                    return
+            elif _revision(client.get(key)) == change.mod_revision:
+                submit(settings, client, [change], note)
                 os.unlink(path)
-                echo(f"saved at revision {revision}")
-                warn_of_lost_note(client, note)
                 return
             now, secrets = client.get(key), secrets_of(client, show_secrets)
         except BaseException:
@@ -84,7 +92,7 @@ def edit(
             else:
                 path.unlink(missing_ok=True)
             raise
-    raise _conflict(key, before, now, path, secrets)
+    raise _conflict(key, before, now, path, secrets, propose=propose)
 
 
 def _revision(kv: KeyValue | None) -> int:
@@ -102,14 +110,17 @@ def _seen_revision(key: str, file: Path) -> int | None:
     return int(found["revision"]) if found and int(found["key"], 16) == crc32(to_bytes(key)) else None
 
 
-def _conflict(key: str, then: KeyValue | None, now: KeyValue | None, file: Path, secrets: Secrets) -> Failure:
+def _conflict(
+    key: str, then: KeyValue | None, now: KeyValue | None, file: Path, secrets: Secrets, *, propose: bool
+) -> Failure:
     """Shows the other change, and renames the file because its author has seen that now."""
     values = (then.value if then else None, now.value if now else None)
     for line in difference(to_bytes(key), values, ("when you began", "now"), secrets):
         echo(line, err=True)
     file = file.rename(file.with_name(_KEPT.sub(_file_prefix(key, now), file.name, count=1)))
     text = f"{key} has changed meanwhile, nothing was written; your text is in {file}"
-    return Failure(f"{text}: `etcd-pyctl edit {key} --file {file}` continues with it")
+    option = " --propose" if propose else ""
+    return Failure(f"{text}: `etcd-pyctl edit {key} --file {file}{option}` continues with it")
 
 
 def edited(old: str, content: bytes) -> bytes:

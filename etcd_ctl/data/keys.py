@@ -22,6 +22,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.proposing import PROPOSE, propose_deletion, propose_put
 from etcd_ctl.formats import as_text, show, write
 from etcd_ctl.notes import NOTE
 from etcd_ctl.output import show_answer
@@ -149,6 +150,7 @@ def range_request(
 @click.option("--ignore-value", is_flag=True, help="Keep the stored value (only change the lease).")
 @click.option("--ignore-lease", is_flag=True, help="Keep the lease that the key has.")
 @NOTE
+@PROPOSE
 @with_settings
 def put(settings: Settings, /, **options: Any) -> None:
     """Write KEY. Without VALUE the value is read from standard input.
@@ -160,7 +162,18 @@ def put(settings: Settings, /, **options: Any) -> None:
       etcd-pyctl put -- /app/offset -5
     """
     note = options.pop("note")
-    show_answer(settings, "Put", put_request(**options), note=note)
+    if options["propose"]:
+        _refuse_in_proposal(options, "lease", "prev_kv", "ignore_value")
+        value = b64decode(put_request(**options).get("value", ""))
+        propose_put(settings, to_bytes(options["key"]), value, note)
+    else:
+        show_answer(settings, "Put", put_request(**options), note=note)
+
+
+def _refuse_in_proposal(options: dict[str, Any], *names: str) -> None:
+    for name in names:
+        if options[name]:
+            raise Failure(f"--propose and --{name.replace('_', '-')} exclude each other", ARGUMENTS)
 
 
 def put_request(
@@ -210,6 +223,7 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
 @click.option("--range", "at_once", is_flag=True, help="Delete the range to RANGE_END without a delay.")
 @click.option("--prev-kv", is_flag=True, help="Show what was deleted.")
 @NOTE
+@PROPOSE
 @with_settings
 def delete(settings: Settings, /, **options: Any) -> None:
     """Delete KEY, the range from KEY to RANGE_END (exclusive), or a prefix; print the number of keys.
@@ -221,7 +235,14 @@ def delete(settings: Settings, /, **options: Any) -> None:
       etcd-pyctl del --range /app/a /app/c
     """
     note = options.pop("note")
-    show_answer(settings, "DeleteRange", delete_request(**options), note=note)
+    if options["propose"]:
+        _refuse_in_proposal(options, "prev_kv")
+        keys = span(
+            options["key"], options["range_end"], prefix=options["prefix"], from_key=options["from_key"]
+        )
+        propose_deletion(settings, *keys, note)
+    else:
+        show_answer(settings, "DeleteRange", delete_request(**options), note=note)
 
 
 def delete_request(

@@ -22,6 +22,7 @@ from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.log import byline
+from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.settings import Settings, with_settings
@@ -39,6 +40,7 @@ _NAMED = 20
 @PATCH
 @SHOW_SECRETS
 @plan_options
+@PROPOSE
 @EXACT
 @with_selection
 @with_settings
@@ -54,6 +56,7 @@ def revert(
     dry_run: bool,
     yes: bool,
     note: str,
+    propose: bool = False,
 ) -> None:
     """Undo changes below PREFIX, by a new change that can be reverted too.
 
@@ -105,7 +108,9 @@ def revert(
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
             note = f"revert of revision {change}" if change else f"revert to revision {first - 1}"
-        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
+        carry_out(
+            client, changes, dry_run=dry_run, yes=yes, note=note, propose_as=settings if propose else None
+        )
 
 
 def _revision(client: Client, spans: Sequence[Span], target: str) -> int:

@@ -11,10 +11,10 @@ from typing import Any
 import click
 
 from etcd_client import internal_keys
-from etcd_client.admin.permissions import OPEN_END, ROOT, Span, grants, readable
+from etcd_client.admin.permissions import OPEN_END, Span
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
-from etcd_client.errors import Compacted, PermissionDenied
+from etcd_client.errors import PermissionDenied
 from etcd_client.ops import prefix_of
 from etcd_client.types import RangeResult, prefix_range_end, to_bytes
 from etcd_common.display import printable
@@ -72,18 +72,7 @@ class Selection:
         consequence: the end of the line that tells of a part.
         """
         wanted, name = self.span, settings.user_name()
-        # Where the roles tell it, no request is tried: its refusal would be in the audit log.
-        granted = _granted(client, name, wanted) if name and Users(client).is_logged_in() else []
-        if not granted:
-            try:
-                with suppress(
-                    Compacted
-                ):  # revision 1 has no keys to count, and permissions are checked first
-                    client.range(wanted.key, wanted.range_end or None, limit=1, keys_only=True, revision=1)
-                granted = [wanted]
-            except PermissionDenied:
-                if not (name and (granted := _granted(client, name, wanted))):
-                    raise
+        granted = Users(client).readable(name, wanted)
         if granted != [wanted]:
             echo(f"Only what {name} may read: {', '.join(map(str, granted))}{consequence}", err=True)
         return without(granted, self.left_out)
@@ -111,16 +100,6 @@ class Selection:
             echo(
                 f"Warning: {printable(self.prefix)} is a prefix, so this includes {names}; {advice}", err=True
             )
-
-
-def _granted(client: Client, name: str, wanted: Span) -> list[Span]:
-    """The parts of `wanted` that the user's roles let them read."""
-    users = Users(client)
-    names = users.roles_of(name)
-    roles = {ROOT: ()} if ROOT in names else {role: users.permissions_of(role) for role in names}
-    if grants(roles, "read", wanted).gap is None:
-        return [wanted]
-    return readable((each for permissions in roles.values() for each in permissions), wanted)
 
 
 def with_selection(command: Callable[..., None]) -> Callable[..., None]:

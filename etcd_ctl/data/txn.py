@@ -146,6 +146,8 @@ def operation(line: str) -> Json:
             raise Failure("expected a value")
         if options.get("note"):
             raise Failure("-m is an option of txn itself")
+        if options.get("propose"):
+            raise Failure("a txn cannot be proposed; `apply --propose` proposes several keys")
         return {field: request(**options)}
     except click.ClickException as error:
         raise Failure(f"invalid txn request: {line}; {error.format_message()}", INPUT) from None

@@ -53,14 +53,14 @@ def test_internal_keys_are_left_alone_unless_named(store: Store, tmp_path) -> No
     assert planned == "- /_schemas/x\n- /_secrets/x\n~ ~/a\n"
 
     done = store.ctl("revert", "/", "--to", start, "--yes", *own)
-    assert store.values() == {"a": "old"} and len(internal()) == 6 and "--include-internal" in done.stderr
+    assert store.values() == {"a": "old"} and len(internal()) == 7 and "--include-internal" in done.stderr
     (file := tmp_path / "keys.json").write_text(json.dumps({f"{store.top}b": "1", "/_schemas/x": "{}"}))
     store.ctl("apply", file, "--prefix", "/", "--prune", "--yes", *own)
-    assert store.values() == {"b": "1"} and len(internal()) == 6
+    assert store.values() == {"b": "1"} and len(internal()) == 7
     assert store.client.get("/_schemas/x").value == b"{}"
 
     store.ctl("revert", "/_secrets/", "--to", start, "--yes")
-    assert "/_secrets/x" not in internal() and len(internal()) == 5
+    assert "/_secrets/x" not in internal() and len(internal()) == 6
     store.ctl("revert", "/", "--to", start, "--yes", "--include-internal")
     assert not internal()
 

@@ -4,9 +4,10 @@ import type { Bytes } from "./bytes";
 import { below, contains, type Span, without } from "./spans";
 
 export const LAST_GOOD = "/_last_good/" as Bytes;
+export const PROPOSALS = "/_proposals/" as Bytes;
 export const SECRETS = "/_secrets/" as Bytes;
 /** What programs write while they run. The others are declarations, which an export includes. */
-export const RECORDS = ["/_agents/", "/_etcd/registry/", LAST_GOOD] as Bytes[];
+export const RECORDS = ["/_agents/", "/_etcd/registry/", LAST_GOOD, PROPOSALS] as Bytes[];
 export const INTERNAL = [...RECORDS, "/_schemas/", SECRETS] as Bytes[];
 
 /** Those of the `known` prefixes that are within the span, unless it names them. */

@@ -2,7 +2,7 @@
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
-import { LAST_GOOD, SECRETS } from "./internalKeys";
+import { LAST_GOOD, PROPOSALS, SECRETS } from "./internalKeys";
 import { fieldsOf, parsed, type Place, placesIn, whole } from "./secretPlaces";
 
 /** The value as it may be shown. `parts`: what that hides. `covers`: whether the key can have a secret. */
@@ -72,7 +72,8 @@ export function maskOf(declarations: Pair[]): Mask {
   function places(key: Bytes, value: Bytes): Place[] {
     if (!patterns.length || !value) return [];
     const planned = PLAN_REQUEST.test(key) ? plannedKey(value) : undefined;
-    if (key.startsWith(LAST_GOOD) || (planned && declared(planned).length)) return whole(value);
+    const hasCopies = key.startsWith(LAST_GOOD) || key.startsWith(PROPOSALS);
+    if (hasCopies || (planned && declared(planned).length)) return whole(value);
     const found = declared(key);
     if (!found.length) return [];
     return found.every((fields) => fields.length) ? placesIn(value, fieldsOf(found.flat())) : whole(value);

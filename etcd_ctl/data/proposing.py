@@ -1,0 +1,60 @@
+"""The option `--propose`: a command's changes wait for approval instead of being made.
+
+`put` and `del` load this module at each start, so it imports the library of proposals only when it is used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from etcd_client.client import Client
+from etcd_common.display import printable
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import Failure
+from etcd_ctl.output import write_json
+from etcd_ctl.settings import Settings
+
+if TYPE_CHECKING:
+    from etcd_client.changeset import KeyChange
+
+PROPOSE = click.option("--propose", is_flag=True, help="Only propose it: see `etcd-pyctl proposal`.")
+
+
+def submit(
+    settings: Settings, client: Client, changes: Sequence[KeyChange], note: str, *, dry_run: bool = False
+) -> None:
+    """Make the proposal and print its number. A dry run only checks its keys and its size."""
+    from etcd_client import proposals
+
+    if dry_run:
+        proposals.check(changes)
+        return
+    number = proposals.Proposals(client, settings.user_name()).propose(changes, note=note)
+    if settings.write_out == "json":
+        write_json({"number": number, "state": "open"})
+    else:
+        echo(f"proposal {number} waits for approval")
+
+
+def propose_put(settings: Settings, key: bytes, value: bytes, note: str) -> None:
+    from etcd_client.changeset import KeyChange
+
+    with settings.client(lasting=True) as client:
+        submit(settings, client, [KeyChange.of(key, value, client.get(key))], note)
+
+
+def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, note: str) -> None:
+    """Of the keys that the range has now: a key that is added later was not reviewed, and stays."""
+    from etcd_client.changeset import KeyChange
+    from etcd_client.proposal_format import MAX_KEYS
+
+    with settings.client(lasting=True) as client:
+        found = client.range(key, range_end, keys_only=True, limit=MAX_KEYS)
+        if not found.kvs:
+            raise Failure(f"{printable(key)}: there is no key to delete, so nothing was proposed")
+        if found.more:
+            raise Failure(f"{found.count} keys would be deleted: a proposal has at most {MAX_KEYS}")
+        submit(settings, client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)
