@@ -259,7 +259,7 @@ class _Proxy:
 
 def _log_calls(batch: Batch) -> None:
     """Without their contents, which include passwords."""
-    begun = [(path, call[2]) for path, group in batch.calls.items() for call in group]
+    begun = [(path, caller) for path, group in batch.calls.items() for _, _, caller in group]
     begun += [each for kind, _, each in batch.streams if kind == STREAM_OPEN and isinstance(each, tuple)]
     for path, caller in begun:
         log.info("started call", extra={"method": path, "remote": caller.remote})

@@ -120,7 +120,10 @@ def _size_bytes(outcome: tuple[int, bytes] | Part | LongRange) -> int:
     """The size of the response without its header."""
     if isinstance(outcome, LongRange):
         return sum(map(len, outcome.parts))
-    return len(outcome.fields if isinstance(outcome, Part) else outcome[1])
+    if isinstance(outcome, Part):
+        return len(outcome.fields)
+    _, fields = outcome
+    return len(fields)
 
 
 def _operation(kind: str, requests: Sequence[Any]) -> str:

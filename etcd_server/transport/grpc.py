@@ -21,7 +21,7 @@ from google.protobuf.message import DecodeError, Message
 
 from etcd_server.api.errors import Code, EtcdError, Internal, MalformedMessage
 from etcd_server.api.methods import METHODS, Kind
-from etcd_server.services.turn.caller import SELF, Caller, CallerKind
+from etcd_server.services.turn.caller import SELF, Caller, CallerKind, call_id_of
 from etcd_server.services.turn.events import (
     STREAM_HALF_CLOSE,
     STREAM_MESSAGE,
@@ -199,7 +199,7 @@ class Transport(Port):
             # Drop calls that have timed out or were cancelled before they reached the engine.
             gone = set(batch.cancelled)
             for path, group in calls.items():
-                calls[path] = [call for call in group if call[0] not in gone]
+                calls[path] = [call for call in group if call_id_of(call) not in gone]
             http = [event for event in http if event[1] not in gone]
         self.peers.take_news(batch)
         return batch, posted, http

@@ -224,10 +224,11 @@ class Access:
         return admitted
 
     def _refuse(self, path: str, call: Call, error: errors.EtcdError) -> None:
-        if REQUIREMENTS[path].is_local(call[1]):
+        call_id, request, _ = call
+        if REQUIREMENTS[path].is_local(request):
             self._answer(path, call, error)
         else:
-            self._reads.gathered.append((self._check_again, call[0], (path, call)))
+            self._reads.gathered.append((self._check_again, call_id, (path, call)))
 
     def _check_again(self, call_id: int, refused: tuple[str, Call]) -> None:
         """Repeat the check, now that all that was committed at the call's arrival is applied."""
@@ -242,19 +243,20 @@ class Access:
     def _answer(self, path: str, call: Call, error: errors.EtcdError) -> None:
         """Refuse a call. If the request is invalid, or a write is too large, that error takes precedence, as
         in etcd."""
+        call_id, request, _ = call
         requirement = REQUIREMENTS[path]
         if requirement.validate is not None:
-            is_large = call[1].ByteSize() > self._state.settings.max_request_bytes
+            is_large = request.ByteSize() > self._state.settings.max_request_bytes
             if is_large and not requirement.reads_of([call]):
                 error = errors.RequestTooLarge()
             try:
-                requirement.validate(call[1])
+                requirement.validate(request)
             except errors.EtcdError as fault:
                 error = fault
         if self._state.lost_entries and isinstance(error, errors.InvalidAuthToken):
             # The token may be in an entry that this member lacks, and so would a new one.
             error = errors.Unhealthy(self._state.lost_entries)
-        self._state.answer(call[0], error)
+        self._state.answer(call_id, error)
 
     def may_read(self, caller: Caller, span: Interval) -> errors.EtcdError | None:
         """The error if a caller returned by `check` has lost the permission to read these keys, or None. Its

@@ -67,7 +67,9 @@ class Requirement:
         """Those calls of the method that are reads."""
         if self.is_read is _never:
             return ()
-        return calls if self.is_read is _always else [call for call in calls if self.is_read(call[1])]
+        if self.is_read is _always:
+            return calls
+        return [(call_id, request, caller) for call_id, request, caller in calls if self.is_read(request)]
 
 
 def _any_user(user: User, request: object, machine: Machine) -> None:

@@ -95,7 +95,8 @@ class Applier:
         for waiter, outcome in zip(state.proposals.pop(proposal_id), outcomes, strict=False):
             # The common case, a successful call, does not use `state.answer`: each put passes here.
             if type(waiter) is int and type(outcome) is tuple:
-                answers.append((waiter, header(outcome[0]) + outcome[1]))
+                revision, fields = outcome
+                answers.append((waiter, header(revision) + fields))
             else:
                 state.answer(waiter, outcome)
 

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from operator import length_hint
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from etcd_server.api import errors
 from etcd_server.machine.apply import Machine
@@ -70,7 +70,7 @@ from etcd_server.services.rpc.v2.auth import V2Auth
 from etcd_server.services.rpc.v2.keys import V2Keys
 from etcd_server.services.rpc.watch import Watch
 from etcd_server.services.service import Calls, Handler, Parts, Service, StreamHandler, overriding
-from etcd_server.services.turn.caller import Call, CallerKind
+from etcd_server.services.turn.caller import Call, Caller, CallerKind
 from etcd_server.services.turn.coroutines import Coroutines
 from etcd_server.services.turn.events import STREAM_OPEN, Batch, Effects, Turn
 from etcd_server.services.turn.forwarding import Forwarding
@@ -474,17 +474,16 @@ class Engine:
         self.root_password.propose()
 
     def _refuse(self, call_id: int, error: errors.EtcdError) -> None:
-        effects = self.state.turn.effects
         if call_id in self._streams:
-            effects.ended.append((call_id, error))
+            self.state.turn.effects.ended.append((call_id, error))
         else:
-            effects.answers.append((call_id, error))
+            self.state.answer(call_id, error)
 
     def _take_requests(self, batch: Batch) -> None:
         if self.state.is_learner:
             self._refuse_at_learner(batch)
         if not self.state.leader_id:
-            self._refuse_calls(batch, errors.NoLeader(), lambda _, call: call[2].requires_leader)
+            self._refuse_calls(batch, errors.NoLeader(), lambda path, request, caller: caller.requires_leader)
         self.reads.calls = batch.calls
         for path, calls in batch.calls.items():
             self._handle_calls(path, calls)
@@ -518,14 +517,14 @@ class Engine:
                     failed, left = calls[-left:], 0
                 else:
                     failed, left = [calls[-still_left - 1]], still_left
-                self.state.turn.effects.answers += [(call[0], errors.Internal()) for call in failed]
+                for call_id, _, _ in failed:
+                    self.state.answer(call_id, errors.Internal())
 
     def _refuse_at_learner(self, batch: Batch) -> None:
         """Refuse the requests of clients that a learner does not serve (etcd: isRPCSupportedForLearner)."""
         refusal = errors.NotSupportedForLearner()
 
-        def is_refused(path: str, call: Call) -> bool:
-            _, request, caller = call
+        def is_refused(path: str, request: Any, caller: Caller) -> bool:
             return caller.kind is not CallerKind.SELF and not HANDLERS[path].for_learners(request)
 
         self._refuse_calls(batch, refusal, is_refused)
@@ -539,14 +538,16 @@ class Engine:
             batch.streams = [event for event in batch.streams if event[1] not in opened]
 
     def _refuse_calls(
-        self, batch: Batch, refusal: errors.EtcdError, is_refused: Callable[[str, Call], bool]
+        self, batch: Batch, refusal: errors.EtcdError, is_refused: Callable[[str, Any, Caller], bool]
     ) -> None:
         """Answer some calls of the batch with an error, and remove them from it."""
         for path, calls in batch.calls.items():
-            self.state.turn.effects.answers += [
-                (call[0], refusal) for call in calls if is_refused(path, call)
-            ]
-            batch.calls[path] = [call for call in calls if not is_refused(path, call)]
+            batch.calls[path] = kept = []
+            for call_id, request, caller in calls:
+                if is_refused(path, request, caller):
+                    self.state.answer(call_id, refusal)
+                else:
+                    kept.append((call_id, request, caller))
 
     # --- raft ---------------------------------------------------------------------------------------------
 
@@ -664,7 +665,7 @@ class Engine:
         refused with an error that says that nothing was done."""
         refused: list[int] = []
         if self._is_stopped:
-            refused = [call[0] for group in batch.calls.values() for call in group]
+            refused = [call_id for group in batch.calls.values() for call_id, _, _ in group]
             batch.calls = {}
         opened = [stream_id for kind, stream_id, _ in batch.streams if kind == STREAM_OPEN]
         batch.streams = []

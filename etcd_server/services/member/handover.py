@@ -193,7 +193,7 @@ class Handover(Service):
         """Answer with what is known. If the leader asks, ask the others, for its next question."""
         for call_id, request, _ in calls:
             response = peer_pb2.ReachResponse(reached=self._reached(), cannot_write=self._cannot_write)
-            self._state.turn.effects.answers.append((call_id, response.SerializeToString()))
+            self._state.respond(call_id, response.SerializeToString())
             if request.from_leader:
                 self._ask(from_leader=False)
 

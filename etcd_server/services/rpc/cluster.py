@@ -152,7 +152,7 @@ class Cluster(Service):
             self._pass_on(call_id, answer)
 
     def _pass_on(self, call_id: int, response: bytes) -> None:
-        self._state.turn.effects.answers.append((call_id, self._state.header(0) + response))
+        self._state.answer(call_id, (0, response))
 
     # --- proposing, at the leader -------------------------------------------------------------------------
 
@@ -216,9 +216,7 @@ class Cluster(Service):
 
     def _reply(self, call_id: int, response: Message) -> None:
         # Without a revision, as in etcd (api/v3rpc/member.go sets only cluster, member and term).
-        self._state.turn.effects.answers.append(
-            (call_id, self._state.header(0) + response.SerializeToString())
-        )
+        self._state.answer(call_id, (0, response.SerializeToString()))
 
     # --- checks before the proposal -----------------------------------------------------------------------
 

@@ -70,7 +70,11 @@ class Downgrade(Service):
             return
 
         def applied(outcome: Outcome) -> None:
-            state.answer(call_id, outcome if isinstance(outcome, errors.EtcdError) else (outcome[0], body))
+            if isinstance(outcome, errors.EtcdError):
+                state.answer(call_id, outcome)
+            else:
+                revision, _ = outcome
+                state.answer(call_id, (revision, body))
 
         command = command_pb2.ClusterVersion(version=machine.cluster_version, downgrade_target=target)
         state.propose(CLUSTER_VERSION, command, applied, caller)

@@ -29,16 +29,17 @@ class Health(Service):
         for call_id, request, _ in calls:
             status = self._status(request.service)
             if status == Status.SERVICE_UNKNOWN:
-                self._state.turn.effects.answers.append((call_id, UnknownService()))
+                self._state.answer(call_id, UnknownService())
             else:
                 response = health_pb2.HealthCheckResponse(status=status)  # type: ignore[arg-type]
-                self._state.turn.effects.answers.append((call_id, response.SerializeToString()))
+                self._state.respond(call_id, response.SerializeToString())
 
     def list(self, calls: Calls) -> None:
         response = health_pb2.HealthListResponse()
         response.statuses[""].status = self._status("")  # type: ignore[assignment]
         body = response.SerializeToString()
-        self._state.turn.effects.answers += [(call_id, body) for call_id, _, _ in calls]
+        for call_id, _, _ in calls:
+            self._state.respond(call_id, body)
 
     def watch(self, stream_id: int, request: health_pb2.HealthCheckRequest) -> None:
         self._watching[stream_id] = (request.service, -1)

@@ -50,7 +50,7 @@ class KV(Service):
                 try:
                     check_range(request)
                 except errors.EtcdError as error:
-                    self._state.turn.effects.answers.append((call_id, error))
+                    self._state.answer(call_id, error)
                     continue
                 if request.serializable:
                     answer(call_id, request)
@@ -62,7 +62,7 @@ class KV(Service):
         try:
             state.reply(call_id, machine.reader.range(request))
         except errors.EtcdError as error:
-            state.turn.effects.answers.append((call_id, error))
+            state.answer(call_id, error)
         except ReadTooLong:
             is_past = machine.is_committed(request.revision)
             state.offload_read(call_id, PastRange(request, machine.revision) if is_past else request)
@@ -76,13 +76,13 @@ class KV(Service):
             try:
                 check_put(request)
             except errors.EtcdError as error:
-                state.turn.effects.answers.append((call_id, error))
+                state.answer(call_id, error)
                 continue
             data = request.SerializeToString()
             if refused is not None:
                 state.refuse_growth(call_id, refused)
             elif len(data) > limit:
-                state.turn.effects.answers.append((call_id, errors.RequestTooLarge()))
+                state.answer(call_id, errors.RequestTooLarge())
             else:
                 add(PUT, data, call_id, caller.signature)
 
@@ -92,7 +92,7 @@ class KV(Service):
             try:
                 check_delete_range(request)
             except errors.EtcdError as error:
-                state.turn.effects.answers.append((call_id, error))
+                state.answer(call_id, error)
             else:
                 state.propose(DELETE_RANGE, request, call_id, caller)
 
@@ -104,7 +104,7 @@ class KV(Service):
             try:
                 check_txn(request, state.settings.max_txn_operations)
             except errors.EtcdError as error:
-                state.turn.effects.answers.append((call_id, error))
+                state.answer(call_id, error)
                 continue
             if is_read_only(request):
                 if is_serializable(request):
@@ -120,7 +120,7 @@ class KV(Service):
         try:
             self._state.reply(call_id, self._state.machine.reader.read_txn(request))
         except errors.EtcdError as error:
-            self._state.turn.effects.answers.append((call_id, error))
+            self._state.answer(call_id, error)
         except ReadTooLong:
             self._state.offload_read(call_id, request)
 
@@ -134,7 +134,7 @@ class KV(Service):
             if take is not None:
                 take(outcome)
             elif isinstance(outcome, LongRange):
-                state.turn.effects.answers.append((call_id, (state.header(outcome.revision), *outcome.parts)))
+                state.respond(call_id, (state.header(outcome.revision), *outcome.parts))
             else:
                 assert not isinstance(outcome, Part)
                 state.answer(call_id, outcome)

@@ -179,7 +179,7 @@ class Lease(Service):
         state = self._state
         for call_id, request, caller in calls:
             if request.TTL > MAX_TTL_S:
-                state.turn.effects.answers.append((call_id, errors.LeaseTTLTooLarge()))
+                state.answer(call_id, errors.LeaseTTLTooLarge())
                 continue
             refused = state.refuses_growth()
             if refused is not None:
@@ -223,7 +223,7 @@ class Lease(Service):
 
         def answered(answer: bytes | errors.EtcdError) -> None:
             if isinstance(answer, errors.EtcdError):
-                state.turn.effects.answers.append((call_id, answer))
+                state.answer(call_id, answer)
             else:
                 state.reply(call_id, answer)
 

@@ -69,7 +69,7 @@ class Maintenance(Service):
         """Return all free pages to the file system, in steps between the requests (`background.py`)."""
         self._state.wants_release = True
         for call_id, _, _ in calls:
-            self._state.turn.effects.answers.append((call_id, b""))  # etcd sends no header here
+            self._state.respond(call_id, b"")  # etcd sends no header here
 
     def move_leader(self, calls: Calls) -> None:
         """Transfer the leadership to another voter, and answer when it is the leader (etcd:
@@ -97,7 +97,7 @@ class Maintenance(Service):
         target = self._node.status.transfer_target if state.is_leader else 0
         for move in moves:
             if state.leader_id == move.target:
-                state.turn.effects.answers.append((move.call_id, b""))  # etcd sends no header here
+                state.respond(move.call_id, b"")  # etcd sends no header here
             elif move.deadline_s <= state.turn.now or (state.is_leader and target != move.target):
                 state.answer(move.call_id, errors.TimedOutLeaderTransfer())
             else:

@@ -158,8 +158,8 @@ class RangeStreams(Service):
                 self._continue(stream_id, stream)
             else:
                 assert not isinstance(outcome, LongRange)
-                stream.revision = outcome[0]
-                self._take_whole(stream_id, stream, outcome[1])
+                stream.revision, fields = outcome
+                self._take_whole(stream_id, stream, fields)
 
         return take
 

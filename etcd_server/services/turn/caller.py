@@ -6,7 +6,7 @@ item in its tuple.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from operator import itemgetter
@@ -66,7 +66,7 @@ SELF = Caller(CallerKind.SELF, signature=BY_MEMBER)
 Call = tuple[int, Any, Caller]
 """(call id, parsed request, caller). A plain tuple, because a NamedTuple takes ten times as long to create:
 0.4 µs, 3 % of a read."""
-_call_id = itemgetter(0)
+call_id_of: Callable[[Call], int] = itemgetter(0)
 
 
 class CallGroup:
@@ -85,10 +85,10 @@ class CallGroup:
 
     def by_ids(self, calls: Sequence[Call] | None = None) -> dict[int, CallGroup]:
         """This group for the id of each call, or of some of them."""
-        return dict.fromkeys(map(_call_id, self.calls if calls is None else calls), self)
+        return dict.fromkeys(map(call_id_of, self.calls if calls is None else calls), self)
 
     def find(self, call_id: int) -> Call:
         """The call with this id."""
         if self._by_id is None:
-            self._by_id = {call[0]: call for call in self.calls}
+            self._by_id = {call_id_of(call): call for call in self.calls}
         return self._by_id[call_id]

@@ -235,22 +235,20 @@ class Coroutines:
             self._next_id -= 1
 
     def _deliver(self, task: Task, response: Message) -> None:
-        effects = self._state.turn.effects
         if task.is_stream:
-            effects.deliveries.append((task.owner_id, response.SerializeToString()))
+            self._state.turn.effects.deliveries.append((task.owner_id, response.SerializeToString()))
         else:
             del self._tasks[task.owner_id]
-            effects.answers.append((task.owner_id, response.SerializeToString()))
+            self._state.respond(task.owner_id, response.SerializeToString())
 
     def _end(self, task: Task, error: EtcdError | None) -> None:
         """End the caller's call or stream, unless it has ended."""
         if self._tasks.pop(task.owner_id, None) is None:
             return
-        effects = self._state.turn.effects
         if task.is_stream:
-            effects.ended.append((task.owner_id, error))
+            self._state.turn.effects.ended.append((task.owner_id, error))
         else:
-            effects.answers.append((task.owner_id, Internal() if error is None else error))
+            self._state.answer(task.owner_id, Internal() if error is None else error)
 
     def _give_up(self, task: Task) -> None:
         """The caller no longer waits: close the coroutine now, or after the call that is in progress."""

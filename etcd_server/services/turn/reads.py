@@ -19,7 +19,7 @@ from typing import Any
 from etcd_server.api.errors import EtcdError
 from etcd_server.raft.errors import ReadDropped
 from etcd_server.raft.node import Node
-from etcd_server.services.turn.caller import Call
+from etcd_server.services.turn.caller import Call, call_id_of
 
 RETRY_S = 0.5
 """As etcd's readIndexRetryTime (server/etcdserver/read/read.go)."""
@@ -149,15 +149,16 @@ class Reads:
         for group in self._groups:
             if not group.reads:
                 continue
-            calls = {call[0]: (path, call) for path, some in group.calls.items() for call in some}
+            calls = {call_id_of(call): (path, call) for path, some in group.calls.items() for call in some}
             kept = []
             for read in group.reads:
-                found = calls.get(read[1])
+                _, call_id, _ = read
+                found = calls.get(call_id)
                 error = None if found is None else refusal(*found)
                 if error is None:
                     kept.append(read)
                 else:
-                    yield read[1], error
+                    yield call_id, error
             group.reads = kept
 
     def drop_all(self) -> Iterator[Read]:

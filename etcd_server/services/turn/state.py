@@ -21,7 +21,7 @@ from etcd_server.machine.apply import Machine
 from etcd_server.machine.mvcc import Outcome
 from etcd_server.machine.reading import LongOutcome, LongRead
 from etcd_server.services.turn.caller import Caller
-from etcd_server.services.turn.events import Turn
+from etcd_server.services.turn.events import Response, Turn
 from etcd_server.services.turn.gate import Gate
 from etcd_server.services.turn.peers import Peers
 from etcd_server.services.turn.proposals import Proposals, Waiter
@@ -191,9 +191,10 @@ class MemberState:
             except Exception as error:
                 self.guard.caught("outcome", error)
         elif isinstance(outcome, EtcdError):
-            self.turn.effects.answers.append((waiter, outcome))
+            self.respond(waiter, outcome)
         else:
-            self.turn.effects.answers.append((waiter, self.header(outcome[0]) + outcome[1]))
+            revision, fields = outcome
+            self.respond(waiter, self.header(revision) + fields)
 
     def refuses_growth(self) -> EtcdError | None:
         """The error for requests that would make the store larger, or None if there is enough space."""
@@ -267,4 +268,8 @@ class MemberState:
 
     def reply(self, call_id: int, body: bytes = b"") -> None:
         """Answer a call at the current revision."""
-        self.turn.effects.answers.append((call_id, self.header(self.machine.revision) + body))
+        self.respond(call_id, self.header(self.machine.revision) + body)
+
+    def respond(self, call_id: int, response: Response | EtcdError) -> None:
+        """Answer a call with a whole response: no header is added."""
+        self.turn.effects.answers.append((call_id, response))

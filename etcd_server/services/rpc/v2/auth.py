@@ -309,7 +309,9 @@ class V2Auth(Service):
         def applied(outcome: Outcome) -> None:
             if isinstance(outcome, errors.EtcdError):
                 state.answer(call_id, outcome)
-            elif V2Response.FromString(outcome[1]).status < 300:
+                return
+            _, fields = outcome
+            if V2Response.FromString(fields).status < 300:
                 self._answer(call_id, plan)
             elif attempts:
                 self._begin(call_id, planner, attempts - 1)
@@ -334,7 +336,7 @@ class V2Auth(Service):
     def _reply(self, call_id: int, status: int, body: str) -> None:
         state = self._state
         fields = integer_field(2, status) + bytes_field(3, body.encode())
-        state.turn.effects.answers.append((call_id, state.header(state.machine.v2.index) + fields))
+        state.answer(call_id, (state.machine.v2.index, fields))
 
     def login(self, calls: Calls) -> None:
         """Check passwords. The response is empty, and the error that of the RPCs."""

@@ -114,7 +114,7 @@ class V2Keys(Service):
                 state.refuse_growth(call_id, refused)
             elif reason := self._excess(request):
                 index, fields = V2Refusal(RAFT_INTERNAL_ERROR, reason).outcome(state.machine.v2.index)
-                state.turn.effects.answers.append((call_id, state.header(index) + fields))
+                state.answer(call_id, (index, fields))
             else:
                 state.propose(V2, request, call_id, caller)
 
@@ -139,7 +139,7 @@ class V2Keys(Service):
             state.machine.v2.counts["get"] += 1
             state.offload_read(call_id, request)
         else:
-            state.turn.effects.answers.append((call_id, state.header(index) + fields))
+            state.answer(call_id, (index, fields))
 
     # --- expiry -------------------------------------------------------------------------------------------
 
