@@ -5,7 +5,6 @@ Each member has its own folder and ports, and is started and killed by its proce
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -146,21 +145,19 @@ class LiveCluster:
 class Writer:
     """Puts the keys "<name>/<n>" one after another at one of several members, and continues after failures.
 
-    answered: the numbers of the acknowledged puts; longest_pause_s: the longest time between two responses.
+    answered: the numbers of the acknowledged puts.
     """
 
     def __init__(self, name: str, members: Sequence[LiveMember]) -> None:
         self.name = name
         self.answered: list[int] = []
         self.failures: list[str] = []
-        self.longest_pause_s = 0.0
         self.is_over = False
         self._calls = [Calls(member.address) for member in members]
 
     def run(self) -> None:
         """Write until `is_over`; after a failed put, continue with the next number at the next member."""
         number = at = 0
-        last_s = time.monotonic()
         while not self.is_over:
             try:
                 self._calls[at].put(b"%s/%d" % (self.name.encode(), number), b"v", timeout_s=5.0)
@@ -169,9 +166,6 @@ class Writer:
                 at = (at + 1) % len(self._calls)
             else:
                 self.answered.append(number)
-                now = time.monotonic()
-                self.longest_pause_s = max(self.longest_pause_s, now - last_s)
-                last_s = now
             number += 1
         for calls in self._calls:
             calls.channel.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import time
 from pathlib import Path
 from types import TracebackType
 
@@ -15,7 +14,7 @@ import pytest
 
 from etcd_client.connection.srv import DNS_SERVER
 from tests.servers import free_ports
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 DNSMASQ = shutil.which("dnsmasq") or "/usr/sbin/dnsmasq"
 needs_dnsmasq = pytest.mark.skipif(not Path(DNSMASQ).exists(), reason="dnsmasq is not installed")
@@ -38,11 +37,8 @@ class NameServer:
         command += ["--listen-address=127.0.0.1", "--bind-interfaces", f"--port={self.port}"]
         command += [f"--local=/{DOMAIN}/", *(f"--srv-host={record}" for record in records)]
         self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        deadline_s = time.monotonic() + WAIT_S
-        while not self._answers():
-            assert self._process.poll() is None, f"dnsmasq ended with {self._process.returncode}"
-            assert time.monotonic() < deadline_s, "dnsmasq does not answer"
-            time.sleep(0.01)
+        wait_until(lambda: self._process.poll() is not None or self._answers(), "an answer of dnsmasq")
+        assert self._process.poll() is None, f"dnsmasq ended with {self._process.returncode}"
 
     def _answers(self) -> bool:
         question = dns.message.make_query(f"{DOMAIN}.", "A")

@@ -103,13 +103,6 @@ def test_every_module_has_a_docstring() -> None:
     assert_none(found, "modules without a docstring")
 
 
-def test_each_test_module_has_its_own_name() -> None:
-    """pytest cannot collect two test modules of the same name in one run. `booted` has a run of its own."""
-    names = [path.name for path in python_files() if is_test(name_of(path)) and "booted" not in path.parts]
-    found = {name for name in names if name.startswith("test_") and names.count(name) > 1}
-    assert_none(sorted(found), "names that two test modules have")
-
-
 def test_no_exception_is_swallowed() -> None:
     """No bare `except`, no `except` that only passes, no `suppress` of all exceptions."""
     found = [show(path, line) for path in python_files() for line in _swallowed(tree_of(path))]

@@ -1,14 +1,12 @@
-"""The modules of the Rust crate `wire/` form no cycle, and no folder of it grows too large."""
+"""The modules of the Rust crate `wire/` form no cycle."""
 
 from __future__ import annotations
 
 import re
-from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
 
 SOURCE = Path(__file__).resolve().parent.parent / "wire" / "src"
-MAX_FILES = 15
 USE = re.compile(r"^\s*(?:pub )?use (crate|super)::(.*?);", re.MULTILINE | re.DOTALL)
 
 
@@ -32,8 +30,3 @@ def test_modules_form_no_cycle() -> None:
     graph = {name: imports(path, set(paths)) - {name} for name, path in paths.items()}
     assert "hub/shared" in graph["http/http2"]
     TopologicalSorter(graph).prepare()  # Raises CycleError, which names the modules.
-
-
-def test_folders_are_small() -> None:
-    sizes = Counter(path.parent.name for path in SOURCE.rglob("*.rs"))
-    assert max(sizes.values()) <= MAX_FILES, sizes

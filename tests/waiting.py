@@ -1,14 +1,18 @@
-"""How tests wait: one function that polls, and the limits that end a test which hangs.
+"""How tests wait: one function that polls, one that calls, and the limits that end a test which hangs.
 
 The limits are not measurements. No test that works comes near them, also on a loaded machine.
 """
 
 import time
+from concurrent.futures import Future
+from threading import Thread
 
 WAIT_S = 120.0
 """For one event: a response, a line in a log, the end of a process."""
 SCENARIO_S = 350.0
 """For a build, or a whole scenario in a process of its own."""
+FOREVER_S = 3600.0
+"""For a wait of the product that must not happen: if it does, the test exceeds its own limit."""
 _LONGEST_LOOK_S = 5.0
 
 
@@ -27,3 +31,17 @@ def wait_until(reached, what="the condition", limit_s=WAIT_S):
         # A long wait leaves the processor to what it waits for.
         pause_s = min(pause_s * 1.2, 0.05)
     return found
+
+
+def result_of(function, *arguments):
+    """Call a function that may block in compiled code, where pytest's time limit cannot interrupt it."""
+    future = Future()
+
+    def call():
+        try:
+            future.set_result(function(*arguments))
+        except BaseException as error:
+            future.set_exception(error)
+
+    Thread(target=call, daemon=True).start()
+    return future.result(WAIT_S)

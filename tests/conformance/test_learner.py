@@ -13,7 +13,7 @@ from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
 from tests.live import Calls
 from tests.servers import EtcdPy, RealEtcd, Server, available_servers
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 CALLS: tuple[tuple[str, dict[str, Any]], ...] = (
     ("KV/Range", {"key": "YQ=="}),
@@ -40,6 +40,9 @@ def told(kind: str, folder: Path) -> list[str]:
         return EtcdPy(folder, name=name) if kind == "etcd-py" else RealEtcd(kind, folder, name=name)
 
     with make("m1") as first:
+        # etcd is healthy before it knows the cluster's version, and a member that joins then gives up.
+        version = f"{first.url}/version"
+        wait_until(lambda: "not_decided" not in requests.get(version, timeout=WAIT_S).text, "the version")
         learner = make("m2")
         learner.add_flags(
             *("--initial-cluster", f"m1={first.peer_url},m2={learner.peer_url}"),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import threading
-import time
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
@@ -32,7 +31,7 @@ from etcd_client import (
     ops,
 )
 from tests.servers import Server, available_servers, free_ports, start_server
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 _numbers = count()
 
@@ -223,9 +222,7 @@ def test_cancel_ends_a_watch_that_waits(client: Client, prefix: str) -> None:
     watch = client.watch(prefix=prefix)
     thread = threading.Thread(target=lambda: list(watch))
     thread.start()
-    deadline_s = time.monotonic() + WAIT_S
-    while not watch.connected and time.monotonic() < deadline_s:
-        time.sleep(0.01)
+    wait_until(lambda: watch.connected, "the connection")
     watch.cancel()
     thread.join(WAIT_S)
     assert not thread.is_alive()

@@ -5,14 +5,13 @@ from __future__ import annotations
 
 import signal
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from etcd_client import Client
 from tests.servers import Server, available_servers, start_server
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S
 
 TTL_S = 5
 
@@ -24,20 +23,18 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def test_a_store_that_hangs(server: Server) -> None:
-    """The store accepts connections but does not answer. A call may take half a minute, but the loss
+    """The store accepts connections but does not answer. A call may take an hour, but the loss
     is noticed earlier."""
     told = threading.Event()
-    with Client(server.url, timeout_s=30.0) as client:
+    with Client(server.url, timeout_s=FOREVER_S) as client:
         lease = client.lease(TTL_S)
         lease.keep_alive(on_lost=told.set)
         assert not lease.lost.wait(TTL_S + 1), "renewed"
         assert server.process is not None
         server.process.send_signal(signal.SIGSTOP)
         try:
-            started_s = time.monotonic()
             assert told.wait(WAIT_S)
             assert lease.lost.is_set()
-            assert time.monotonic() - started_s < 25, "a call may take 30 s"
         finally:
             server.process.send_signal(signal.SIGCONT)
         lease.stop_keeping_alive()

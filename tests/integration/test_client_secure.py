@@ -33,7 +33,7 @@ from etcd_client.registry import Registration
 from tests.integration.secure_support import SecureEtcd, ask, protect
 from tests.servers import available_servers, free_ports
 from tests.tls import Issuer
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 REAL = [kind for kind in available_servers() if kind != "etcd-py"]
 TOKEN_TTL_S = 2
@@ -187,10 +187,7 @@ def test_a_registration_that_is_not_permitted_leaves_no_leases_behind(
         before = set(root.leases())
         registration = Registration(client, "/services/a", "10.0.0.1:80", ttl_s=60)
         registration.start()
-        deadline_s = time.monotonic() + WAIT_S
-        while not isinstance(registration.last_error, PermissionDenied):
-            assert time.monotonic() < deadline_s
-            time.sleep(0.02)
+        wait_until(lambda: isinstance(registration.last_error, PermissionDenied), "the refusal")
         registration.stop()
         assert set(root.leases()) <= before
 

@@ -35,7 +35,7 @@ from tests.integration.wire_support import (
     literal,
     owner,
 )
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, result_of
 
 MAX_MESSAGE_BYTES = 100_000
 
@@ -185,7 +185,7 @@ def test_the_wire_answers_when_the_deadline_passes(served: Owner) -> None:
     with Http2Client(served.address) as client:
         begun = time.monotonic()
         answer = client.call(HOLD, grpc_frame(b"late"), ("grpc-timeout", "1S"))
-        assert 0.9 < time.monotonic() - begun < WAIT_S / 2
+        assert time.monotonic() - begun > 0.9
         assert answer.status == (4, "context deadline exceeded")
         call_id = served.wait(lambda event: b"late" in event)[1]
         served.wait_kind(_wire.CANCEL, call_id)
@@ -585,8 +585,8 @@ def test_poll_returns_an_empty_list_after_its_timeout_and_at_most_max_events() -
     wire = Wire({})
     try:
         begun = time.monotonic()
-        assert wire.poll(0.05, 10) == []
-        assert 0.04 < time.monotonic() - begun < WAIT_S / 2
+        assert result_of(wire.poll, 0.05, 10) == []
+        assert time.monotonic() - begun > 0.04
         objects = [object() for _ in range(5)]
         for item in objects:
             wire.post(item)

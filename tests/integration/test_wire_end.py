@@ -11,7 +11,7 @@ import pytest
 
 from etcd_server.transport import _wire
 from tests.integration.wire_support import HOLD, PREFACE, SETTINGS, frame, owner, read_to_end
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S, result_of
 
 
 def test_stop_accepting_lets_open_calls_finish() -> None:
@@ -63,8 +63,8 @@ def test_close_flushes_the_responses_within_its_limit() -> None:
         served.wait(lambda event: b"stuck" in event)
         served.wire.send([(_wire.REPLY, call_id, bytes(1_000_000))])
         begun = time.monotonic()
-        served.wire.close(0.5)
-        assert 0.4 < time.monotonic() - begun < WAIT_S / 2
+        result_of(served.wire.close, 0.5)
+        assert time.monotonic() - begun > 0.4
         assert len(flushed.result()) == 1_000_000
         assert stuck.code() is grpc.StatusCode.UNAVAILABLE
         served.wire.close(0.5)
@@ -74,9 +74,7 @@ def test_close_without_grace_sends_goaway() -> None:
     with owner() as served, socket.create_connection(served.address, timeout=WAIT_S) as client:
         client.sendall(PREFACE + SETTINGS)
         data = client.recv(65_536)
-        begun = time.monotonic()
-        served.wire.close(0.0)
-        assert time.monotonic() - begun < WAIT_S / 2
+        result_of(served.wire.close, 0.0)
         assert frame(7, 0, 0, bytes(8)) in data + read_to_end(client)
 
 
@@ -85,7 +83,5 @@ def test_close_is_quick_without_open_calls() -> None:
         idle = http.client.HTTPConnection(served.target, timeout=WAIT_S)
         idle.request("GET", "/echo")
         idle.getresponse().read()
-        begun = time.monotonic()
-        served.wire.close(WAIT_S)
-        assert time.monotonic() - begun < WAIT_S / 2
+        result_of(served.wire.close, FOREVER_S)
         idle.close()

@@ -127,7 +127,6 @@ def test_a_connection_that_ends_within_a_frame(served: Owner, cut: int) -> None:
 
 def trickle(client: socket.socket, data: bytes) -> bytes:
     """Send byte by byte, too slowly for the limit; returns the response after the peer has closed."""
-    begun = time.monotonic()
     client.setblocking(False)
     received = b""
     for byte in data:
@@ -141,7 +140,6 @@ def trickle(client: socket.socket, data: bytes) -> bytes:
         except ConnectionError:
             return received
         if not chunk:
-            assert time.monotonic() - begun > TIMEOUT_S * 0.8
             return received
         received += chunk
     raise AssertionError("the connection is still open")
@@ -151,15 +149,19 @@ def trickle(client: socket.socket, data: bytes) -> bytes:
     "data", [PREFACE, b"GET /" + b"x" * 3000, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 1000]
 )
 def test_a_slow_first_request_is_ended(served: Owner, data: bytes) -> None:
+    begun = time.monotonic()
     with connect(served) as client:
         trickle(client, data)
+    assert time.monotonic() - begun > TIMEOUT_S * 0.8
 
 
 def test_slow_headers_are_ended(served: Owner) -> None:
+    begun = time.monotonic()
     with connect(served) as client:
         client.sendall(PREFACE + SETTINGS)
         received = trickle(client, frame(HEADERS, END_HEADERS, 1, b"\x00\x03abc\x03def" * 400))
         assert goaway_code(received) == ENHANCE_YOUR_CALM
+    assert time.monotonic() - begun > TIMEOUT_S * 0.8
 
 
 def test_slow_headers_on_a_unix_socket_are_ended(served: Owner, tmp_path: Path) -> None:
@@ -185,10 +187,10 @@ def test_a_silent_new_connection_is_ended(served: Owner) -> None:
 
 def test_an_idle_http1_connection_is_ended(served: Owner) -> None:
     with connect(served) as client:
-        client.sendall(b"GET /echo HTTP/1.1\r\nHost: t\r\n\r\n")
         begun = time.monotonic()
+        client.sendall(b"GET /echo HTTP/1.1\r\nHost: t\r\n\r\n")
         assert read_to_end(client).startswith(b"HTTP/1.1 200")
-        assert 2 * TIMEOUT_S < time.monotonic() - begun < WAIT_S / 2
+        assert time.monotonic() - begun > 2 * TIMEOUT_S
 
 
 def test_a_missing_http1_body_is_ended(served: Owner) -> None:

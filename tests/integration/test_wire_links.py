@@ -13,7 +13,7 @@ import pytest
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire, WireError
 from tests.integration.wire_support import Event, Owner, free_url, owner
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S, result_of
 
 LINK = 0xFFFF_FFFF_FFFF_FFF7
 HELLO = [("x-etcd-cluster-id", "cdf818194e3a8c32"), ("x-etcd-member-id", "8e9e05c52164694d"), ("x-name", "é")]
@@ -227,9 +227,7 @@ def test_a_wire_that_closes_sends_its_queues(far: Owner) -> None:
     near.wire.open_link(LINK, [far.url], [])
     near.wait_kind(_wire.LINK_UP)
     near.wire.send(out(*frames))
-    begun = time.monotonic()
-    near.close(grace_s=WAIT_S)
-    assert time.monotonic() - begun < WAIT_S / 2
+    result_of(near.close, FOREVER_S)
     assert far.wait_frames(len(frames)) == frames
     far.wait_kind(_wire.CANCEL)
     with pytest.raises(WireError, match="the wire has been closed"):
@@ -240,18 +238,14 @@ def test_a_wire_without_connections_closes_at_once() -> None:
     near = Owner()
     near.wire.open_link(LINK, [free_url()], [])
     near.wire.send(out(b"lost"))
-    begun = time.monotonic()
-    near.close(grace_s=WAIT_S)
-    assert time.monotonic() - begun < WAIT_S / 2
+    result_of(near.close, FOREVER_S)
 
 
 def test_a_peer_that_closes_ends_the_link(near: Owner) -> None:
     far = Owner()
     near.wire.open_link(LINK, [far.url], [])
     near.wait_kind(_wire.LINK_UP)
-    begun = time.monotonic()
-    far.close(grace_s=WAIT_S)
-    assert time.monotonic() - begun < WAIT_S / 2
+    result_of(far.close, FOREVER_S)
     reason = near.wait_kind(_wire.LINK_DOWN)[2]
     assert reason == f"ended by {far.url} with status 503: the member has stopped"
 

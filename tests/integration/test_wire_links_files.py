@@ -16,7 +16,7 @@ import pytest
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import WireError
 from tests.integration.wire_support import Owner, RawPeer, free_url, owner, read_head, read_to_end
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S, result_of, wait_until
 
 FILE = 42
 TIMEOUT_S = 0.9
@@ -62,10 +62,7 @@ def sent(near: Owner, count: int = 1) -> str:
 
 
 def wait_gone(path: Path) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while path.exists():
-        assert time.monotonic() < deadline, f"{path} is still there"
-        time.sleep(0.005)
+    wait_until(lambda: not path.exists(), f"the removal of {path}")
 
 
 # --- complete files ---------------------------------------------------------------------------------------
@@ -158,10 +155,7 @@ def test_a_file_can_be_rejected_during_its_transfer(near: Owner, far: Receiver, 
         large.truncate(20_000_000_000)
     near.wire.send_file(FILE, [far.url], str(tmp_path / "large"), [])
     asked = far.wait_kind(_wire.FILE_ASKED)
-    deadline = time.monotonic() + WAIT_S
-    while not (far.file.exists() and far.file.stat().st_size):
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
+    wait_until(lambda: far.file.exists() and far.file.stat().st_size, "the first bytes")
     far.wire.send([(_wire.FILE_REFUSE, asked[1], 410, "no longer wanted")])
     assert sent(near) == f"refused by {far.url} with status 410: no longer wanted"
     wait_gone(far.file)
@@ -360,8 +354,6 @@ def test_closing_removes_an_incomplete_file(tmp_path: Path) -> None:
     client, _ = begin(far)
     with client:
         client.sendall(bytes(500_000))
-        begun = time.monotonic()
-        far.close(grace_s=WAIT_S)
-        assert time.monotonic() - begun < WAIT_S / 2
+        result_of(far.close, FOREVER_S)
         assert b"the member is stopping" in read_to_end(client)
     assert not far.file.exists()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -16,7 +15,7 @@ import h2.settings
 
 from etcd_server.transport import _wire
 from etcd_server.transport._wire import Wire
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 Event = tuple[Any, ...]
 
@@ -93,18 +92,10 @@ class Owner:
 
     def wait_link(self, link: int, reached: Callable[[Event], bool]) -> Event:
         """Wait until the statistics of a link meet the condition."""
-        deadline = time.monotonic() + WAIT_S
-        while not reached(line := self.wire.link_statistics()[link]):
-            assert time.monotonic() < deadline, f"link {link} is {line}"
-            time.sleep(0.005)
-        return line
+        return _wait_for_value(lambda: self.wire.link_statistics()[link], reached, f"link {link}")
 
     def wait_statistic(self, name: str, reached: Callable[[int], bool]) -> int:
-        deadline = time.monotonic() + WAIT_S
-        while not reached(value := self.wire.statistics()[name]):
-            assert time.monotonic() < deadline, f"{name} is {value}"
-            time.sleep(0.005)
-        return value
+        return _wait_for_value(lambda: self.wire.statistics()[name], reached, name)
 
     def _run(self) -> None:
         while not self._over:
@@ -363,3 +354,8 @@ def free_url() -> str:
     """An address without a listener."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+def _wait_for_value(read, reached, name):
+    [value] = wait_until(lambda: [now] if reached(now := read()) else [], lambda: f"{name} is {read()}")
+    return value

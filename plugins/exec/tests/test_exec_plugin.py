@@ -8,7 +8,6 @@ import re
 import shutil
 import sys
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -182,11 +181,9 @@ def test_a_program_that_fails_fails_its_hook(text: str, message: str) -> None:
 
 
 def test_a_program_that_hangs_is_killed_with_its_children(tmp_path: Path) -> None:
-    resource = program(f"(sleep 3; touch {tmp_path}/late) & sleep 60", timeout="200ms")
-    started_s = time.monotonic()
+    resource = program(f"(sleep 3; touch {tmp_path}/late) & sleep 3600", timeout="200ms")
     with pytest.raises(ReloadError, match=r"ran longer than 0.2 s and was killed"):
         hook("reload", resource, applied=APPLIED)
-    assert time.monotonic() - started_s < 30
     # A child that keeps the output open does not delay the end of the program.
     kept = program("""sleep 60 & echo '{"done": "ok"}'""", timeout="30s")
     assert hook("reload", kept, applied=APPLIED) == "ok"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,6 +26,7 @@ from tests.unit.agent.support import (
     make_applier,
     snapshot,
 )
+from tests.waiting import wait_until
 
 
 @pytest.fixture
@@ -112,13 +112,14 @@ def test_confd_names_of_variables_and_quoting(tmp_path: Path) -> None:
 
 def test_check_command_that_hangs_is_killed_with_its_children(tmp_path: Path) -> None:
     marker = tmp_path / "child-survived"
-    command = f"(sleep 3; touch {marker}) & sleep 60"
+    command = f"(sleep 600; touch {marker}) & sleep 600"
     host = Host(tmp_path, configure(tmp_path, f'[check]\ncmd = "{command}"\ntimeout = "200ms"'))
     with pytest.raises(CheckError, match=r"longer than 0\.2 s and was killed"):
         host.apply("one")
-    deadline_s = time.monotonic() + 2
-    while [path for path in Path("/proc").glob("[0-9]*/cmdline") if str(marker) in text_of(path)]:
-        assert time.monotonic() < deadline_s, "a child of the command still runs"
+    wait_until(
+        lambda: not any(str(marker) in text_of(path) for path in Path("/proc").glob("[0-9]*/cmdline")),
+        "the end of the command's child",
+    )
 
 
 def text_of(path: Path) -> str:

@@ -262,17 +262,19 @@ def test_12_wait_does_not_delay_the_first_start_and_is_shown(
 ) -> None:
     store = MemoryStore()
     store.put({"/app/value": "one", "/other/value": "1"})
-    config = several(tmp_path, head=FAST + '[wait]\nmin = "6s"\nmax = "18s"\n')
+    config = several(tmp_path, head=FAST + '[wait]\nmin = "1h"\nmax = "3h"\n')
     with running(monkeypatch, config, store) as live:
-        began_s = time.monotonic()
         live.wait(state=State.APPLIED)
-        assert time.monotonic() - began_s < 6
         store.put({"/app/value": "two"})
         status = live.wait(waiting="settling")
-        assert 0 < status.due_at - time.time() <= 6
+        assert 0 < status.due_at - time.time() <= 3600
         assert text(tmp_path / "app.conf") == "one\n"
+    config = several(tmp_path, head=FAST + '[wait]\nmin = "50ms"\nmax = "1s"\n')
+    with running(monkeypatch, config, store) as live:
+        live.wait(state=State.APPLIED)
+        store.put({"/app/value": "three"})
         live.wait(state=State.APPLIED, waiting="", revision=store.revision)
-        assert text(tmp_path / "app.conf") == "two\n"
+        assert text(tmp_path / "app.conf") == "three\n"
 
 
 def test_13_several_files_one_check_one_reload(tmp_path: Path) -> None:

@@ -12,7 +12,6 @@ import logging
 import os
 import subprocess
 import sys
-import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -102,13 +101,11 @@ def test_19_a_start_without_the_store_serves_the_last_good_files(
 
 
 def test_20_a_command_that_asks_or_leaves_a_child_blocks_nothing(tmp_path: Path) -> None:
-    reload = '[reload]\ncmd = "cat; sleep 60 & exit 0"\ntimeout = "50s"'
+    """Its input is empty, and the agent does not wait for the output of a child that lives on."""
+    child = f"tail --pid={os.getpid()} -f /dev/null"
+    reload = f'[reload]\ncmd = "cat; {child} & exit 0"\ntimeout = "1h"'
     host = Host(tmp_path, configure(tmp_path, reload))
-    began_s = time.monotonic()
     assert host.apply("one") == APPLIED
-    assert time.monotonic() - began_s < 30.0, (
-        "its input is empty, and the agent does not wait for the child's output"
-    )
 
 
 def test_22_a_plugin_that_breaks_down_costs_its_resource_alone(

@@ -8,7 +8,6 @@ import re
 import select
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +22,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Entry
 from etcd_agent.model.settings import RenderLimits
 from tests.unit.agent.support import configure, load_config, snapshot
+from tests.waiting import wait_until
 
 GENEROUS = RenderLimits(timeout_s=60.0)
 SHORT = RenderLimits(timeout_s=0.5)
@@ -137,9 +137,7 @@ def test_close_ends_a_running_call(isolated: Callable[..., Isolated], tmp_path: 
 
     thread = threading.Thread(target=ask)
     thread.start()
-    deadline = time.monotonic() + 60
-    while not (begun.exists() and begun.read_text()) and time.monotonic() < deadline:
-        time.sleep(0.01)
+    wait_until(lambda: begun.exists() and begun.read_text(), "the start of the call")
     call.close()
     thread.join(60)
     assert said == ["rendering was cancelled, because the agent stops"]

@@ -22,7 +22,7 @@ from etcd_client.connection.transport import (
     Transport,
     TransportError,
 )
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S
 
 Make = Callable[[], Transport]
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"
@@ -171,17 +171,16 @@ def test_the_body_of_a_stream_has_its_own_time_limit(make: Make) -> None:
 def test_abort_from_another_thread_ends_a_blocked_read(make: Make) -> None:
     def answer(connection: socket.socket) -> None:
         connection.sendall(CHUNKED + b"1\r\na\r\n")
+        connection.settimeout(FOREVER_S)
         connection.recv(1)
 
     with served(answer) as url:
-        response = make().send(request(url, read_timeout_s=WAIT_S, body_timeout_s=60))
+        response = make().send(request(url, read_timeout_s=FOREVER_S, body_timeout_s=FOREVER_S))
         chunks = response.chunks()
         assert next(chunks) == b"a"
         threading.Timer(0.1, response.abort).start()
-        started_s = time.monotonic()
         with pytest.raises((TransportError, StopIteration)):
             next(chunks)
-        assert time.monotonic() - started_s < 30
         response.abort()
         response.close()
         response.close()

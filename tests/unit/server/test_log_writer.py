@@ -4,7 +4,6 @@ it stops quickly."""
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from typing import cast
 
@@ -15,7 +14,7 @@ from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.reports import DiskState, Failed, Persisted
 from etcd_server.storage.errors import DiskFull, SyncFailed
 from etcd_server.storage.raftlog import RaftLog
-from tests.waiting import WAIT_S
+from tests.waiting import FOREVER_S, WAIT_S, result_of
 
 
 class Log:
@@ -104,10 +103,8 @@ def test_close_is_quick_while_writes_are_pending(world: World) -> None:
     world.append(1, alone=False)
     assert world.log.entered.wait(WAIT_S)
     world.append(2, alone=False)
-    begun_s = time.monotonic()
     threading.Timer(0.1, world.log.open.set).start()
-    world.writer.close(WAIT_S)
-    assert time.monotonic() - begun_s < WAIT_S / 2
+    result_of(world.writer.close, FOREVER_S)
     assert world.log.indexes == [1, 2]
 
 
