@@ -89,8 +89,13 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
         inspect = f"journalctl -u etcd-py  # on {name}; repair its disk or network"
         if not cluster.has_lost_quorum:  # A change of the members needs one.
             replace = f"etcd-pyctl member replace {shlex.quote(name)}"
-            start += f"; if its host or its data are lost: {replace}"
+            start += f"; if it has moved, run etcd-pyctl member update; if its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
+        if "certificate" in each.error:  # It has got as far as the handshake, so it runs.
+            start = (
+                f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
+                "copy the current CA files and certificates to it; see docs/certificates.md"
+            )
         if status is None and _LOST_WRITES in each.error:
             # It has refused the login, and so it would that of `snapshot save`.
             fix = (

@@ -3,6 +3,7 @@ refusal, so the agents' member is restarted after each step."""
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from collections.abc import Iterator
@@ -126,6 +127,7 @@ def test_by_trusting_both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
         # A member that was never restarted serves the new CA's clients, and no longer the old one's.
         change_arrives(fleet, members[1])
+        stale = files_of(old / "m3", "*")
         install(old, files_of(new, "ca.crt"))
 
         def refusal() -> str:
@@ -137,6 +139,21 @@ def test_by_trusting_both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
             return ""
 
         assert "has its CA been replaced?" in wait_until(refusal, "the old certificate is refused")
+
+        # A member that has missed all this runs, so `doctor` must not advise to start or replace it.
+        def advice() -> list[str]:
+            files = ("--cacert", f"{hosts}/ca.crt", "--cert", f"{hosts}/app.crt", "--key", f"{hosts}/app.key")
+            report = json.loads(run_ctl(members[0].url, *files, "doctor", "--json").stdout)
+            return [each["fix"] for each in report["findings"] if each["check"] in ("member", "quorum")]
+
+        install(tmp_path / "m3", stale)
+        for member in members[:2]:
+            member.stop()
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(Server.start, members[:2]))
+        wait_until(lambda: "copy the current CA files" in "".join(advice()), lambda: str(advice()))
+        install(tmp_path / "m3", files_of(new / "m3", "*"))
+        wait_until(lambda: not advice(), "the member is back")
 
 
 def test_by_cross_signing(tmp_path: Path) -> None:

@@ -169,6 +169,12 @@ OURS: tuple[Difference, ...] = (
 )
 
 
+HEALTH_WITHOUT_A_LEADER = {"3.5": "SERVING", "etcd-py": "NOT_SERVING"}
+"""The gRPC health check. A member without a leader serves no write and no linearizable read, so a load
+balancer should avoid it. A probe that restarts members uses /livez. The cases run on single members, which
+always have a leader; `test_health.py` compares this."""
+
+
 def find(table: Sequence[Difference], case: str, exchange: Exchange) -> Difference | None:
     """The entry of `table` that covers an exchange."""
     return next((entry for entry in table if entry.covers(case, exchange)), None)

@@ -1,4 +1,4 @@
-"""Real members with too few descriptors, at new addresses, and with files of another user."""
+"""Real members with a hanging disk or too few descriptors, at new addresses, with files of another user."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ import subprocess
 import tempfile
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
+from etcd_client import Client, EtcdError
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.runtime.descriptors import connection_limits
+from tests.integration.doctor_support import Patient
 from tests.live import LiveServer, assert_one_line
 from tests.live_cluster import LiveCluster, LiveMember
 from tests.waiting import wait_until
@@ -45,6 +47,27 @@ def metric(url: str, name: str) -> float:
         found = re.search(rf"^{name} (\S+)$", page.read().decode(), re.MULTILINE)
     assert found is not None
     return float(found[1])
+
+
+def test_a_leader_whose_disk_hangs_is_replaced_and_leases_are_renewed(tmp_path: Path) -> None:
+    with Patient(tmp_path) as cluster:
+        cluster.start()
+        sick = cluster.leader()
+        with Client(cluster.followers()[0].url) as client:
+            lease = client.lease(60)
+            client.put("/lock", "held", lease=lease)
+
+            def is_replaced() -> bool:
+                with suppress(EtcdError):
+                    client.put("/key", "something for the disk")
+                status = sick.status()
+                return status is not None and status.leader not in (0, status.header.member_id)
+
+            with cluster.fault(sick, "hanging"):
+                wait_until(is_replaced, "another leader")
+                assert lease.keep_alive_once() == 60
+                assert client.get("/lock").value == b"held"
+            assert "handing the leadership over" in sick.warnings
 
 
 @pytest.mark.parametrize("descriptors", [128, 256, 1024, 65_536, 1 << 30])

@@ -94,9 +94,15 @@ function* eachMember({
     let start = `systemctl start etcd-py  # on ${name}`;
     let inspect = `journalctl -u etcd-py  # on ${name}; repair its disk or network`;
     if (!hasLostQuorum) {
-      start += `; if its host or its data are lost: etcd-pyctl member replace ${quoted(name)}`;
+      start += "; if it has moved, run etcd-pyctl member update";
+      start += `; if its data are lost: etcd-pyctl member replace ${quoted(name)}`;
       inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
     }
+    // It has got as far as the handshake, so it runs.
+    if (member.error.includes("certificate"))
+      start =
+        `journalctl -u etcd-py  # on ${name}; it runs, but no member has a link to it: ` +
+        "copy the current CA files and certificates to it; see docs/certificates.md";
     if (!status && member.error.includes(LOST_WRITES)) {
       // It has refused the login, and so it would that of `snapshot save`.
       const fix =
