@@ -15,16 +15,19 @@ from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.attachment import attached, templates_beside
 from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
 from etcd_agent.model import syntax
+from etcd_agent.model.access import Access, ServiceAccess, Use
 from etcd_agent.model.omissions import warn
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import commands, procfs, units
 from etcd_agent.process.workers import idle
+from etcd_agent.selinux.domain import labelling_new_files
 from etcd_agent.store.keyspace import View
 
 __all__ = [
     "HOOK_API",
+    "Access",
     "Activity",
     "Adapted",
     "Adoption",
@@ -37,16 +40,19 @@ __all__ = [
     "ReloadError",
     "RenderError",
     "Resource",
+    "ServiceAccess",
     "ServiceState",
     "Snapshot",
     "Staged",
     "StagedFile",
     "Table",
+    "Use",
     "View",
     "attached",
     "commands",
     "hookimpl",
     "idle",
+    "labelling_new_files",
     "procfs",
     "syntax",
     "tables",

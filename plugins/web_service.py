@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Resource, Table, commands, tables
+from etcd_agent import Access, Resource, Table, Use, commands, tables
 
 from . import extra_lines, registered
 
 OPTIONAL_PATH = tables.optional(tables.absolute_path)
+_PORTS = re.compile(r"(?:\A|:)([0-9]{1,5})(?:-([0-9]{1,5}))?\Z")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,3 +62,22 @@ def complaint(
         if match := reason.search(line):
             return match.group(1).strip()
     return result.reason(command, timeout_s)
+
+
+def ports(address: str) -> Sequence[int]:
+    """The port or the range of ports at the end of an address; none if it has none."""
+    found = _PORTS.search(address)
+    return range(max(int(found[1]), 1), min(int(found[2] or found[1]), 65535) + 1) if found else ()
+
+
+def path_access(use: Use, path: str, where: str) -> Iterator[Access]:
+    """Nothing for a path that is only known when the service runs."""
+    if path.startswith("/") and "$" not in path and "\0" not in path:
+        yield Access(use, path, where)
+
+
+def destinations(resource: Resource, plugin: str) -> Iterator[Access]:
+    """The service is to read the files of the plugin's templates, also those that are not written yet."""
+    for template in resource.templates:
+        if not template.for_each and template.src.startswith(f"{plugin}:"):
+            yield Access(Use.READ, template.dest)

@@ -20,6 +20,7 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import instance_path
 from etcd_agent.errors import ConfigError, FilesError
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.selinux import labels
 from etcd_common.display.streams import styled
 
 _UNITS = "/etc/systemd/system"
@@ -208,6 +209,7 @@ def write(path: str, text: str, undo: ExitStack, *, force: bool) -> str:
             make_folder(file.parent, undo)
             file.touch(0o644)
             undo.callback(file.unlink)
+            labels.label_new(path, os.path.realpath(path))
         elif not force:
             raise ConfigError(
                 f"{path} exists and differs: choose another --name, or overwrite it with --force"
@@ -230,6 +232,7 @@ def make_folder(folder: Path, undo: ExitStack) -> bool:
     except OSError as error:
         raise FilesError(_unwritable(str(folder), error)) from error
     undo.callback(folder.rmdir)
+    labels.label_new(str(folder), os.path.realpath(folder))
     return True
 
 

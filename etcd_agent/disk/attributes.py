@@ -9,14 +9,16 @@ import errno
 import os
 import struct
 
-LABEL = "security.selinux"
+from etcd_agent.selinux import policy
+
+LABEL = policy.LABEL
 ACL = "system.posix_acl_access"
 NO_ACL = b""
 """The value of ``ACL`` for a file that has none, and that must not get the default ACL of its folder."""
 
 _KEPT = (LABEL, "security.SMACK64", ACL)
 _KEPT_PREFIX = "user."
-_SELINUX_MODE = "/sys/fs/selinux/enforce"
+_SELINUX_MODE = f"{policy.SELINUXFS}/enforce"
 # An ACL is a version, and entries of tag, permissions and ID (linux/posix_acl_xattr.h).
 _ACL_HEAD_BYTES = 4
 _ACL_ENTRY = struct.Struct("<HHI")

@@ -22,6 +22,7 @@ from typing import Any
 import pluggy
 
 from etcd_agent.hooks.adoption import Adoption
+from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
@@ -131,6 +132,17 @@ class AgentSpecs:
 
         Only ``etcd-py-agent adopt`` calls it. ``resource`` may have no templates yet. ``keys`` are all keys
         below its prefix. ``generated`` are the real paths that the agent writes, which cannot be edited.
+        """
+
+    @hookspec
+    def agent_access(
+        self, resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+    ) -> ServiceAccess | None:
+        """Say what the service would connect to, bind, read and write. *Observation.* Since 1.1.
+
+        ``files`` are future contents by destination, and ``removed`` are destinations that would be gone; all
+        other files of the service count as they are on disk. Only the commands that preview a change call
+        it, and only where SELinux enforces. The agent concludes what the policy would deny.
         """
 
 

@@ -10,11 +10,12 @@ from __future__ import annotations
 import os
 import signal
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from etcd_agent import (
+    Access,
     Activity,
     Adapted,
     Applied,
@@ -22,8 +23,10 @@ from etcd_agent import (
     Problem,
     ReloadError,
     Resource,
+    ServiceAccess,
     ServiceState,
     Staged,
+    Use,
     attached,
     commands,
     hookimpl,
@@ -35,7 +38,7 @@ from etcd_agent import (
 
 from .. import certificates, processes, web_service
 from ..versions import Program
-from . import check, control, fields, model, references, runtime
+from . import access, check, control, fields, model, references, runtime
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -140,6 +143,21 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     for real, path in {**files, **check.data_files(staged)}.items():
         reason = reason.replace(path, real)
     return Problem(f"haproxy -c: {reason}")
+
+
+@hookimpl
+def agent_access(
+    resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+) -> ServiceAccess | None:
+    settings = settings_of(resource)
+    if settings is None:
+        return None
+    found = (
+        *access.accesses(settings.conf, files, removed),
+        *web_service.destinations(resource, NAME),
+        Access(Use.PID_FILE, settings.pid, "plugins.haproxy.pid"),
+    )
+    return ServiceAccess(settings.binary, found)
 
 
 @hookimpl

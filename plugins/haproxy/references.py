@@ -73,7 +73,7 @@ def _missing(
     resource: Resource, conf: Sequence[str], files: Mapping[str, bytes], before: str
 ) -> Iterator[str]:
     staged = {os.path.realpath(dest): content for dest, content in files.items()}
-    texts = {path: _read(path, staged) for entry in conf for path in check.expanded(entry, staged)}
+    texts = {path: future_text(path, staged) for entry in conf for path in check.expanded(entry, staged)}
     uses = _uses("\n".join(texts.values()), staged)
     bodies = {name: "".join(_LASTING.findall(body)) for name, body in _BACKEND.findall(before)}
     # With a second resource, a name that never had keys may be meant for that one.
@@ -89,7 +89,7 @@ def _uses(text: str, staged: Mapping[str, bytes]) -> _Uses:
     defaults: dict[str, list[str]] = {}
     modes = latest = ["tcp"]  # of a section; the last one counts, also for the lines before it
     named: dict[str, list[str]] = {}
-    for keyword, *arguments in filter(None, map(_words, _RELEVANT.findall(text))):
+    for keyword, *arguments in filter(None, map(words, _RELEVANT.findall(text))):
         first = arguments[0] if arguments else ""
         inherited = defaults.get(arguments[-1]) if "from" in arguments[-2:-1] else None
         if keyword == "defaults":
@@ -112,7 +112,7 @@ def _pattern(computed: str, staged: Mapping[str, bytes]) -> str:
     pattern, position = "", 0
     for expression in _EXPRESSION.finditer(computed):
         values = ".*"
-        if (lookup := _MAP.search(expression[0])) and (entries := _read(lookup[1], staged)):
+        if (lookup := _MAP.search(expression[0])) and (entries := future_text(lookup[1], staged)):
             known = [line.split()[-1] for line in entries.splitlines() if line.strip()]
             values = f"(?:{'|'.join(map(re.escape, [*known, lookup[2]]))})"
         pattern += re.escape(computed[position : expression.start()]) + values
@@ -120,14 +120,14 @@ def _pattern(computed: str, staged: Mapping[str, bytes]) -> str:
     return pattern + re.escape(computed[position:])
 
 
-def _words(line: str) -> list[str]:
+def words(line: str) -> list[str]:
     try:
         return shlex.split(line, comments=True)
     except ValueError:  # an open quote, which the check reports
         return []
 
 
-def _read(path: str, staged: Mapping[str, bytes]) -> str:
+def future_text(path: str, staged: Mapping[str, bytes]) -> str:
     """The future text of a file; "" for one that cannot be read, which the check reports."""
     content = staged.get(os.path.realpath(path))
     if content is None:

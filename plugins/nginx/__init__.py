@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
+    Access,
     Activity,
     Adapted,
     Adoption,
@@ -25,20 +26,24 @@ from etcd_agent import (
     CheckError,
     Problem,
     Resource,
+    ServiceAccess,
     ServiceState,
     Staged,
+    Use,
     View,
     attached,
     commands,
     hookimpl,
     idle,
+    labelling_new_files,
     syntax,
     tables,
     templates_beside,
 )
 
 from .. import certificates, key_reader, processes, web_service
-from . import adoption, blocks, fields, inclusion, model, names, process, references, stream, tree
+from . import access, adoption, blocks, fields, inclusion, model, names, process, references, stream, tree
+from .configuration import Configuration
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -80,7 +85,7 @@ def settings_of(resource: Resource) -> Settings | None:
 def _marker_address(value: Any) -> str:
     address = key_reader.listen(tables.string(value))
     if not address.startswith("127.") or ":" not in address:
-        raise ValueError(f'expected a loopback address with a port, such as "127.0.0.1:8099", not {value!r}')
+        raise ValueError(f'expected a loopback address with a port, such as "127.0.0.1:8008", not {value!r}')
     return address
 
 
@@ -153,7 +158,8 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
             copy = tree.copy_tree(settings.conf, staged, directory)
             failure = "nginx -t cannot be run"
             command, dump = _command(settings, copy.main, "-T", "-q"), Path(directory, "etcd-py-agent.dump")
-            result = commands.run((*_OUTPUT_TO, str(dump), *command), timeout_s=resource.check.timeout_s)
+            with labelling_new_files(lambda: _access(settings, copy.configuration)):
+                result = commands.run((*_OUTPUT_TO, str(dump), *command), timeout_s=resource.check.timeout_s)
             if result.ok:
                 unread = copy.unread(os.fsdecode(dump.read_bytes()))
                 why = f"nothing includes it, and no directive names it, starting from {settings.conf}"
@@ -164,6 +170,25 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         return Problem(str(error))
     except OSError as error:
         return Problem(f"{failure}: {error}")
+
+
+@hookimpl
+def agent_access(
+    resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
+) -> ServiceAccess | None:
+    settings = settings_of(resource)
+    if settings is None:
+        return None
+    # The settings count before any key has brought them into a file.
+    planned = list(web_service.destinations(resource, NAME))
+    planned += (Access(Use.BIND, port, "plugins.nginx.marker") for port in web_service.ports(settings.marker))
+    planned += web_service.path_access(Use.STORE, settings.caches, "plugins.nginx.caches")
+    return _access(settings, Configuration(settings.conf, files, removed), *planned)
+
+
+def _access(settings: Settings, configuration: Configuration, *others: Access) -> ServiceAccess:
+    found = access.accesses(configuration, settings.binary, settings.prefix)
+    return ServiceAccess(settings.binary, (*others, *found))
 
 
 @hookimpl

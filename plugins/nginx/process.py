@@ -115,13 +115,13 @@ class Nginx:
 
     def _conf_of(self, pid: int) -> str | None:
         """The main file by the command line and the defaults of the build; None if they do not tell."""
-        conf = _option(pid, "c") or _built_with(self.binary, "conf-path") or "conf/nginx.conf"
+        conf = _option(pid, "c") or built_with(self.binary, "conf-path") or "conf/nginx.conf"
         return self._resolved(pid, conf)
 
     def _resolved(self, pid: int, path: str) -> str | None:
         """nginx takes a relative path from its prefix, and a relative prefix from its working directory."""
         if not os.path.isabs(path):
-            prefix = _option(pid, "p") or _built_with(self.binary, "prefix") or "/usr/local/nginx"
+            prefix = _option(pid, "p") or built_prefix(self.binary)
             path = os.path.join(prefix, path)
         try:
             return (
@@ -137,7 +137,7 @@ class Nginx:
                 named = _ERROR_LOG.findall(file.read())
         except OSError:
             named = []
-        default = _option(master, "e") or _built_with(self.binary, "error-log-path") or "logs/error.log"
+        default = _option(master, "e") or built_with(self.binary, "error-log-path") or "logs/error.log"
         return [path for each in (*named, default) if (path := self._resolved(master, each))]
 
 
@@ -173,7 +173,11 @@ def _option(pid: int, letter: str) -> str | None:
     return str(found[-1]) if found else None
 
 
-def _built_with(binary: str, option: str) -> str | None:
+def built_prefix(binary: str) -> str:
+    return built_with(binary, "prefix") or "/usr/local/nginx"
+
+
+def built_with(binary: str, option: str) -> str | None:
     found = re.search(rf" --{option}='?([^\s']+)", _build(binary))
     return found.group(1) if found else None
 

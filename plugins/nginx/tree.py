@@ -36,6 +36,7 @@ class Tree:
     """
 
     main: str
+    configuration: Configuration
     originals: dict[str, str] = field(default_factory=dict)
     to_include: dict[str, str | None] = field(default_factory=dict)
 
@@ -62,7 +63,7 @@ def copy_tree(conf: str, staged: Staged, directory: str) -> Tree:
         real: os.path.join(directory, f"etcd-py-agent-{number}.conf" if number else os.path.basename(conf))
         for number, real in enumerate(configuration.files)
     }
-    tree = Tree(copies[configuration.main.real])
+    tree = Tree(copies[configuration.main.real], configuration)
     data = _DataFiles(configuration, staged, copies)
     for real, file in configuration.files.items():
         text = grammar.edited(file.text, [*_includes(file, copies), *data.edits(file)])
