@@ -181,13 +181,13 @@ def _shown(key: str | bytes) -> str:
 def yaml_of(keys: Mapping[bytes, bytes]) -> str:
     import yaml
 
+    from etcd_common.textfiles.yaml_text import needs_double_quotes
+
     class Dumper(yaml.SafeDumper):
         """Has its own way to write strings."""
 
     def string(dumper: Any, text: str) -> Any:
-        # Without quotes these would be warned of, or be folded by other readers of YAML.
-        is_doubtful = is_in_curly_quotes(text) or any(map(textfiles.is_invisible, text[:1] + text[-1:]))
-        style = '"' if is_doubtful or re.search("[\x85\u2028\u2029]", text) else None
+        style = '"' if needs_double_quotes(text) else None
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     Dumper.add_representer(str, string)

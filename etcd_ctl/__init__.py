@@ -38,6 +38,7 @@ FAMILIES = {
         "edit": "data.edit:edit",
         "export": "data.transfer:export",
         "apply": "data.transfer:apply",
+        "copy": "data.environments:copy",
         "log": "data.log:log",
         "revert": "data.revert:revert",
         "proposal": "data.proposals:proposal",

@@ -11,6 +11,7 @@ from __future__ import annotations
 import codecs
 import json
 import os
+import re
 import unicodedata
 from contextlib import suppress
 from typing import Any
@@ -112,6 +113,15 @@ def _likely_encoding(content: bytes) -> str:
         if "\ufffd" not in content.decode(codec, "replace"):
             return name
     return "Windows-1252, or in another old encoding"
+
+
+def may_be_latin_1(content: bytes) -> bool:
+    """Whether bytes that are not UTF-8 can be taken for ISO-8859-1.
+
+    Its bytes from 0x80 to 0x9f are no text; they are the quotes and the euro sign of Windows-1252.
+    """
+    has_utf_8 = not content.decode("utf-8", "ignore").isascii()
+    return not (has_utf_8 or re.search(rb"[\0\x80-\x9f]", content) or _likely_encoding(content) == "GBK")
 
 
 def is_in_curly_quotes(value: str) -> bool:

@@ -24,6 +24,9 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE,
 )
+_WORD = re.compile(
+    _TOKEN.pattern + r"""| [=\n] | (?P<word>(?:\d{4}-\d\d-\d\d\ (?=\d))? [^\s=,"'\#\[\]{}]+)""", re.VERBOSE
+)
 _CLOSING = {"[": "]", "{": "}"}
 _POSITION = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
@@ -57,6 +60,32 @@ def parse_toml(text: str, warn: Callable[[TextError], object] | None = None) -> 
     if unbalanced is not None and unbalanced.line <= found.line and not _has_look_alike(text, found):
         found = unbalanced
     raise TextError(f"not TOML: {found.reason}", found.line, found.column)
+
+
+def numbered_values(text: str) -> tuple[dict[str, Any], list[tuple[str, int]]]:
+    """A valid document with a number for each value, and by that number the value as written and its line.
+
+    `tomllib` tells neither: it reads 1.10 as 1.1, and 0x10 as 16.
+    """
+    values: list[tuple[str, int]] = []
+    opened: list[str] = []
+    line, is_value = 1, False
+
+    def numbered(token: re.Match[str]) -> str:
+        nonlocal line, is_value
+        written = token[0]
+        is_scalar = is_value and bool(token["string"] or token["word"])
+        if is_scalar:
+            values.append((written, line))
+        elif is_value and written in _CLOSING:  # any other [ begins the name of a table
+            opened.append(written)
+        elif opened and written in _CLOSING.values():
+            opened.pop()
+        is_value = written == "=" or opened[-1:] == ["["]
+        line += written.count("\n")
+        return str(len(values) - 1) if is_scalar else written
+
+    return tomllib.loads(_WORD.sub(numbered, text)), values
 
 
 def _explained(text: str, message: str) -> TextError:

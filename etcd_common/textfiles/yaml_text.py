@@ -93,6 +93,12 @@ def _doubt(event: Any, text: str) -> tuple[str, bool] | None:
     return None
 
 
+def needs_double_quotes(text: str) -> bool:
+    """Whether the text would otherwise be warned of, or be folded by other readers of YAML."""
+    is_doubtful = is_in_curly_quotes(text) or any(map(is_invisible, text[:1] + text[-1:]))
+    return is_doubtful or bool(re.search("[\x85\u2028\u2029]", text))
+
+
 def compose_yaml(text: str) -> Document:
     """The nodes of the only document, whose values are still text. Raises TextError."""
     refuse_fence(text)

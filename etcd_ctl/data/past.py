@@ -21,6 +21,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.times import local_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
+from etcd_ctl.data.environments import show_differences, sides
 from etcd_ctl.data.log import byline, tell_reach
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
@@ -30,7 +31,7 @@ from etcd_ctl.formats import show, write
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
-from etcd_ctl.times import PastTime, revision_for
+from etcd_ctl.times import PastTime, chosen, revision_for
 
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
@@ -117,6 +118,7 @@ def lines_of(events: tuple[Event, ...]) -> Iterator[str]:
 
 @click.command()
 @click.argument("prefix", shell_complete=complete_key)
+@click.argument("other", required=False, shell_complete=complete_key)
 @click.option(
     "--rev", "revisions", type=int, multiple=True, help="Once or twice: from, and to (default: now)."
 )
@@ -132,19 +134,30 @@ def diff(
     revisions: tuple[int, ...],
     times_given: tuple[datetime, ...],
     show_secrets: bool = False,
+    other: str | None = None,
 ) -> None:
-    """Compare the keys below PREFIX at two revisions or times, or at one and now.
+    """Compare the keys below PREFIX with those below OTHER, or with an earlier revision or time.
 
     The first one that is given is the old side. Internal keys are left out unless PREFIX names them.
+    With OTHER, both prefixes are folders, and one --rev or --at applies to both.
 
     \b
     Examples:
+      etcd-pyctl diff /shop/env/production/ /shop/env/staging/
       etcd-pyctl diff --rev 1200 /app/
       etcd-pyctl diff --rev 1200 --rev 1300 /app/
       etcd-pyctl diff --at 10m-ago /app/
     """
+    if other is not None:
+        if len(revisions) + len(times_given) > 1:
+            raise Failure("with two prefixes, expected at most one --rev or --at", ARGUMENTS)
+        first, second = sides(selection, other)
+        with settings.client() as client:
+            revision = chosen(client, next(iter(revisions), 0), next(iter(times_given), None), first.spans)
+            show_differences(client, first, second, revision, show_secrets=show_secrets)
+        return
     if len(revisions) + len(times_given) not in (1, 2):
-        raise Failure("expected --rev or --at, once or twice", ARGUMENTS)
+        raise Failure("expected --rev or --at, once or twice, or a second prefix", ARGUMENTS)
     with settings.client() as client, waiting("reading the keys"):
         of_times = tuple(revision_for(client, moment, selection.spans) for moment in times_given)
         given = list(click.get_current_context().params)  # in the order of the command line

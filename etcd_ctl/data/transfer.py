@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -13,16 +14,18 @@ import click
 
 from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
-from etcd_client.errors import InputError
+from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.keyfiles import PARSERS, WRITERS
 from etcd_client.keyimport import Lookup, form_of, keys_of, whole_keys
 from etcd_client.types import KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_common.textfiles import TextError
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
+from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.formats import write
@@ -30,19 +33,29 @@ from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
 
 _NAMED = 10
+_NESTED_FORMS = {"yaml": "yaml", "yml": "yaml", "json": "json", "toml": "toml", "properties": "properties"}
+"""By the suffix of the file."""
 
 
 @click.command()
 @click.argument("prefix", shell_complete=complete_key)
 @click.option(
-    "--as", "form", type=click.Choice(list(WRITERS)), default="yaml", show_default=True, help="Form."
-)
+    "--as", "form", type=click.Choice(list(dict.fromkeys([*WRITERS, *_NESTED_FORMS.values()]))),
+    default="yaml", show_default=True, help="Form; toml and properties need --nested.",
+)  # fmt: skip
+@click.option("--nested", is_flag=True, help="Write the folders below PREFIX as the levels of a document.")
 @click.option("--rev", "revision", type=int, default=0, help="As the keys were at this revision.")
 @AT
 @with_selection
 @with_settings
 def export(
-    settings: Settings, *, selection: Selection, form: str, revision: int, moment: datetime | None
+    settings: Settings,
+    *,
+    selection: Selection,
+    form: str,
+    revision: int,
+    moment: datetime | None,
+    nested: bool = False,
 ) -> None:
     """Print the keys below PREFIX as a file for `apply`.
 
@@ -54,20 +67,25 @@ def export(
       etcd-pyctl export /app/ > app.yaml
       etcd-pyctl export --as env /app/ > app.env
       etcd-pyctl export --at 10m-ago /app/ > before.yaml
+      etcd-pyctl export --nested --as toml /shop/default/ > shop.toml
     """
-    # A copy of the keys needs their schemas, and must keep their secrets masked.
-    selection = replace(selection, include_declarations=True)
+    if form not in (_NESTED_FORMS if nested else WRITERS):
+        raise Failure(f"--as {form} {'cannot be' if nested else 'needs'} --nested", ARGUMENTS)
+    if nested:
+        selection = replace(selection, prefix=as_folder(selection.prefix))
+    else:  # A copy of the keys needs their schemas, and must keep their secrets masked.
+        selection = replace(selection, include_declarations=True)
     with settings.client() as client:
         with waiting("reading the keys"):
             found = selection.values(client, chosen(client, revision, moment, selection.spans))
         selection.tell_left_out(client, "exports them too")
     _warn_of_leases(found.kvs, "a file has no leases, so `apply` would create them as permanent keys")
-    cut = len(selection.prefix) if form == "env" else 0
+    cut = len(selection.prefix) if nested or form == "env" else 0
     keys = {kv.key[cut:]: kv.value for kv in found.kvs}
     if form == "env" and sys.stdout.isatty():
         # Only this form has no escape or indentation for a line break within a value.
         keys = {key: value.replace(b"\n", rb"\n") for key, value in keys.items()}
-    write(WRITERS[form](keys))
+    write(_nested_text(form, keys, selection.prefix) if nested else WRITERS[form](keys))
 
 
 @click.command()
@@ -80,9 +98,17 @@ def export(
 @click.option(
     "--prune", is_flag=True, help="Delete the keys below --prefix that are in no file, except internal ones."
 )
+@click.option(
+    "--nested", is_flag=True, help="The levels of a YAML, JSON, TOML or .properties file become folders."
+)
+@click.option(
+    "--quotes", type=click.Choice(["drop", "keep"]),
+    help='With --nested: how to store strings such as "8080", which have another type without quotes.',
+)  # fmt: skip
 @PATCH
 @SHOW_SECRETS
 @plan_options
+@PROPOSE
 @with_selection
 @with_settings
 def apply(
@@ -97,6 +123,9 @@ def apply(
     note: str = "",
     patch: bool = False,
     show_secrets: bool = False,
+    propose: bool = False,
+    nested: bool = False,
+    quotes: str | None = None,
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
@@ -108,25 +137,32 @@ def apply(
       etcd-pyctl apply app.yaml -p --dry-run
       etcd-pyctl apply before.yaml --prefix /app/ --prune
       etcd-pyctl apply app.env --prefix /app/ --prune
+      etcd-pyctl apply application.yml --nested --prefix /shop/default/
     """
+    if quotes and not nested:
+        raise Failure("--quotes needs --nested", ARGUMENTS)
+    if nested:
+        if not selection.prefix or path.is_dir() or kind == "whole":
+            raise Failure("--nested expects one file, and a --prefix to put before its keys", ARGUMENTS)
+        selection, kind = replace(selection, prefix=as_folder(selection.prefix)), "relative"
     prefix = printable(selection.prefix)
     if prune and not prefix:
         raise Failure(
             "--prune needs --prefix: expected the part of the store that the files describe", ARGUMENTS
         )
-    files = {str(file): read(file) for file in _files(path)}
+    files = {str(file): _read_nested(file, quotes) if nested else read(file) for file in _files(path)}
     if path.is_dir() and (skipped := _skipped(path)):
         result = "; --prune deletes the keys that only they have" if prune else ""
-        _warn(f"files in subfolders, and .env, are not read: {_some(skipped)}{result}")
+        warn(f"files in subfolders, and .env, are not read: {some(skipped)}{result}")
     if prune and not any(files.values()):
         text = f"{path}: has no keys, so --prune would delete all keys below {prefix}"
         raise Failure(f"{text}; `etcd-pyctl del --prefix {prefix}` does that", ARGUMENTS)
     for file, keys in files.items():
         if not keys:
-            _warn(f"{file}: has no keys")
+            warn(f"{file}: has no keys")
     with settings.client() as client:
         with waiting("comparing the keys"):
-            wanted = whole_keys(files, selection.prefix, kind, _lookup(client), _warn)
+            wanted = whole_keys(files, selection.prefix, kind, _lookup(client), warn)
             if prune:
                 left_out = tuple(selection.left_out)
                 present = {kv.key: kv for kv in selection.values(client).kvs}
@@ -136,6 +172,8 @@ def apply(
             changes = plan(present, wanted)
         if prune:
             selection.tell_left_out(client, "deletes those that are in no file")
+        elif nested:
+            _warn_of_remaining(client, selection, wanted)
         if not changes:
             echo("the keys are as in the files")
             return
@@ -149,7 +187,9 @@ def apply(
         _warn_of_leases(pruned, "--prune deletes them, and `revert` will not bring them back")
         if patch:
             show_values(client, changes, "file", show_secrets=show_secrets)
-        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note)
+        carry_out(
+            client, changes, dry_run=dry_run, yes=yes, note=note, propose_as=settings if propose else None
+        )
 
 
 def _files(path: Path) -> list[Path]:
@@ -161,21 +201,57 @@ def _files(path: Path) -> list[Path]:
     return files
 
 
-def _skipped(folder: Path) -> list[str]:
+def _skipped(folder: Path) -> list[bytes]:
     """The files that look like files of keys, but are not among `_files`. Hidden folders belong to tools."""
     found: list[Path] = []
     for parent, folders, names in os.walk(folder):
         folders[:] = [name for name in folders if not name.startswith(".")]
         found += (Path(parent, name) for name in names if form_of(name) in PARSERS)
-    return [printable(os.fsencode(each)) for each in sorted(set(found) - set(_files(folder)))]
+    return [os.fsencode(each) for each in sorted(set(found) - set(_files(folder)))]
 
 
 def read(file: Path) -> dict[bytes, bytes]:
     """The keys of a file, as they are written. Raises InputError with the name of the file."""
+    if form_of(str(file)) in _NESTED_FORMS.keys() - PARSERS.keys():
+        raise InputError(f"{file}: expected the suffix {', '.join(PARSERS)}, or --nested")
     try:
-        return keys_of(str(file), file.read_bytes(), _warn)
+        return keys_of(str(file), file.read_bytes(), warn)
     except OSError as error:
         raise InputError(f"{file}: {error.strerror}") from None
+
+
+def as_folder(prefix: bytes) -> bytes:
+    """With a separator at its end: /env/prod must not include /env/production."""
+    return prefix if prefix.endswith((b"/", b".", b":")) else prefix + b"/"
+
+
+def _read_nested(file: Path, quotes: str | None) -> dict[bytes, bytes]:
+    from etcd_ctl.data import nested_formats  # imported here: YAML is slow to load
+
+    if (form := _NESTED_FORMS.get(form_of(str(file)))) is None:
+        raise InputError(f"{file}: expected the suffix {', '.join(_NESTED_FORMS)}")
+    try:
+        return nested_formats.read(form, file.read_bytes(), quotes, lambda doubt: warn(f"{file}: {doubt}"))
+    except TextError as error:
+        raise InputError(f"{file}: {error}") from None
+
+
+def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes) -> str:
+    from etcd_ctl.data import nested_formats
+
+    if not keys:
+        warn(f"{printable(prefix)} has no keys")
+    try:
+        return nested_formats.write(form, keys)
+    except TextError as error:
+        raise InputError(f"below {printable(prefix)}: {error}") from None
+
+
+def _warn_of_remaining(client: Client, selection: Selection, wanted: Mapping[bytes, bytes]) -> None:
+    """Such as the last item of a list that has become shorter: it would still be in the list."""
+    with suppress(PermissionDenied):  # the user needs no more than the keys of the file
+        if keys := [kv.key for kv in selection.values(client).kvs if kv.key not in wanted]:
+            warn(f"these keys are not in the file, and stay: {some(keys)}; --prune deletes them")
 
 
 def _lookup(client: Client) -> Lookup:
@@ -186,13 +262,14 @@ def _lookup(client: Client) -> Lookup:
 
 
 def _warn_of_leases(kvs: Iterable[KeyValue], consequence: str) -> None:
-    if names := [printable(kv.key) for kv in kvs if kv.lease]:
-        _warn(f"keys with a lease belong to running programs: {_some(names)}; {consequence}")
+    if names := [kv.key for kv in kvs if kv.lease]:
+        warn(f"keys with a lease belong to running programs: {some(names)}; {consequence}")
 
 
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
+def some(names: Sequence[bytes]) -> str:
+    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
+    return ", ".join(map(printable, names[:_NAMED])) + more
 
 
-def _warn(text: str) -> None:
+def warn(text: str) -> None:
     echo(f"Warning: {text}", err=True)

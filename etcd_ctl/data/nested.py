@@ -1,0 +1,205 @@
+"""Nested documents as keys, and keys as nested documents: `db: {host: x}` is the key `db/host`. Pure.
+
+A key holds only text. So a *literal* (a number, a boolean, null, a date, {} or []) is stored as it is written
+and is written back without quotes. A string that looks like a literal needs a choice: see `Quotes`.
+`nested_formats` has the syntax of each format.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from etcd_common.display import printable
+from etcd_common.textfiles import TextError
+
+MAX_KEYS = 100_000
+MAX_BYTES = 64 << 20
+"""Of all keys and values. With aliases, a small YAML file can stand for any number of them."""
+MAX_DEPTH = 64
+EMPTY = ("{}", "[]")
+_NAMED_LINES = 10
+# Escaping only what looks like an escape keeps other percent signs as they are, and is still reversible.
+_SLASH = re.compile(r"/|%((?:25)*2F)")
+_ESCAPED_SLASH = re.compile(r"%2F|%25((?:25)*2F)")
+
+
+class Literal(str):
+    """Text that stands in a document without quotes, and is no string there."""
+
+
+class Node(NamedTuple):
+    """A part of a document: a string or a Literal, the items of a list, or the pairs of a map."""
+
+    content: str | list[Node] | tuple[tuple[Node, Node], ...]
+    line: int
+
+
+class Entry(NamedTuple):
+    """A value, and the names that lead to it."""
+
+    path: tuple[str, ...]
+    value: str
+    line: int
+
+
+@dataclass
+class Quotes:
+    """What becomes of strings such as "8080", which look like a literal of the format.
+
+    choice: "keep" stores them with their quotes, "drop" without; None refuses them.
+    """
+
+    is_literal: Callable[[str], bool]
+    choice: str | None = None
+    undecided: list[Entry] = field(default_factory=list)
+
+    def stored(self, text: str, place: Entry) -> str:
+        if isinstance(text, Literal) or not self._is_doubtful(text):
+            return str(text)
+        if self.choice is None:
+            self.undecided.append(place)
+        return text if self.choice == "drop" else f'"{text}"'
+
+    def written(self, text: str) -> str:
+        """The inverse of `stored`."""
+        if self.is_literal(text):
+            return Literal(text)
+        return text[1:-1] if self._is_doubtful(text) else text
+
+    def _is_doubtful(self, text: str) -> bool:
+        """A literal within any number of pairs of quotes."""
+        pairs = min(len(text) - len(text.lstrip('"')), len(text) - len(text.rstrip('"')), len(text) // 2)
+        return self.is_literal(text[pairs : len(text) - pairs])
+
+
+def entries_of(root: Node, values: Quotes, names: Quotes) -> Iterator[Entry]:
+    """Raises TextError."""
+
+    def below(node: Node, path: tuple[str, ...]) -> Iterator[Entry]:
+        content, place = node.content, Entry(path, "", node.line)
+        if len(path) > MAX_DEPTH:
+            raise TextError(f"nested too deeply: expected at most {MAX_DEPTH} levels", node.line)
+        if isinstance(content, str):
+            yield place._replace(value=values.stored(content, place))
+        elif not content and path:
+            yield place._replace(value="[]" if isinstance(content, list) else "{}")
+        elif isinstance(content, list):
+            for index, item in enumerate(content):
+                yield from below(item, (*path, str(index)))
+        else:
+            children = _by_name(content, path, names)
+            if path and _is_list(children):
+                reason = "the names of this map are 0, 1, ..., so `export` would write a list; make it one"
+                raise TextError(f"{shown(path)}: {reason}", node.line)
+            for name, child in children.items():
+                yield from below(child, (*path, name))
+
+    if not isinstance(root.content, tuple):
+        raise TextError("expected names with their values, not a list or a single value", root.line)
+    yield from below(root, ())
+    if undecided := sorted([*values.undecided, *names.undecided], key=lambda each: each.line):
+        raise _needs_choice(undecided)
+
+
+def _by_name(pairs: Iterable[tuple[Node, Node]], path: tuple[str, ...], names: Quotes) -> dict[str, Node]:
+    children: dict[str, Node] = {}
+    for key, child in pairs:
+        if not isinstance(key.content, str):
+            raise TextError("expected a name, not a list or a map; put [ and { in quotes", key.line)
+        name = names.stored(key.content, Entry((*path, key.content), "", key.line))
+        if name in children:
+            raise TextError(f"{shown((*path, name))} is there twice", key.line)
+        children[name] = child
+    return children
+
+
+def _needs_choice(places: Sequence[Entry]) -> TextError:
+    lines = [str(line) for line in dict.fromkeys(each.line for each in places)][1:]
+    more = ", ..." if len(lines) > _NAMED_LINES else ""
+    also = f" (also in line {', '.join(lines[:_NAMED_LINES])}{more})" if lines else ""
+    return TextError(
+        f"{shown(places[0].path)} is a string that would be a number, boolean, date, null, {{}} or [] "
+        f"without its quotes{also}; give --quotes drop to store it without them, which changes its type "
+        "in an export, or --quotes keep to store the quotes too",
+        places[0].line,
+    )
+
+
+def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
+    """Without a prefix. Raises TextError."""
+    keys: dict[bytes, bytes] = {}
+    size_bytes = 0
+    for path, text, line in entries:
+        try:
+            key, value = _key(path).encode(), text.encode()
+        except UnicodeEncodeError:
+            raise TextError("an escape from \\ud800 to \\udfff is no character", line) from None
+        if key in keys:
+            raise TextError(f"{shown(path)} is there twice", line)
+        keys[key] = value
+        size_bytes += len(key) + len(value)
+        if len(keys) > MAX_KEYS or size_bytes > MAX_BYTES:
+            raise TextError(f"expected at most {MAX_KEYS} keys and {MAX_BYTES >> 20} MiB in a file", line)
+    return keys
+
+
+def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
+    """The inverse of `keys_of`. Raises TextError."""
+    for key, value in keys.items():
+        try:
+            names, text = key.decode().split("/"), value.decode()
+        except UnicodeDecodeError:
+            raise TextError(f"{printable(key)}: the key or its value is not UTF-8 text") from None
+        yield Entry(tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names), text, 0)
+
+
+def document_of(entries: Iterable[Entry], values: Quotes, names: Quotes) -> dict[str, Any]:
+    """The inverse of `entries_of`: dicts, lists, strings and Literals. Raises TextError."""
+    root: dict[str, Any] = {}
+    for path, value, _ in sorted(entries):  # a key comes before the keys below it
+        if len(path) > MAX_DEPTH:
+            raise TextError(f"{shown(path)}: expected at most {MAX_DEPTH} levels")
+        folder = root
+        for depth, name in enumerate(path[:-1], 1):
+            folder = folder.setdefault(name, {})
+            if not isinstance(folder, dict):
+                reason = f"has a value, and also the key {shown(path)} below it"
+                raise TextError(f"{shown(path[:depth])} {reason}; only --as properties can nest that")
+        folder[path[-1]] = value
+
+    def pairs(folder: Mapping[str, Any]) -> dict[str, Any]:
+        found = {names.written(name): written(child) for name, child in folder.items()}
+        if len(found) < len(folder):
+            name = next(name for name in folder if name != names.written(name) in folder)
+            raise TextError(f"the name {shown((name,))} is in one folder with and without quotes")
+        return found
+
+    def written(child: Any) -> Any:
+        if isinstance(child, str):
+            return values.written(child)
+        return [written(child[str(at)]) for at in range(len(child))] if _is_list(child) else pairs(child)
+
+    return pairs(root)
+
+
+def _is_list(children: Mapping[str, object]) -> bool:
+    return all(str(index) in children for index in range(len(children)))
+
+
+def _key(path: Sequence[str]) -> str:
+    return "/".join(_SLASH.sub(_escaped, name) for name in path)
+
+
+def _escaped(found: re.Match[str]) -> str:
+    return f"%25{found[1]}" if found[1] else "%2F"
+
+
+def _unescaped(found: re.Match[str]) -> str:
+    return f"%{found[1]}" if found[1] else "/"
+
+
+def shown(path: Sequence[str]) -> str:
+    return printable(_key(path).encode("utf-8", "backslashreplace"))

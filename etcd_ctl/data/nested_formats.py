@@ -1,0 +1,302 @@
+"""YAML, JSON, TOML and Java's .properties for `apply --nested` and `export --nested`. Pure.
+
+What `write` returns, `read` turns into the same keys if it keeps quotes. Messages quote no value, because it
+may be a secret. Importing this module imports PyYAML, which is slow.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import javaproperties
+import tomli_w
+import yaml
+
+from etcd_common import textfiles
+from etcd_common.textfiles import TextError
+from etcd_common.textfiles.toml_text import numbered_values, parse_toml
+from etcd_common.textfiles.yaml_text import TAG, compose_yaml, needs_double_quotes
+from etcd_ctl.data import nested
+from etcd_ctl.data.nested import EMPTY, Entry, Literal, Node, Quotes
+
+Warn = Callable[[TextError], object]
+
+_JSON_LITERAL = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|[\[{\n]|[^\s,:\]}]+')
+_TOML_WORD = re.compile(r"[\w+:.-]+( [\w+:.-]+)?", re.ASCII)
+_YAML_LITERALS = {f"{TAG}{name}" for name in ("int", "float", "bool", "null", "timestamp")}
+_YAML_1_2_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]++(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
+"""PyYAML knows YAML 1.1, in which 008 and 1e3 are strings. Other programs read them as numbers."""
+_RESOLVER: Any = yaml.resolver.Resolver()
+
+
+def read(form: str, content: bytes, quotes: str | None, warn: Warn) -> dict[bytes, bytes]:
+    """The keys of a file, without a prefix. quotes: the choice of `Quotes`. Raises TextError."""
+    if form == "properties":
+        return nested.keys_of(_read_properties(_properties_text(content, warn), warn))
+    syntax = _SYNTAXES[form]
+    try:
+        root = syntax.read(textfiles.text_of(content), warn)
+    except RecursionError:
+        raise TextError(f"nested too deeply: expected at most {nested.MAX_DEPTH} levels") from None
+    return nested.keys_of(nested.entries_of(root, *syntax.quotes(quotes)))
+
+
+def write(form: str, keys: Mapping[bytes, bytes]) -> str:
+    """keys: without their prefix. Raises TextError with the key that the format cannot hold."""
+    if form == "properties":
+        return "".join(map(_property_line, nested.paths_of(keys)))
+    syntax = _SYNTAXES[form]
+    return syntax.write(nested.document_of(nested.paths_of(keys), *syntax.quotes(None)))
+
+
+def _plain_tag(text: str) -> str:
+    """The type that YAML gives a text without quotes."""
+    return str(_RESOLVER.resolve(yaml.ScalarNode, text, (True, False)))
+
+
+def _is_yaml_literal(text: str) -> bool:
+    is_typed = text.isprintable() and _plain_tag(text) in _YAML_LITERALS
+    return is_typed or text in EMPTY or bool(_YAML_1_2_NUMBER.fullmatch(text))
+
+
+def _read_yaml(text: str, warn: Warn) -> Node:
+    root, slips = compose_yaml(text)
+    for slip in slips:
+        if slip.loses_text:
+            raise slip.error
+        warn(slip.error)
+    done: dict[int, Node | None] = {}  # an alias shares the node of its anchor
+
+    def node_of(node: Any) -> Node:
+        line = node.start_mark.line + 1
+        if id(node) not in done:
+            done[id(node)] = None
+            done[id(node)] = Node(content_of(node, line), line)
+        if (found := done[id(node)]) is None:
+            raise TextError("this anchor contains its own alias", line)
+        return found
+
+    def content_of(node: Any, line: int) -> Any:
+        if node.id == "sequence" and node.tag == f"{TAG}seq":
+            return [node_of(item) for item in node.value]
+        if node.id == "mapping" and node.tag == f"{TAG}map":
+            return pairs_of(node)
+        if node.id == "scalar" and node.style is None and node.tag == _plain_tag(node.value):
+            return Literal(node.value) if _is_yaml_literal(node.value) else node.value
+        if node.id == "scalar" and node.tag == f"{TAG}str":
+            return node.value
+        raise TextError("a key cannot hold a tag (!); remove it", line)
+
+    def pairs_of(node: Any) -> tuple[tuple[Node, Node], ...]:
+        pairs = [(node_of(key), node_of(value)) for key, value in node.value if key.tag != f"{TAG}merge"]
+        names = {key.content for key, _ in pairs if isinstance(key.content, str)}
+        merges = [
+            (node_of(key).line, node_of(value)) for key, value in node.value if key.tag == f"{TAG}merge"
+        ]
+        if len(merges) > 1:  # libraries disagree on which one wins
+            raise TextError("<< is there twice; write <<: [*first, *second]", merges[1][0])
+        for line, merged in merges:
+            for source in merged.content if isinstance(merged.content, list) else [merged]:
+                if not isinstance(source.content, tuple):
+                    raise TextError("expected a map, or a list of maps, after <<", line)
+                pairs += [
+                    (key, value)
+                    for key, value in source.content
+                    if not (isinstance(key.content, str) and key.content in names)
+                ]
+                names |= {key.content for key, _ in source.content if isinstance(key.content, str)}
+        return tuple(pairs)
+
+    return Node((), 0) if root is None or root.value == "" else node_of(root)
+
+
+def _write_yaml(document: Mapping[str, Any]) -> str:
+    def node_of(content: Any) -> yaml.Node:
+        content = _expanded(content)
+        if isinstance(content, dict):
+            return yaml.MappingNode(f"{TAG}map", [(node_of(k), node_of(v)) for k, v in content.items()])
+        if isinstance(content, list):
+            return yaml.SequenceNode(f"{TAG}seq", list(map(node_of, content)))
+        if isinstance(content, Literal):
+            return yaml.ScalarNode(_plain_tag(content), content)
+        is_quoted = _is_yaml_literal(content) or needs_double_quotes(content)
+        style = '"' if is_quoted else "|" if "\n" in content else None
+        return yaml.ScalarNode(f"{TAG}str", content, style=style)
+
+    return str(yaml.serialize(node_of(document), None, yaml.SafeDumper, allow_unicode=True, width=1 << 30))
+
+
+def _expanded(content: Any) -> Any:
+    """An empty map or list for its Literal."""
+    return json.loads(content) if isinstance(content, Literal) and content in EMPTY else content
+
+
+def _read_json(text: str, warn: Warn) -> Node:
+    document = textfiles.parse_json(text, object_pairs_hook=tuple, parse_int=Literal, parse_float=Literal)
+    lines = _json_lines(text)
+
+    def node_of(content: Any) -> Node:
+        line = next(lines)
+        if isinstance(content, tuple):
+            return Node(tuple((node_of(name), node_of(value)) for name, value in content), line)
+        if isinstance(content, list):
+            return Node(list(map(node_of, content)), line)
+        if isinstance(content, float):
+            raise TextError("not JSON: it has no NaN or Infinity", line)
+        return Node(content if isinstance(content, str) else Literal(json.dumps(content)), line)
+
+    return node_of(document)
+
+
+def _json_lines(text: str) -> Iterator[int]:
+    """The line of each name and value of valid JSON, in order. The module `json` does not tell them."""
+    line = 1
+    for token in _JSON_TOKEN.finditer(text):
+        if token[0] == "\n":
+            line += 1
+        else:
+            yield line
+
+
+def _write_json(content: Any, indent: str = "\n") -> str:
+    """As `json.dumps`, which cannot write a number as it is given."""
+    if isinstance(content, str):
+        return content if isinstance(content, Literal) else json.dumps(content, ensure_ascii=False)
+    inner = f"{indent}  "
+    if isinstance(content, list):
+        return f"[{','.join(inner + _write_json(item, inner) for item in content)}{indent}]"
+    pairs = (f"{inner}{_write_json(name)}: {_write_json(value, inner)}" for name, value in content.items())
+    return f"{{{','.join(pairs)}{indent}}}"
+
+
+def _is_toml_literal(text: str) -> bool:
+    try:
+        return text in EMPTY or bool(_TOML_WORD.fullmatch(text) and tomllib.loads(f"value = {text}"))
+    except ValueError:
+        return False
+
+
+def _read_toml(text: str, warn: Warn) -> Node:
+    parse_toml(text)
+    document, values = numbered_values(text)
+
+    def node_of(content: Any) -> Node:
+        if isinstance(content, int):
+            written, line = values[content]
+            is_string = written.startswith(("'", '"'))
+            return Node(tomllib.loads(f"value = {written}")["value"] if is_string else Literal(written), line)
+        items = list(map(node_of, content if isinstance(content, list) else content.values()))
+        line = next((item.line for item in items if item.line), 0)
+        if isinstance(content, list):
+            return Node(items, line)
+        return Node(
+            tuple((Node(name, item.line), item) for name, item in zip(content, items, strict=True)), line
+        )
+
+    return node_of(document)
+
+
+class _Verbatim(int):
+    """tomli-w writes an int with `str`, so this writes a Literal as it is."""
+
+    text = ""
+
+    def __str__(self) -> str:
+        return self.text
+
+
+def _write_toml(document: Mapping[str, Any]) -> str:
+    def typed(content: Any) -> Any:
+        content = _expanded(content)
+        if isinstance(content, dict):
+            return {name: typed(value) for name, value in content.items()}
+        if isinstance(content, list):
+            return list(map(typed, content))
+        if isinstance(content, Literal):
+            verbatim = _Verbatim()
+            verbatim.text = content
+            return verbatim
+        return content
+
+    return tomli_w.dumps(typed(document))
+
+
+def _properties_text(content: bytes, warn: Warn) -> str:
+    """Java reads these files as UTF-8 or ISO-8859-1."""
+    try:
+        return textfiles.text_of(content)
+    except TextError as error:
+        if not textfiles.may_be_latin_1(content):
+            raise
+        warn(TextError("not UTF-8, so the file is read as ISO-8859-1, as Java does", error.line))
+        return textfiles.with_line_feeds(content.decode("latin-1"))
+
+
+def _read_properties(text: str, warn: Warn) -> Iterable[Entry]:
+    textfiles.refuse_fence(text)
+    line = 1
+    try:
+        for element in javaproperties.parse(text):
+            if isinstance(element, javaproperties.KeyValue):
+                if doubt := _doubt_about(element):
+                    warn(TextError(doubt, line))
+                yield Entry(tuple(element.key.split(".")), element.value, line)
+            elif element.source.rstrip() in ("#---", "!---"):  # as Spring Boot reads it
+                raise TextError(f"expected one document, but {element.source.rstrip()} begins another", line)
+            line += element.source.count("\n")
+    except javaproperties.InvalidUEscapeError:
+        raise TextError(
+            "expected four hexadecimal digits after \\u; write \\\\ for a backslash", line
+        ) from None
+
+
+def _doubt_about(setting: javaproperties.KeyValue) -> str | None:
+    if any(each.isalnum() and each not in "tnrfu" for each in re.findall(r"\\(.)", setting.source)):
+        return "a single backslash is dropped, as in Java; write \\\\ for a backslash"
+    if setting.source.isascii():
+        return None
+    if textfiles.is_in_curly_quotes(setting.value):
+        return "the curly quotes are a part of the value"
+    found = textfiles.look_alike(setting.key)
+    return found and f"the name has {found}"
+
+
+def _property_line(entry: Entry) -> str:
+    if any("." in name for name in entry.path):
+        reason = "a dot within a name would be read back as a slash; choose another format"
+        raise TextError(f"{nested.shown(entry.path)}: {reason}")
+    return javaproperties.join_key_value(".".join(entry.path), entry.value) + "\n"
+
+
+class _Syntax(NamedTuple):
+    """is_literal_name: only YAML has names that are no strings, such as 404."""
+
+    read: Callable[[str, Warn], Node]
+    write: Callable[[Mapping[str, Any]], str]
+    is_literal: Callable[[str], bool]
+    is_literal_name: Callable[[str], bool] = lambda name: False
+
+    def quotes(self, choice: str | None) -> tuple[Quotes, Quotes]:
+        """For values, and for names."""
+        return Quotes(self.is_literal, choice), Quotes(self.is_literal_name, choice)
+
+
+_SYNTAXES = {
+    "yaml": _Syntax(
+        _read_yaml,
+        _write_yaml,
+        _is_yaml_literal,
+        lambda name: name not in ("", *EMPTY) and _is_yaml_literal(name),
+    ),
+    "json": _Syntax(
+        _read_json,
+        lambda document: f"{_write_json(document)}\n",
+        lambda text: text in EMPTY or bool(_JSON_LITERAL.fullmatch(text)),
+    ),
+    "toml": _Syntax(_read_toml, _write_toml, _is_toml_literal),
+}
