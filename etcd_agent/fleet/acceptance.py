@@ -56,20 +56,17 @@ def _forget_absent_hosts(out: Decision) -> None:
 def accept_without_rollout(out: Decision) -> None:
     """A change of urgent keys or of no file, once all hosts have seen it; and what only new hosts have."""
     census, statuses = out.census, out.census.statuses
-    # A new resource may have taken over the files of one whose change is still on trial.
-    doubted = set() if out.state.last_good else out.context.exposed
     done = {name for name in census.current if statuses[name].state == HostState.DONE}
     is_agreed = all(
         name in census.current and not statuses[name].is_change for name in statuses.keys() - done
     )
     if is_agreed and not out.progress.is_open:
-        versions, untested = _run_by(census, done - doubted)
+        versions, untested = _run_by(census, done)
         if not untested:
-            _accept_all(out, versions.values(), done - doubted)
+            _accept_all(out, versions.values(), done)
             return
     on_trial = census.tops(census.exposures.keys() & statuses.keys())
     others = [name for name in statuses if name not in census.exposures and statuses[name].applied]
-    others = [name for name in others if name not in doubted]
     for status in map(statuses.__getitem__, others):
         for key, version in status.subtrees.items():
             top = subtree_of(key).top

@@ -81,7 +81,11 @@ class Census:
             for member, status in living.items()
             if status.template and state.good_template(member) not in ("", status.template)
         }
-        self.exposures = {**state.exposures, **self._exposures_of_old()}
+        self.exposures = {
+            **self._exposures_before_renaming(group),
+            **state.exposures,
+            **self._exposures_of_old(),
+        }
 
     def _latest(self) -> dict[str, Version]:
         latest = {each[0].subtree: each[0] for top, each in self.state.last_good.items() if top[:1] != "@"}
@@ -101,6 +105,20 @@ class Census:
         return replace(
             status, is_change=is_change, request=ApplyKind.CHANGE if is_change else ApplyKind.REPAIR
         )
+
+    def _exposures_before_renaming(self, group: Group) -> dict[str, Exposure]:
+        """A new resource may have taken over the files of one that its hosts have lost during a rollout."""
+        if self.state.progress.number or self.state.last_good:
+            return {}
+        return {
+            member: replace(exposure, ticket=0, rollout=0)
+            for other in group.resources.values()
+            if any(
+                each in other.exposures or other.good_template(each)
+                for each in self.statuses.keys() - other.statuses.keys()
+            )
+            for member, exposure in other.exposures.items()
+        }
 
     def _exposures_of_old(self) -> dict[str, Exposure]:
         """Nor does it record its exposure, only that it is changing, and afterwards that it has."""

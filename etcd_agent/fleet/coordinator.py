@@ -23,6 +23,7 @@ from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import (
     Client,
+    Compacted,
     EtcdError,
     EventKind,
     Lease,
@@ -34,7 +35,7 @@ from etcd_client import (
     ops,
 )
 from etcd_client.admin.permissions import Span
-from etcd_client.lag import LagCheck
+from etcd_client.lag import LagCheck, Lagging
 from etcd_client.types import to_bytes
 
 logger = logging.getLogger(__name__)
@@ -57,9 +58,7 @@ class Coordinator:
         self.lease = lease
         self._client, self._config, self._term = client, config, term
         self._paths = Paths(config.rollout.prefix, config.rollout.group)
-        listed = client.range(*self._paths.shared)
-        self.group = Group(self._paths, listed.kvs)
-        self.revision = listed.revision
+        self.read_group()
         self._written = term
         self._assignments: dict[str, Assignment] = {}
         self._active: set[str] = set()
@@ -92,6 +91,10 @@ class Coordinator:
             raise
         lease.revoke()
         return None
+
+    def read_group(self) -> None:
+        listed = self._client.range(*self._paths.shared)
+        self.group, self.revision = Group(self._paths, listed.kvs), listed.revision
 
     def take(self, batch: WatchBatch) -> None:
         for event in batch.events:
@@ -189,13 +192,12 @@ class CoordinatorThread(threading.Thread):
     def __init__(self, client: Client, coordinator: Coordinator, clock: Callable[[], float]) -> None:
         super().__init__(name="coordinator", daemon=True)
         self.rollouts: tuple[Progress, ...] = ()
-        self._client, self._coordinator, self._clock = client, coordinator, clock
+        self._coordinator, self._clock = coordinator, clock
         self._inbox: queue.SimpleQueue[WatchBatch | EtcdError | None] = queue.SimpleQueue()
         self._ends_at = float("inf")
         self._last_revision = 0
-        start = coordinator.revision + 1
-        self._watch = LagCheck(client, *coordinator.group.paths.shared).watch(start)
-        threading.Thread(target=self._follow, name="group", daemon=True).start()
+        self._lag_check = LagCheck(client, *coordinator.group.paths.shared)
+        self._start_watch()
         self.start()
 
     def close(self, revision: int) -> None:
@@ -203,6 +205,10 @@ class CoordinatorThread(threading.Thread):
         self._last_revision, self._ends_at = revision, time.monotonic() + _LAST_STEPS_S
         self._inbox.put(None)
         self.join(_LAST_STEPS_S + 1)
+
+    def _start_watch(self) -> None:
+        self._watch = self._lag_check.watch(self._coordinator.revision + 1)
+        threading.Thread(target=self._follow, name="group", daemon=True).start()
 
     def _follow(self) -> None:
         try:
@@ -241,8 +247,11 @@ class CoordinatorThread(threading.Thread):
         with suppress(queue.Empty):
             item = self._inbox.get(timeout=wait_s)
             while True:
-                if isinstance(item, EtcdError):
+                if isinstance(item, Lagging | Compacted):  # an election would withdraw all grants
+                    self._coordinator.read_group()
+                    self._start_watch()
+                elif isinstance(item, EtcdError):
                     raise item
-                if item is not None:
+                elif item is not None:
                     self._coordinator.take(item)
                 item = self._inbox.get_nowait()

@@ -158,6 +158,9 @@ class FleetGate:
     def bake(self, resource: Resource, baked_s: float) -> float | None:
         return self._member.bake(resource.name, baked_s)
 
+    def awaits_stage(self, name: str) -> bool:
+        return self._member.awaits_stage(name)
+
     def notice(self, resource: Resource) -> None:
         """A key of the resource has changed. It never waits."""
         self._member.notice(resource.name)

@@ -115,7 +115,7 @@ class _Slots:
         self.given: dict[str, int] = {}
 
     def reserve(self, member: str, limit: int) -> str:
-        """Give the member a slot, so that at most ``limit`` are taken. Regrants why that is not possible."""
+        """Give the member a slot, so that at most ``limit`` are taken. Returns why that is not possible."""
         own = self.given.get(member, self._held.get(member, self.promised.get(member)))
         if len(self._taken) - (own is not None) >= limit:
             return f"slot: {limit} of {limit} taken"

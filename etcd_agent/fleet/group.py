@@ -140,6 +140,7 @@ def _versions_of(subtree: str, value: bytes) -> tuple[Version, ...]:
     )
 
 
+@lru_cache(maxsize=256)
 def _loaded(kind: type, value: bytes | None) -> Any:
     return None if value is None else load(kind, value)
 

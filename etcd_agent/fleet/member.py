@@ -166,11 +166,19 @@ class Membership:
     def begin_pass(self, resource: Resource, *, has_keys: bool) -> Reconciler:
         one = self.tracked[resource.name]
         one.resource = resource
+        one.reconciler.unmet = [name for name in resource.requires if self._lacks_version(name)]
         if one.claim_by < _NEVER:
             one.claim_by = self._clock() + CLAIM_S + resource.check.timeout_s
         if has_keys:
             one.stale_at = _NEVER
         return one.reconciler
+
+    def _lacks_version(self, name: str) -> bool:
+        return name in self.tracked and self.tracked[name].reconciler.records.status.state != HostState.DONE
+
+    def awaits_stage(self, name: str) -> bool:
+        """Whether the resource has nothing to do but a change that the group holds. From any thread."""
+        return name in self.tracked and self.tracked[name].reconciler.awaits_stage
 
     def end_pass(self, name: str, *, has_keys: bool) -> None:
         """Raises EtcdError; ``tick`` then repeats the writes."""
@@ -179,6 +187,9 @@ class Membership:
             one.reconciler.records.update(is_stale=False)
         if one.reconciler.answer is None:
             one.claim_by = _NEVER
+        for dependant, each in self.tracked.items():
+            if name in each.reconciler.unmet and not self._lacks_version(name):
+                self._wake(dependant)
         self.flush()
 
     def ask(self, name: str) -> None:

@@ -46,6 +46,8 @@ class Reconciler:
         self.is_interrupted = False
         self.read_for: tuple[str, ...] = ()  # the version for which it has read the records
         self.restore_at = 0.0
+        self.unmet: list[str] = []  # the required resources that lack their present version
+        self.awaits_stage = False  # the last pass has left nothing to do but a change that has to wait
         self._load, self._clock = load, clock
         self._versions: HostVersions | None = None
         self._applying: HostVersion | None = None
@@ -66,7 +68,7 @@ class Reconciler:
         self, resource: Resource, snapshot: Snapshot | None, observe: Callable[[], HostFiles], force: bool
     ) -> Steps:
         """A pass. Each step is answered with its result."""
-        self.is_interrupted, self._observe = False, observe
+        self.is_interrupted, self.awaits_stage, self._observe = False, False, observe
         error: AgentError | None = None
         try:
             if snapshot is not None:
@@ -101,7 +103,8 @@ class Reconciler:
         records.update(is_change=not is_allowed or self._must_bake)
         if self._is_held(force or is_undo) and not versions.files.is_held_by_hand:
             return (yield from self._hold(ApplyKind.RESTORE if is_allowed else ApplyKind.CHANGE))
-        has_grant = records.active or (self._has_slot and records.status.request == ApplyKind.CHANGE)
+        is_granted = self._has_slot and records.status.request == ApplyKind.CHANGE and not self.unmet
+        has_grant = records.active or is_granted
         if not (force or has_grant or versions.files.is_held_by_hand):
             for kind, version in self._steps_to(base, may_restore, is_present=is_allowed):
                 earlier.append((yield from self._apply(kind, version)))
@@ -115,7 +118,13 @@ class Reconciler:
             else ApplyKind.CHANGE
         )
         kind = ApplyKind.REPAIR if force and kind is ApplyKind.URGENT else kind
-        result = yield from self._apply(kind, present, force=force)
+        if kind is ApplyKind.CHANGE and self.unmet and not records.active:
+            records.move(HostState.PENDING)
+            result: PassResult = PassOutcome(
+                WAITING, present.revision, detail=f"requires {', '.join(self.unmet)}"
+            )
+        else:
+            result = yield from self._apply(kind, present, force=force)
         if self._must_bake and is_running(result) and not _is(result, WAITING, WRITTEN):
             result = yield from self._apply(kind := ApplyKind.CHANGE, present, force=True)
         if (has_grant or _is(result, ROLLED_BACK)) and error_of(result, present.resource):
@@ -123,6 +132,8 @@ class Reconciler:
                 yield from self._apply(*step)
         if not _is(result, WRITTEN) and not records.active:
             records.conclude(present, kind, result)
+            is_waiting = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
+            self.awaits_stage = is_waiting and bool(versions.files.hash)
         return _combined(earlier, result)
 
     def _is_held(self, is_overruled: bool) -> bool:

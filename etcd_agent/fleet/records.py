@@ -60,7 +60,7 @@ class Paths:
         return self.top, f"{self.top}work/"
 
     def key(self, kind: str, *names: object) -> str:
-        return "/".join([f"{self.top}{kind}", *(_key_part(str(name)) for name in names)])
+        return "/".join([f"{self.top}{kind}", *map(_key_part, map(str, names))])
 
     def slot(self, index: int) -> str:
         return f"{self.slots}{index}"
@@ -70,9 +70,6 @@ class Paths:
 
     def assignment(self, member: str) -> str:
         return self.key("work", member)
-
-    def history(self, resource: str, number: int) -> str:
-        return self.key("history", resource, f"{number:010}")
 
 
 def _stored_as(name: str) -> dict[str, str]:
@@ -371,16 +368,23 @@ class Progress:
 def dump(value: Any) -> str:
     """A document. What agents alone read is written without the fields that have their defaults."""
     is_short = isinstance(value, HostStatus | Assignment)
-    return json.dumps(_fields_of(value, is_short), separators=(",", ":"), default=_fields_of)
+    return _ENCODER.encode(_fields_of(value, is_short))
 
 
 def _fields_of(value: Any, is_short: bool = True) -> dict[str, Any]:
-    found = ((each, getattr(value, each.name)) for each in fields(value))
-    return {_name(each): item for each, item in found if not is_short or item != each.default}
+    return {
+        stored: item
+        for stored, each in _stored_fields(value.__class__).items()
+        if (item := getattr(value, each.name)) != each.default or not is_short
+    }
 
 
-def _name(one: Field[Any]) -> str:
-    return str(one.metadata.get("name", one.name))
+_ENCODER = json.JSONEncoder(separators=(",", ":"), default=_fields_of, check_circular=False)
+
+
+@cache
+def _stored_fields(kind: type) -> dict[str, Field[Any]]:
+    return {each.metadata.get("name", each.name): each for each in fields(kind)}
 
 
 def load(kind: type[T], value: bytes) -> T:
@@ -410,14 +414,18 @@ def _reader(kind: Any) -> Callable[[Any], Any]:
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
     if is_dataclass(kind) and isinstance(kind, type):
         hints = typing.get_type_hints(kind)
-        names = {_name(each): each.name for each in fields(kind)}
+        names = {stored: each.name for stored, each in _stored_fields(kind).items()}
         readers = {stored: _reader(hints[name]) for stored, name in names.items()}
 
         def read(value: Any) -> Any:
             if not isinstance(value, dict):
                 return None
-            found = ((names[name], readers[name](item)) for name, item in value.items() if name in readers)
-            return kind(**{name: item for name, item in found if item is not None})
+            items = {
+                names[name]: item
+                for name, raw in value.items()
+                if name in readers and (item := readers[name](raw)) is not None
+            }
+            return kind(**items)
 
         return read
     if origin is tuple:

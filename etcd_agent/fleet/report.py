@@ -27,8 +27,9 @@ from typing import Any
 
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.records import MAX_ERROR
+from etcd_agent.fleet.subtrees import overlap
 from etcd_agent.model.keys import key_part
-from etcd_agent.model.results import Reporter, ResourceStatus
+from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import with_remedy
@@ -94,21 +95,11 @@ def check_prefixes(config: AgentConfig) -> None:
     for setting, prefix in written.items():
         for resource in config.resources:
             for top in resource.ranges:
-                if prefix is not None and _meet(prefix, top):
+                if prefix is not None and overlap(prefix, top):
                     raise ConfigError(
                         f"{resource.source}: watches {top or '/'}, which meets {setting} {prefix or '/'}: "
                         f"expected keys apart from those that agents write"
                     )
-
-
-def _meet(one: str, other: str) -> bool:
-    return f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/")
-
-
-def open_reporter(config: AgentConfig, client: Client) -> Reporter:
-    """The reporter of a configuration. Raises ConfigError for a prefix that is watched."""
-    check_prefixes(config)
-    return StoreReporter(config, client)
 
 
 class StoreReporter:

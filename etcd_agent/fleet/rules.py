@@ -14,7 +14,7 @@ from etcd_agent.fleet.decision import Context, Decision
 from etcd_agent.fleet.definitions import may_differ, text_of
 from etcd_agent.fleet.group import RESTORED, Group
 from etcd_agent.fleet.records import MOST_NAMES, HostState, Phase, Progress, Result, Version
-from etcd_agent.fleet.stages import NAMED, AbsentCanary, Stage, stages_of
+from etcd_agent.fleet.stages import NAMED, AbsentCanary, Stage, size_of, stages_of
 from etcd_agent.fleet.subtrees import subtree_of
 
 DEPLOYMENT_S = 60.0
@@ -23,8 +23,8 @@ DEPLOYMENT_S = 60.0
 
 def decide(group: Group, resource: str, context: Context) -> Decision:
     out = Decision(group, resource, context)
-    if out.progress.is_open and out.progress.inherited is None:
-        out.update(inherited=out.progress.done)
+    if out.progress.is_open and out.progress.inherited is None and out.census.statuses:
+        _inherit(out)
     for member, exposure in out.census.exposures.items() - out.state.exposures.items():
         out.write("exposed", member, document=exposure)
     # Both change the last good state or the exposed set, which the next decision must see first.
@@ -41,6 +41,17 @@ def decide(group: Group, resource: str, context: Context) -> Decision:
     if out.progress != out.state.progress:
         out.write("state", document=out.progress)
     return out
+
+
+def _inherit(out: Decision) -> None:
+    """Take over a rollout of 0.2.0, which counted only the living hosts that had the change.
+
+    If some were missing, they may fill the stage. Each records its exposure when it returns.
+    """
+    progress, stages = out.progress, stages_of(out.policy)
+    full = size_of(stages[min(progress.stage, len(stages) - 1)], progress.followers)
+    inherited = progress.done if progress.hosts >= progress.followers else max(progress.done, full)
+    out.update(inherited=inherited, stage_hosts=progress.followers, known_hosts=progress.followers)
 
 
 def _follow_changes(out: Decision) -> None:

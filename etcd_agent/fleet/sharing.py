@@ -7,8 +7,8 @@ from collections.abc import Callable
 from etcd_agent.fleet.gate import open_gate
 from etcd_agent.fleet.records import Progress
 from etcd_agent.fleet.registrar import Registrar
-from etcd_agent.fleet.report import check_prefixes, open_reporter
-from etcd_agent.model.results import Reporter, ResourceStatus
+from etcd_agent.fleet.report import StoreReporter, check_prefixes
+from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client
 
@@ -22,7 +22,7 @@ class Services:
         self._settings = _settings(config)
         self._group = config.rollout.group
         self.gate = open_gate(config, client, wake) if config.rollout.group else None
-        self._reporter: Reporter | None = open_reporter(config, client) if config.report.enabled else None
+        self._reporter = StoreReporter(config, client) if config.report.enabled else None
         self._registrar = Registrar(client)
 
     def offer(self, config: AgentConfig) -> None:
@@ -44,6 +44,10 @@ class Services:
     def rollouts(self) -> list[tuple[str, Progress]]:
         """Those that this agent coordinates, each with its group. From any thread."""
         return [(self._group, each) for each in self.gate.rollouts] if self.gate else []
+
+    def awaits_stage(self, name: str) -> bool:
+        """Whether the resource has nothing to do but a change that its group holds."""
+        return self.gate is not None and self.gate.awaits_stage(name)
 
     def differ(self, config: AgentConfig) -> bool:
         """Whether another configuration needs new objects. (The list of services may change without.)"""

@@ -12,10 +12,9 @@ from urllib.parse import unquote
 
 from etcd_agent.fleet.census import Census, Tally
 from etcd_agent.fleet.records import Grant, Progress, Verdict, Version
-from etcd_agent.fleet.subtrees import subtree_of
+from etcd_agent.fleet.subtrees import overlap, subtree_of
 from etcd_agent.model.results import State
 from etcd_agent.model.settings import Rollout, Wave
-from etcd_agent.store.keyspace import in_subtree
 
 EVERY_HOST = Wave(100, is_percent=True)
 NAMED = Wave(0)
@@ -28,6 +27,10 @@ def stages_of(policy: Rollout) -> tuple[Wave, ...]:
     canaries = (NAMED,) if policy.canary else (Wave(policy.canaries),) if policy.canaries else ()
     ends = any((wave.hosts, wave.is_percent) == (100, True) for wave in policy.waves[-1:])
     return (*canaries, *policy.waves, *(() if ends else (EVERY_HOST,)))
+
+
+def size_of(wave: Wave, hosts: int) -> int:
+    return max(1, math.ceil(wave.hosts * hosts / 100) if wave.is_percent else wave.hosts)
 
 
 def slots_of(policy: Rollout, hosts: int) -> int:
@@ -56,7 +59,7 @@ class AbsentCanary:
         followed = [
             version.since
             for subtree, version in targets.items()
-            if not isinstance(keys, list) or any(_meet(subtree_of(subtree).top, str(top)) for top in keys)
+            if not isinstance(keys, list) or any(overlap(subtree_of(subtree).top, str(top)) for top in keys)
         ]
         if not followed:
             return ""
@@ -66,10 +69,6 @@ class AbsentCanary:
         if self.is_alive is False:
             return DEAD
         return REFUSES if report.get("state") == State.FAILED else "has not applied it yet"
-
-
-def _meet(one: str, other: str) -> bool:
-    return in_subtree(one, other) or in_subtree(other, one)
 
 
 class Stage:
@@ -93,9 +92,7 @@ class Stage:
         self.wave, self.is_last = stages[progress.stage], progress.stage == len(stages) - 1
         self.is_canary = progress.stage == 0 and bool(policy.canary or policy.canaries)
         hosts = tally.hosts if self.is_last else min(tally.hosts, progress.stage_hosts)
-        self.quota = max(
-            1, math.ceil(self.wave.hosts * hosts / 100) if self.wave.is_percent else self.wave.hosts
-        )
+        self.quota = size_of(self.wave, hosts)
         # A host may use its grant until the withdrawal is in the store.
         self._granted = {
             name: each for name, each in granted.items() if each.verdict == Verdict.GO and each.rollout

@@ -11,7 +11,8 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from functools import lru_cache
+from functools import cached_property, lru_cache
+from glob import escape
 from typing import TypeVar
 from urllib.parse import quote, unquote
 
@@ -24,7 +25,7 @@ Revisions = Mapping[str, int]
 """Keys, and the revisions of their last changes."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class KeySubtree:
     """``urgent`` and ``trigger`` are absolute. The keys that are not urgent are staged."""
 
@@ -32,7 +33,7 @@ class KeySubtree:
     urgent: tuple[str, ...] = ()
     trigger: str = ""
 
-    @property
+    @cached_property
     def id(self) -> str:
         parts = (self.top, self.trigger, *self.urgent) if self.trigger or self.urgent else (self.top,)
         return ",".join(quote(part, safe="/*") for part in parts)
@@ -63,18 +64,19 @@ def templates_top(member: str) -> str:
 def subtrees_of(resource: Resource) -> list[KeySubtree]:
     trigger = resource.prefix + resource.trigger if resource.trigger else ""
     patterns = patterns_of(resource)
-    return [
-        KeySubtree(top, tuple(each for each in patterns if _agree(top, each)), trigger)
-        for top in resource.ranges
-    ]
+    return [_subtree_at(top, patterns, trigger) for top in resource.ranges]
+
+
+@lru_cache(maxsize=1 << 14)
+def _subtree_at(top: str, patterns: tuple[str, ...], trigger: str) -> KeySubtree:
+    return KeySubtree(top, tuple(each for each in patterns if _agree(top, each)), trigger)
 
 
 def patterns_of(resource: Resource) -> tuple[str, ...]:
     """``rollout.urgent``, absolute."""
-    prefixes = (
-        "".join(f"[{sign}]" if sign in "*?[" else sign for sign in each) for each in resource.prefixes
+    return tuple(
+        sorted(prefix + each for prefix in map(escape, resource.prefixes) for each in resource.rollout.urgent)
     )
-    return tuple(sorted(prefix + pattern for prefix in prefixes for pattern in resource.rollout.urgent))
 
 
 def within(keys: Mapping[str, T], tops: Iterable[str]) -> dict[str, T]:
@@ -98,13 +100,16 @@ def _agree(key: str, pattern: str) -> bool:
     return all(map(fnmatchcase, key.split("/"), pattern.split("/")))
 
 
+def overlap(one: str, other: str) -> bool:
+    """Whether two subtrees have keys in common."""
+    return in_subtree(one, other) or in_subtree(other, one)
+
+
 def differing(one: Mapping[str, T], other: Mapping[str, T]) -> list[str]:
     return sorted(key for key in one.keys() | other.keys() if one.get(key) != other.get(key))
 
 
 def name_of(revisions: Revisions) -> str:
     """Agents of 0.1.0 name a change in the same way."""
-    digest = hashlib.sha256()
-    for key, revision in sorted((key.encode(errors="surrogateescape"), at) for key, at in revisions.items()):
-        digest.update(b"%d %d " % (len(key), revision) + key)
-    return digest.hexdigest()[:32]
+    keys = sorted([(key.encode(errors="surrogateescape"), at) for key, at in revisions.items()])
+    return hashlib.sha256(b"".join([b"%d %d %b" % (len(key), at, key) for key, at in keys])).hexdigest()[:32]

@@ -43,7 +43,7 @@ from etcd_agent.model.settings import (
     Safety,
     Template,
 )
-from etcd_client import Client
+from etcd_client import Client, lag
 from tests.servers import Server, available_servers, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -268,6 +268,28 @@ def test_the_slot_and_the_place_of_a_dead_coordinator_are_taken_over(make: Make)
     a.client.close()  # like a dead host: nothing renews its leases
     b.hears(None)
     assert json.loads(fleet.client.get(fleet.paths.coordinator).value)["host"] == "b"
+
+
+def test_a_coordinator_whose_watch_lags_reads_the_keys_and_stays(make: Make, monkeypatch) -> None:
+    monkeypatch.setattr(lag, "GRACE_S", 0.1)
+    monkeypatch.setattr(lag, "LAGGING_GRACE_S", 0.1)
+    fleet = make(lease_ttl_s=60.0)
+    fleet.change()
+    a = fleet.host("a")
+    watch, shared = a.client.watch, fleet.paths.shared
+
+    def lagging(*keys, **options):
+        return watch(*(("/silent",) if keys == shared else keys), **options)
+
+    monkeypatch.setattr(a.client, "watch", lagging)
+    monkeypatch.setattr(lag.LagCheck, "pause_s", 0.1)
+    assert a.ask() is None
+    term = fleet.client.get(fleet.paths.coordinator).create_revision
+    b = fleet.host("b")
+    assert b.ask() == FULL
+    a.done()
+    b.hears(None)
+    assert fleet.client.get(fleet.paths.coordinator).create_revision == term
 
 
 def test_a_lost_slot_is_noticed(make: Make, caplog: pytest.LogCaptureFixture) -> None:

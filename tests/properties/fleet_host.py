@@ -86,7 +86,9 @@ class Host:
     def configure(self, urgent):
         """As SIGHUP with another resource file."""
         policy, layers = self.world.policy, ("", f"/hosts/{self.name}")
-        app = settings.Resource("app", "", "", ("/app", "/services"), (), layers=layers)
+        app = settings.Resource(
+            "app", "", "", ("/app", "/services"), (), layers=layers, requires=self.world.requires
+        )
         second = settings.Resource("second", "", "", ("/app",), (), rollout=policy)
         both = (replace(app, rollout=replace(policy, urgent=urgent)), second)
         self.config = settings.AgentConfig(
@@ -117,7 +119,7 @@ class Host:
         self.is_alive, self.away_until = True, world.now
         self.paused_until = self.cut_until = self.tick_at = self.accepts_at = self.renews_at = 0.0
         self.due_at = dict.fromkeys(self.disks, 0.0)
-        self.snapshots, self.passes = {}, {}
+        self.snapshots, self.passes, self.in_force = {}, {}, set()
         self.coordinator = self.assignment = None
         self.events = 0
 
@@ -166,7 +168,7 @@ class Host:
             return
         for resource in self.config.resources if now >= self.accepts_at else ():
             name = resource.name
-            if name not in self.passes and now >= self.due_at[name]:
+            if name not in self.passes and now >= self.due_at[name] and not self._is_blocked(resource):
                 self.due_at[name], self.passes[name] = math.inf, self._pass(resource, self.snapshots[name])
             if name in self.passes and next(self.passes[name], "end") == "end":
                 del self.passes[name]
@@ -177,6 +179,15 @@ class Host:
                 self._report()
         if self.coordinator is not None or self.member.assignment is None:
             self._coordinate()
+
+    def _is_blocked(self, resource):
+        """As the scheduler decides it."""
+        return any(
+            name in self.passes
+            or self.due_at[name] < math.inf
+            or not (name in self.in_force or self.member.awaits_stage(name))
+            for name in resource.requires
+        )
 
     def _is_prompt(self):
         return self.world.random.random() < 0.8
@@ -251,6 +262,8 @@ class Host:
             result = end.value
         with suppress(EtcdError):
             self.member.end_pass(name, has_keys=True)
+        is_in_force = getattr(result, "kind", "") in (APPLIED, UNCHANGED)
+        self.in_force = self.in_force | {name} if is_in_force else self.in_force - {name}
         if isinstance(result, StoreError) or getattr(result, "kind", "") == WRITTEN:
             self.wake(name)
 
@@ -274,7 +287,7 @@ class Host:
             return PassOutcome(HELD, snapshot.revision, error="unhealthy")
         if has(files, "invalid"):
             return CheckError("invalid")
-        if is_gated and (refusal := self._acquire(name, snapshot.revision)):
+        if is_gated and (refusal := (yield from self._acquire(name, snapshot.revision))):
             return refusal
         disk.target, disk.files = content, files
         self.world.ran(self, name, files)
@@ -294,12 +307,19 @@ class Host:
         return PassOutcome(APPLIED, snapshot.revision, service=service)
 
     def _acquire(self, name, revision):
-        had_slot = self.holds_slot
+        one = self.member.tracked[name]
+        one.is_asking = True
         try:
             self.member.ask(name)
+            for _ in range(self.world.random.choice((0, 3, 3, 3))):  # the gate waits a moment for the answer
+                if not (one.reconciler.records.active or one.reconciler.answer):
+                    yield
+            had_slot = self.holds_slot
             reason = self.member.claim(name, revision)
         except EtcdError as error:
             return StoreError(str(error))
+        finally:
+            one.is_asking = False
         if reason is None and not had_slot:
             self.world.began(self)
         return None if reason is None else PassOutcome(WAITING, revision, detail=reason)

@@ -43,8 +43,9 @@ class Oracle:
     def __init__(self, resource, policy):
         self.resource, self.policy = resource, policy
         self.states = []  # of the store and the templates, since the last one that all hosts ran
-        self.absent = set()  # exposed hosts that may only have seemed dead when the others agreed
+        self.absent = {}  # what exposed hosts ran that may only have seemed dead when the others agreed
         self.good = []  # the states that may be the last good one
+        self.earlier_good = []  # an undo can return to these
         self.proven = set()
         self.exposed = set()
         self.files = {}
@@ -61,7 +62,8 @@ class Oracle:
 
     def settled(self, keys):
         """All living hosts have run these keys for a long time."""
-        self.good, self.absent = [keys], set()
+        self.earlier_good = [*self.earlier_good, *self.good]
+        self.good, self.absent = [keys], {}
 
     def promoted(self, now, *, to_all=False):
         self.promoted_at.append((now, to_all))
@@ -70,7 +72,7 @@ class Oracle:
 
     def undone(self):
         """An undo clears the exposure of each host that is back, also of one that has rolled back before."""
-        self.is_undoing = True
+        self.is_undoing, self.good = True, [*self.earlier_good, *self.good]
         self.exposed = {host for host in self.exposed if self._untested(host, self.files[host])}
 
     def joined(self, host, template, own):
@@ -105,7 +107,7 @@ class Oracle:
     def converge(self, living, now):
         """`living`: the files by host. What all of them run is the last good state, or is about to be."""
         if self.is_undoing:
-            self.absent |= self.exposed - living.keys()
+            self._leave_out(living)
             self.exposed &= living.keys()
         if not living or any(files is None or has(files, "bad") for files in living.values()):
             return
@@ -117,11 +119,14 @@ class Oracle:
                 for files in living.values():
                     self.proven |= {*staged(files), ("template", files["template"])}
                 self.proven |= staged(render(self.resource, "", "", keys))
-                self.absent |= self.exposed - living.keys()
+                self._leave_out(living)
                 recent = [to_all for at, to_all in self.promoted_at if now - at < DELAY_S]
                 self.exposed, self.stage, self.bakes, self.is_undoing = set(), 0, 0, False
                 self.promotions, self.is_unbounded = len(recent), any(recent)
                 return
+
+    def _leave_out(self, living):
+        self.absent |= {host: staged(self.files[host]) for host in self.exposed - living.keys()}
 
     # --- what it demands ----------------------------------------------------------------------------------
 
@@ -156,7 +161,9 @@ class Oracle:
             assert files is not None, f"{host} has no files"
             shared = {each for each in staged(files) if not str(each[1]).startswith("own")}
             is_good = any(shared <= staged(render(self.resource, "", "", keys)) for keys in self.good)
-            assert is_good or host in self.exposed | self.absent, (
+            # A newer change may have kept the rollout open, and with it the exposure of a host that was away.
+            is_left = bool(self.states) and self.absent.get(host) == staged(files)
+            assert is_good or is_left or host in self.exposed, (
                 f"{host} does not run the last good state: {files}"
             )
             assert not has(files, "bad"), f"{host} keeps a bad version"

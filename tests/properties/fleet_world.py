@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 import random
 import sys
 
@@ -31,12 +32,14 @@ def some_policy(choose):
 
 
 class World:
-    def __init__(self, seed, policy=None, hosts=0, resources=None):
+    def __init__(self, seed, policy=None, hosts=0, resources=None, requires=None):
+        """`requires`: of the resource "app"."""
         self.random = choose = random.Random(seed)
         self.store = MemoryStore()
         self.client = MemoryClient(self.store)
         self.policy = policy or some_policy(choose)
         self.resources = resources or (("app", "second") if choose.random() < 0.25 else ("app",))
+        self.requires = self.resources[1:] if requires is None and seed % 2 else requires or ()
         self.oracles = {name: Oracle(name, self.policy) for name in self.resources}
         self.operator = Operator(self)
         self.count = 0
@@ -226,18 +229,7 @@ class World:
         is_undone = self.operator.undo(keys=self.random.random() < 0.5 if keys is None else keys)
         for oracle in self.oracles.values() if is_undone else ():
             oracle.undone()
-            oracle.good = [*oracle.good, *self.earlier]
         self.changed()
-
-    @property
-    def earlier(self):
-        """All that the keys have been."""
-        keys, found = {}, []
-        for batch in self.store.log:
-            if events := [each for each in batch.events if each.kv.key.startswith(b"/app/")]:
-                keys = {**keys, **{each.kv.key.decode(): each.kv.value.decode() or None for each in events}}
-                found.append(keys)
-        return found
 
     def halt(self):
         self.operator.halt()
@@ -395,8 +387,11 @@ def simulate(seed):
 
 
 if __name__ == "__main__":
+    logging.disable(logging.ERROR)
     for each in range(int(sys.argv[1]), int(sys.argv[2]) + 1):
         try:
             simulate(each)
-        except AssertionError as failure:
-            print(f"seed {each}: {failure}", flush=True)
+        except Exception as failure:
+            print(f"seed {each}: {failure!r}", flush=True)
+        if each % 100 == 99:
+            print(f"up to seed {each}", flush=True)

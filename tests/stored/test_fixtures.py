@@ -168,9 +168,11 @@ def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name:
         assert group.hosts_with("new") == {"b", "c"}
         with group.running("a", "added"):
             wait_until(lambda: len(group.values()) == 4, "the files of the new host")
-            wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
-            assert group.hosts_with("good"), "the wave has one host"
+            wait_until(lambda: "the stage is full" in group.rollout("status"), "the wait for b and c")
             with group.running("b", "c"):
+                wait_until(lambda: "exposed  b, c" in group.rollout("status"), "their records")
+                wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
+                assert (group.hosts_with("good"), group.hosts_with("new")) == ({"a", "added"}, {"b", "c"})
                 group.promote_until("new", 4)
 
 

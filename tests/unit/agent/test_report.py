@@ -17,7 +17,6 @@ from etcd_agent.fleet.report import (
     document_of,
     host_key,
     is_news,
-    open_reporter,
     parse,
 )
 from etcd_agent.model.results import UNCHANGED, PassOutcome, ResourceStatus, State
@@ -70,7 +69,7 @@ def test_keys_of_the_agents_must_not_be_watched(tmp_path: Path, keys: str) -> No
     check_prefixes(config)
     reporting = replace(config, report=Report(enabled=True))
     with pytest.raises(ConfigError, match=r"web\.toml: watches /.* meets report\.prefix /_agents/status"):
-        open_reporter(reporting, Mock())
+        check_prefixes(reporting)
     check_prefixes(
         replace(reporting, report=Report(enabled=True, prefix="/elsewhere")) if keys != "/" else config
     )

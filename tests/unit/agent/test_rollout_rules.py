@@ -39,10 +39,10 @@ WAVES = (Wave(1), Wave(30, is_percent=True))
 PAUSE = (Wave(1, pause=True),)
 
 
-def group(hosts=10, resources=("app",), **settings):
+def group(hosts=10, resources=("app",), requires=(), **settings):
     """Hosts that have the first value."""
     policy = Rollout("web", bake_s=1.0, lease_ttl_s=9.0, deadline_s=30.0)
-    world = World(1, replace(policy, **{"max_concurrent": 10, **settings}), hosts, resources)
+    world = World(1, replace(policy, **{"max_concurrent": 10, **settings}), hosts, resources, requires)
     world.roll_out()
     return world
 
@@ -93,7 +93,7 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
     world.run(30)
     assert len(having(world, "new")) <= 2, "another key does not lead past the pause"
     promote(world)
-    assert (len(having(world, "new")), world.operator.rollout().state) == (3, Phase.PAUSED)
+    assert (len(having(world, ("new", "own"))), world.operator.rollout().state) == (3, Phase.PAUSED)
     promote(world)
     assert (len(having(world, "new")), world.operator.rollout().state) == (9, Phase.DONE)
 
@@ -504,8 +504,51 @@ def test_a_renamed_resource_does_not_release_a_paused_change(exposed_is_first):
         host.configure(URGENT)
         world.run(10)
     world.run(70)
-    assert len(having(world, "new", resource="second")) <= 2
+    assert having(world, "new", resource="second") == exposed
     assert [each.state for each in status.rollouts_of(*world.operator.look())] == [Phase.DONE, Phase.PAUSED]
+    world.operator.promote()
+    world.run(20)
+    assert len(having(world, "new", resource="second")) == 4 and world.operator.is_applied()
+
+
+@pytest.mark.parametrize("exposed_is_first", [False, True])
+@pytest.mark.parametrize("left", [{}, {"state": "blocked", "hosts": 1, "done": 0}])
+def test_a_pause_of_the_former_version_stays_with_its_hosts(left, exposed_is_first):
+    """0.2.0 recorded only how many of the living hosts had the change."""
+    world = group(hosts=4, waves=PAUSE)
+    world.put("/app/a", "new")
+    world.run(10)
+    exposed = having(world, "new")
+    for host in world.hosts:
+        host.is_alive, host.disks["app"].version = False, b""
+    world.run(15)
+    former = replace(state(world).progress, inherited=None, known_hosts=0, stage_hosts=0, **left)
+    world.client.put(PATHS.key("state", "app"), dump(former))
+    world.client.delete_prefix(PATHS.key("exposed", ""))
+    world.client.delete_prefix(PATHS.key("good", "app", "@"))
+    for host in sorted(world.hosts, key=lambda each: (each.name in exposed) != exposed_is_first):
+        host.start()
+        world.run(15)
+    paused = world.operator.rollout()
+    assert (paused.state, [*paused.exposed], having(world, "new")) == (Phase.PAUSED, exposed, exposed)
+
+
+def test_a_resource_does_not_wait_for_the_paused_change_of_one_that_it_requires():
+    """Only its own change does: not its urgent keys, its first files, or its undo."""
+    world = group(hosts=3, resources=("app", "second"), waves=(Wave(2, pause=True),), requires=("second",))
+    world.put("/app/a", "new")
+    until(world, lambda: having(world, "new", resource="second"))
+    assert not having(world, "new")
+    world.run(20)
+    assert len(having(world, "new")) == 2 and having(world, "new") == having(world, "new", resource="second")
+    world.join(has_layer=False)
+    world.change_urgent()
+    assert len(having(world, "good")) == 2
+    world.undo(keys=False)
+    world.run(20)
+    assert len(having(world, "good")) == len(having(world, "good", resource="second")) == 4
+    world.put("/app/a", "newer")
+    world.roll_out()
 
 
 def test_an_exposed_host_that_has_died_still_counts():
