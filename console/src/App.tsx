@@ -15,6 +15,7 @@ import { Audit } from "./views/Audit";
 import { Cluster } from "./views/cluster/Cluster";
 import { Fleet } from "./views/fleet/Fleet";
 import { Keys } from "./views/keys/Keys";
+import { Layers } from "./views/layers/Layers";
 import { Leases } from "./views/Leases";
 import { Overview } from "./views/overview/Overview";
 import { Search } from "./views/Search";
@@ -24,6 +25,7 @@ const VIEWS = [
   { name: "overview", title: "Overview", View: Overview },
   { name: "keys", title: "Keys", View: Keys },
   { name: "search", title: "Search", View: Search },
+  { name: "layers", title: "Layers", View: Layers },
   { name: "watch", title: "Watch", View: Watch },
   { name: "cluster", title: "Cluster", View: Cluster },
   { name: "fleet", title: "Fleet", View: Fleet },

@@ -1,6 +1,9 @@
 /** All texts of the page: the English one is the key of the Chinese one. {name} is replaced by a value. */
 
+import { LAYER_TEXTS } from "./views/layers/texts";
+
 export const CHINESE = {
+  ...LAYER_TEXTS,
   // The frame, and words that several views use
   Keys: "键",
   Watch: "监听",
