@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Any
 
-from etcd_agent import ReloadError, Resource, ServiceState, commands, tables
+from etcd_agent import Resource, ServiceState, tables
 from etcd_agent import units as agent_units
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
 _UNIT = re.compile(
     r"[A-Za-z0-9:_.\\@-]+\.(?:service|socket|timer|path|mount|automount|swap|slice|scope|target|device)"
 )
-_BROKEN = ("failed", "activating")
+run, show = agent_units.run, agent_units.show
 
 
 def name(value: Any) -> str:
@@ -21,26 +20,6 @@ def name(value: Any) -> str:
     if not isinstance(value, str) or not _UNIT.fullmatch(value) or value.startswith("-"):
         raise ValueError(f'expected a unit such as "app.service", not {tables.describe(value)}')
     return value
-
-
-def run(systemctl: str, arguments: Sequence[str], timeout_s: float) -> str:
-    """The output of systemctl. ReloadError if it fails."""
-    command = (systemctl, *arguments)
-    result = commands.run(command, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(result.reason(command, timeout_s))
-    return result.output
-
-
-def show(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> dict[str, str]:
-    """Properties of the unit; the values of one that is listed several times are joined by spaces."""
-    found: dict[str, str] = {}
-    for line in run(
-        systemctl, ("show", f"--property={','.join(properties)}", "--", unit), timeout_s
-    ).splitlines():
-        key, _, value = line.partition("=")
-        found[key] = f"{found[key]} {value}" if key in found else value
-    return found
 
 
 def observe(systemctl: str, unit: str, resource: Resource) -> ServiceState | None:
@@ -51,7 +30,7 @@ def observe(systemctl: str, unit: str, resource: Resource) -> ServiceState | Non
 
 def act(systemctl: str, unit: str, verb: str, *, rollback: bool, timeout_s: float) -> str:
     """RELOAD or RESTART the unit if it runs; returns a line for the log. ReloadError if that fails."""
-    if rollback and show(systemctl, unit, ("ActiveState",), timeout_s).get("ActiveState") in _BROKEN:
+    if rollback and agent_units.is_broken(systemctl, unit, timeout_s):
         # The new files broke the unit, and the try- verbs do not start one that is not running.
         run(systemctl, ("--no-ask-password", "reset-failed", "--", unit), timeout_s)
         verb = "restart"

@@ -19,6 +19,7 @@ from etcd_agent.apply import formats, overlay
 from etcd_agent.apply.plan import NEW_FILE_MODE, Plan
 from etcd_agent.apply.redact import Secrets
 from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.neighbours import Tree, among_neighbours
 from etcd_agent.errors import CheckError, FilesError
 from etcd_agent.hooks.builtin import environment
@@ -51,7 +52,17 @@ class Checker:
         settings = json.dumps(resource.plugins, sort_keys=True, default=str)
         return hashlib.sha256(f"{resource.check} {settings} {self._vetoes}".encode()).hexdigest().encode()
 
-    def stage(self, directory: str, plan: Plan) -> Staged:
+    def check_plan(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
+        """Stage the plan in ``directory`` and run all checks. Raises CheckError; touches no destination."""
+        self._check(resource, self._stage(directory, plan), snapshot, plan.target.revision)
+
+    def check_destinations(self, resource: Resource, content: Content, directory: str) -> None:
+        """Run all checks on the files of ``content`` where they are. ``directory``: the resource's stage."""
+        present = (dest for dest in content.files if self._files.read(dest) is not None)
+        staged = Staged(directory, tuple(StagedFile(dest, dest, False) for dest in present))
+        self._check(resource, staged, Snapshot(content.cluster_id, content.revision, {}), content.revision)
+
+    def _stage(self, directory: str, plan: Plan) -> Staged:
         """Write every file of the plan below ``directory``, which is emptied first."""
         self._files.remove_directory(directory)
         self._files.make_directory(os.path.dirname(directory))  # durably: the manifest will be here
@@ -66,7 +77,7 @@ class Checker:
             self._files.write_new(each.path, file.content)
         return Staged(directory, tuple(staged), plan.removed)
 
-    def check(self, resource: Resource, staged: Staged, snapshot: Snapshot, revision: int) -> None:
+    def _check(self, resource: Resource, staged: Staged, snapshot: Snapshot, revision: int) -> None:
         """Raises CheckError, one line, if any check refuses the staged files."""
         for file in staged.files if resource.check.format != "none" else ():
             reason = formats.problem(self.content(file.path), resource.check.format)

@@ -108,10 +108,17 @@ class Reloading:
         errors = [each.new_errors() for each in self.before]
         return type(error)(_joined(str(error), *(each for each in errors if each not in str(error))))
 
-    def due(self) -> Due:
+    def look_now(self) -> States:
+        """The services; none if a plugin cannot tell."""
+        try:
+            return self.observer.look(self.resource, self.applied)
+        except AgentError:
+            return ()
+
+    def due(self, look: Callable[[], States]) -> Due:
         """After the health test, which says nothing if a service did not run all the time."""
         due = due_after(self.before)
-        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted() else due
+        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted(look()) else due
 
     @property
     def had_failed(self) -> bool:
@@ -129,13 +136,10 @@ class Reloading:
         if not all(each.is_running for each in self.before):
             return True
         # A command may itself stop or restart the service.
-        return self.resource.reload.cmd is None and self._has_stopped_or_restarted()
+        return self.resource.reload.cmd is None and self._has_stopped_or_restarted(self.look_now())
 
-    def _has_stopped_or_restarted(self) -> bool:
-        try:
-            now = {each.name: each for each in self.observer.look(self.resource, self.applied)}
-        except AgentError:
-            return False
+    def _has_stopped_or_restarted(self, states: States) -> bool:
+        now = {each.name: each for each in states}
         return any(
             each.name in now and was_stopped_or_restarted(each, now[each.name])
             for each in (self.before if self.after is None else self.after)

@@ -111,7 +111,7 @@ def make_plan(
             data_revision=snapshot.data_revision,
             hash=content_hash(records),
             files=records,
-            keys={key: entry.mod_revision for key, entry in snapshot.entries.items()},
+            keys=snapshot.revisions(),
         ),
         files=tuple(files),
         actions=tuple(actions),

@@ -98,29 +98,38 @@ class Reloads:
             self._arrived.notify_all()
 
     def run(
-        self, resource: Resource, applied: Applied, reload: Callable[[Applied], str | None]
+        self,
+        resource: Resource,
+        applied: Applied,
+        reload: Callable[[Applied], str | None],
+        before_sharing: Callable[[], None] = lambda: None,
     ) -> str | None:
         """Call ``reload`` when no other reload of the service is running, and return its result.
 
-        If a shared reload started after this call, return the result of that one. Raises the
-        errors of ``reload``.
+        If a shared reload started after this call, return the result of that one; ``before_sharing`` was then
+        called before it. Raises the errors of both.
         """
         names = targets(resource)
-        shared = is_shared(resource)
-        key = (names[0], applied.action, applied.rollback) if shared else None
+        key = (names[0], applied.action, applied.rollback) if _is_shared(resource) else None
+        may_share = False
         while True:
             with self._lock:
-                self._arrive(resource)
                 coming = self._coming.get(key) if key else None
-                if coming is not None:
-                    coming.applied = _together(coming.applied, applied)
-                else:
+                if coming is None:
+                    self._arrive(resource)
                     mine = _Round(applied)
                     if key:
                         self._coming[key] = mine
+                elif may_share:
+                    self._arrive(resource)
+                    coming.applied = _together(coming.applied, applied)
             if coming is None:
                 self._gather(resource.reload.name)
                 return self._begin(names, key, mine, reload)
+            if not may_share:
+                before_sharing()
+                may_share = True
+                continue
             with workers.idle():
                 coming.ended.wait()
             if coming.is_done:
@@ -162,7 +171,7 @@ class Reloads:
             yield
 
 
-def is_shared(resource: Resource) -> bool:
+def _is_shared(resource: Resource) -> bool:
     """Whether one reload can cover several resources. A plugin, or a command with a file, cannot."""
     reload = resource.reload
     if reload.cmd is not None:

@@ -134,7 +134,8 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
     if isinstance(result, AgentError):
         return {"error": str(result), "exit_status": result.exit_status}
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
-    detail = "; ".join(filter(None, (result.error or result.detail, result.service, *result.warnings)))
+    findings = result.findings
+    detail = "; ".join(filter(None, (result.error or result.detail, findings.service, *findings.warnings)))
     return {"message": f"{message}: {detail}" if detail else message, "exit_status": exit_status(result)}
 
 

@@ -107,8 +107,8 @@ class Pacer:
         self.reload_waits = outcome.kind == WRITTEN or (outcome.kind == WAITING and not self.waits_for_slot)
         if outcome.reloaded:
             self.reloaded_at = now
-        self.warned = self.warned + 1 if outcome.warnings else 0
-        if outcome.warnings:  # their cause may end without a change of a key, as when a name resolves again
+        self.warned = self.warned + 1 if outcome.findings.warnings else 0
+        if self.warned:  # their cause may end without a change of a key, as when a name resolves again
             self.retry_at = now + backoff_s(self.retry, self.warned, self.random)
 
     def failed(self, now: float, *, pending: bool = False, rolled_back: bool = False) -> None:
@@ -348,7 +348,7 @@ class Scheduler:
             if result.reloaded and resource.reload.name and resource.reload.min_interval_s:
                 self._share_reload(resource.reload.name, now)
             status = self._after(status, result, pacer, complete=complete)
-            is_open = result.kind in (ROLLED_BACK, HELD, WAITING, WRITTEN) or bool(result.held)
+            is_open = result.kind in (ROLLED_BACK, HELD, WAITING, WRITTEN) or bool(result.findings.held)
             pacer.in_force = complete and not is_open
             if (pending or result.retry) and not pacer.reload_waits and not pacer.waits_for_slot:
                 pacer.failures = failures
@@ -382,15 +382,16 @@ class Scheduler:
             return replace(status, state=state, error="", waiting=outcome.detail, due_at=0.0, hash=files)
         if outcome.kind == WRITTEN:
             return replace(status, state=State.PENDING, error="", changes=changes)
-        if outcome.held:
+        findings = outcome.findings
+        if findings.held:
             state = State.ROLLED_BACK
         elif not complete or not outcome.revision:
             state = State.UNKNOWN  # the files have not been compared with the keys
-        elif outcome.awaits:
+        elif findings.awaits:
             state = State.PENDING
-        elif outcome.drift or outcome.kind == DRIFTED:
+        elif findings.drift or outcome.kind == DRIFTED:
             state = State.DRIFTED
-        elif outcome.service:
+        elif findings.service:
             state = State.NOT_RUNNING
         else:
             state = State.APPLIED if pacer.first_change_at is None else State.PENDING
@@ -398,12 +399,12 @@ class Scheduler:
             status,
             state=state,
             revision=outcome.revision,
-            error=outcome.held or (outcome.service and f"the files are written, but {outcome.service}"),
+            error=findings.held or (findings.service and f"the files are written, but {findings.service}"),
             changes=changes,
             hash=outcome.hash,
-            drift=outcome.drift,
-            warnings=outcome.warnings,
-            waiting=outcome.awaits,
+            drift=findings.drift,
+            warnings=findings.warnings,
+            waiting=findings.awaits,
             due_at=0.0,
         )
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 import enum
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -120,6 +120,14 @@ class Manifest:
     def owned(self) -> Mapping[str, FileRecord]:
         """Every file that this resource has written or is writing."""
         return {**self.current.files, **(self.target.files if self.target else {})}
+
+    @property
+    def is_held_by_hand(self) -> bool:
+        return self.bad is not None and self.bad.is_by_hand
+
+    def idle(self) -> Manifest:
+        """The manifest after the end of an apply, with ``current`` on disk."""
+        return replace(self, phase=Phase.IDLE, target=None, removed=())
 
     def refuses(self, content: Content) -> bool:
         """Whether exactly this content, from exactly these keys, has failed before."""

@@ -144,7 +144,7 @@ class HostRecords:
             self.move(HostState.REFUSED, kind)
         elif isinstance(result, PassOutcome) and result.kind != WAITING:
             self.move(HostState.DONE)
-            self.update(is_down=bool(error := result.service))
+            self.update(is_down=bool(error := result.findings.service))
         applied, is_done = self.status.applied, self.status.state == HostState.DONE
         subtrees = {
             key: replace(each, applied=each.name if is_done else applied.get(subtree_of(key).top, ""))
@@ -158,7 +158,7 @@ def is_running(result: PassResult) -> bool:
     return (
         isinstance(result, PassOutcome)
         and result.kind not in (ROLLED_BACK, HELD)
-        and not (result.service or result.held)
+        and not (result.findings.service or result.findings.held)
     )
 
 
@@ -166,7 +166,7 @@ def error_of(result: PassResult, resource: Resource) -> str:
     if isinstance(result, AgentError):
         error = str(result) or "failed"
     else:
-        error = result.error or "rolled back" if result.kind in (ROLLED_BACK, HELD) else result.held
+        error = result.error or "rolled back" if result.kind in (ROLLED_BACK, HELD) else result.findings.held
     return SENSITIVE if error and resource.sensitive else " ".join(error.split())[:MAX_ERROR]
 
 

@@ -26,7 +26,6 @@ _UNIT_VERBS = {
     "reload-or-restart": "try-reload-or-restart",
     "restart": "try-restart",
 }
-_BROKEN = ("failed", "activating")
 
 # systemctl's messages for systemd's start limit: a matter of time, not of the files.
 _TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
@@ -138,12 +137,10 @@ def _run_reload(resource: Resource, command: Command, variables: Mapping[str, st
 
 
 def _is_broken(unit: str, timeout_s: float) -> bool:
-    """Whether the unit has failed or restarts in a loop. Raises ReloadError."""
-    command = ("systemctl", "show", "--property=ActiveState", "--", unit)
-    result = commands.run(command, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
-    return result.output.strip().removeprefix("ActiveState=") in _BROKEN
+    try:
+        return units.is_broken("systemctl", unit, timeout_s)
+    except ReloadError as error:
+        raise ReloadError(f"reload: {error}") from error
 
 
 def unit_command(unit: str, action: str) -> Command:

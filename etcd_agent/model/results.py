@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, Protocol
+
+from etcd_agent.model.blame import Verdict
 
 
 class State(enum.StrEnum):
@@ -59,6 +61,10 @@ class Snapshot:
     def data_revision(self) -> int:
         """The newest change among these keys. Unlike ``revision``, it increases only with one of them."""
         return max(map(attrgetter("mod_revision"), self.entries.values()), default=0)
+
+    def revisions(self) -> dict[str, int]:
+        """The revision of each key's last change."""
+        return {key: entry.mod_revision for key, entry in self.entries.items()}
 
 
 NO_KEYS = Snapshot(0, 1, {})
@@ -199,38 +205,84 @@ class Event:
     repeated: int = 0
 
 
-APPLIED, UNCHANGED, RESUMED, ROLLED_BACK, HELD = "applied", "unchanged", "resumed", "rolled_back", "held"
+class OutcomeKind(enum.StrEnum):
+    """How a pass has ended. The values are those of events, metrics and the audit log."""
 
-WAITING, WRITTEN, DRIFTED = "waiting", "written", "drifted"
+    APPLIED = "applied"
+    """New files are in force."""
+    UNCHANGED = "unchanged"
+    RESUMED = "resumed"
+    """Work that an earlier pass had left is done."""
+    WRITTEN = "written"
+    """The files are replaced, and a later pass reloads."""
+    WAITING = "waiting"
+    """The rollout group does not permit the change yet."""
+    DRIFTED = "drifted"
+    """Files were changed outside the agent, and stay so."""
+    ROLLED_BACK = "rolled_back"
+    HELD = "held"
+    """The same content was rolled back before, and is not tried again."""
+    PLANNED = "planned"
+    """With ``noop``: nothing was done."""
+
+
+APPLIED = OutcomeKind.APPLIED
+UNCHANGED = OutcomeKind.UNCHANGED
+RESUMED = OutcomeKind.RESUMED
+WRITTEN = OutcomeKind.WRITTEN
+WAITING = OutcomeKind.WAITING
+DRIFTED = OutcomeKind.DRIFTED
+ROLLED_BACK = OutcomeKind.ROLLED_BACK
+HELD = OutcomeKind.HELD
+PLANNED = OutcomeKind.PLANNED
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    """Where keys, files and service still disagree after a pass."""
+
+    held: str = ""
+    """Why the present keys are held, although the pass has succeeded with other files."""
+    awaits: str = ""
+    """What the present keys wait for."""
+    warnings: tuple[str, ...] = ()
+    """What plugins had to leave out of the files."""
+    drift: tuple[str, ...] = ()
+    """What was changed outside the agent."""
+    service: str = ""
+    """Which service is not running, and so has not loaded the files."""
 
 
 @dataclass(frozen=True, slots=True)
 class PassOutcome:
-    """The result of a pass without an exception. ``error`` is why it was rolled back or is held.
+    """The result of a pass without an exception.
 
-    ``hash`` identifies the files now on disk, ``drift`` names those that were changed externally.
-    ``warnings`` are what plugins had to leave out of them.
-
-    After a rollback, ``retry``: the content is not held; ``blameless``: no evidence is against it.
-    After a pass that succeeded with files that are not those of the present keys, ``held`` is why these keys
-    are held, or ``awaits`` what they wait for. ``service`` says which service is not running, and so has not
-    loaded the files.
+    ``error`` is why it was rolled back or is held, ``verdict`` what is to blame for a rollback. ``hash``
+    identifies the files now on disk.
     """
 
-    kind: str
+    kind: OutcomeKind
     revision: int
     changed: tuple[str, ...] = ()
     detail: str = ""
     error: str = ""
     reloaded: bool = False
     hash: str = ""
-    drift: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = ()
-    retry: bool = False
-    blameless: bool = False
-    held: str = ""
-    awaits: str = ""
-    service: str = ""
+    verdict: Verdict | None = None
+    findings: Findings = Findings()
+
+    @property
+    def retry(self) -> bool:
+        """After a rollback: the content is not held."""
+        return self.verdict in (Verdict.SERVICE, Verdict.SUSPECT)
+
+    @property
+    def blameless(self) -> bool:
+        """After a rollback: no evidence is against the content."""
+        return self.verdict is Verdict.SERVICE
+
+    def with_findings(self, **found: Any) -> PassOutcome:
+        return replace(self, findings=replace(self.findings, **found))
 
 
 @dataclass(frozen=True, slots=True)

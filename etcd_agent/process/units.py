@@ -1,10 +1,12 @@
-"""Observes a systemd unit, and reads errors from the journal."""
+"""Asks systemd about a unit, and reads errors from the journal."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from functools import partial
 
+from etcd_agent.errors import ReloadError
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.process import commands
 
@@ -22,6 +24,30 @@ _JOURNAL_LINES = 12
 _JOURNAL_LIMIT_S = 3.0
 
 
+def run(systemctl: str, arguments: Sequence[str], timeout_s: float) -> str:
+    """The output of systemctl. ReloadError if it fails."""
+    command = (systemctl, *arguments)
+    result = commands.run(command, timeout_s=timeout_s)
+    if not result.ok:
+        raise ReloadError(result.reason(command, timeout_s))
+    return result.output
+
+
+def show(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> dict[str, str]:
+    """Properties of the unit; the values of one that is listed several times are joined by spaces."""
+    found: dict[str, str] = {}
+    output = run(systemctl, ("show", f"--property={','.join(properties)}", "--", unit), timeout_s)
+    for line in output.splitlines():
+        key, _, value = line.partition("=")
+        found[key] = f"{found[key]} {value}" if key in found else value
+    return found
+
+
+def is_broken(systemctl: str, unit: str, timeout_s: float) -> bool:
+    """Whether the unit has failed or restarts in a loop. Raises ReloadError."""
+    return show(systemctl, unit, ("ActiveState",), timeout_s).get("ActiveState") in ("failed", "activating")
+
+
 def observe(
     unit: str, timeout_s: float, *, systemctl: str = "systemctl", is_sensitive: bool = False
 ) -> ServiceState | None:
@@ -30,11 +56,12 @@ def observe(
     None if there is no systemd, or if the unit need not run: a job, or a service that starts on demand.
     """
     now_s = time.time()
-    command = (systemctl, "show", f"--property={','.join(_PROPERTIES)}", "--", unit)
-    result = commands.run(command, timeout_s=timeout_s)
-    shown = {name: value for name, _, value in (line.partition("=") for line in result.output.splitlines())}
+    try:
+        shown = show(systemctl, unit, _PROPERTIES, timeout_s)
+    except ReloadError:
+        return None
     activity = _ACTIVITIES.get(shown.get("ActiveState", ""))
-    if not result.ok or activity is None:
+    if activity is None:
         return None
     if shown.get("SubState", "").startswith("auto-restart"):
         activity = Activity.FAILED

@@ -68,7 +68,7 @@ def test_a_site_without_a_working_server_fails_alone(site: Site, monkeypatch: py
 
     def serve(shop: str, blog: str | None, *expected: str) -> str:
         values = {"shop/x": dump(shop, {}), f"blog/{site.b.address}": blog and dump(blog, {"weight": "3"})}
-        warnings = site.change({"/services/": values}).warnings
+        warnings = site.change({"/services/": values}).findings.warnings
         asked = [(site.port, "/shop"), (site.port, "/blog"), (site.ports[1], "/")]
         wait_until(lambda: tuple(answer(*each) for each in asked) == expected, f"the answers are {expected}")
         return "; ".join(warnings)

@@ -22,6 +22,7 @@ from etcd_agent.fleet.member import NO_ANSWER
 from etcd_agent.fleet.records import Paths
 from etcd_agent.fleet.report import StoreReporter, host_key, parse, resource_key
 from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import (
     APPLIED,
@@ -331,13 +332,15 @@ def test_a_service_that_does_not_run_halts_no_group(make: Make) -> None:
     booting, other = fleet.host("booting"), fleet.host("other")
     fleet.change()
     assert booting.ask() is None
-    booting.done(PassOutcome(ROLLED_BACK, 1, retry=True, blameless=True))
+    booting.done(PassOutcome(ROLLED_BACK, 1, verdict=Verdict.SERVICE))
     other.hears(None)
     assert fleet.halt() is None and not fleet.client.get_prefix(fleet.paths.failures).kvs
 
 
 @pytest.mark.parametrize(
-    "failure", [PassOutcome(ROLLED_BACK, 1, retry=True), HealthError("sick")], ids=["suspect", "no rollback"]
+    "failure",
+    [PassOutcome(ROLLED_BACK, 1, verdict=Verdict.SUSPECT), HealthError("sick")],
+    ids=["suspect", "no rollback"],
 )
 def test_a_host_that_retries_ends_the_halt_that_it_caused(
     make: Make, failure: PassOutcome | AgentError

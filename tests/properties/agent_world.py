@@ -357,7 +357,7 @@ class Agent:
         host = world.host
         executor.service_watch = ServiceWatch(executor._observer, lambda pid: host.is_up and pid == host.pid)
         self.applier = ResourceApplier(config, plugins, executor)
-        self.applier._renderers = lambda sources: world.renderer
+        self.applier._planner._renderers = lambda sources: world.renderer
         self.scheduler = Scheduler(
             RETRY, INTERVAL_S, "retry", random=world.random.random, clock=lambda: world.now
         )

@@ -280,7 +280,7 @@ class Host:
         if disk.target is None and files == disk.files and not step.force:
             if step.is_present or step.kind is not ApplyKind.REPAIR:
                 disk.current, disk.held = content, ()
-            return PassOutcome(UNCHANGED, snapshot.revision, service=service)
+            return PassOutcome(UNCHANGED, snapshot.revision).with_findings(service=service)
         if (
             disk.held == (files, content.keys) or (disk.is_held_by_hand and step.is_present)
         ) and not step.force:
@@ -304,7 +304,7 @@ class Host:
                 self.world.ran(self, name, disk.files)
             return PassOutcome(ROLLED_BACK, snapshot.revision, error="unhealthy")
         disk.current, disk.held = content, ()
-        return PassOutcome(APPLIED, snapshot.revision, service=service)
+        return PassOutcome(APPLIED, snapshot.revision).with_findings(service=service)
 
     def _acquire(self, name, revision):
         one = self.member.tracked[name]

@@ -21,7 +21,15 @@ from etcd_agent.daemon.scheduler import NEVER, Pacer, Scheduler
 from etcd_agent.daemon.systemd import Notifier
 from etcd_agent.disk.manifest import Bad, Content, FileRecord, Manifest, Phase, from_json, to_json
 from etcd_agent.errors import AgentError, CheckError, ConfigError, GuardError
-from etcd_agent.model.results import APPLIED, Entry, FileState, PassOutcome, RenderedFile, Snapshot
+from etcd_agent.model.results import (
+    APPLIED,
+    ROLLED_BACK,
+    Entry,
+    FileState,
+    PassOutcome,
+    RenderedFile,
+    Snapshot,
+)
 from etcd_agent.model.settings import Reload, Resource, Retry, Safety, Template, Wait, minimal_ranges
 from etcd_agent.process.commands import expanded, uses
 from etcd_agent.store.keyspace import Mirror, View
@@ -250,7 +258,7 @@ def test_no_change_is_ever_dropped(
             results: dict[str, PassOutcome | AgentError] = {
                 "finish": PassOutcome(APPLIED, 1, reloaded=True),
                 "fail": CheckError("no"),
-                "roll back": PassOutcome("rolled_back", 1, reloaded=True),
+                "roll back": PassOutcome(ROLLED_BACK, 1, reloaded=True),
             }
             made.finished(resource, results[what], now, pending=what == "roll back")
             running = False

@@ -12,13 +12,12 @@ from __future__ import annotations
 import itertools
 import os
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from etcd_agent.apply import executor, observer, plan
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply import evidence, observer, plan
+from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.render import Renderer
 from etcd_agent.apply.service_watch import ServiceWatch
@@ -206,9 +205,9 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     ),
     "another cluster is taken": ((plan, "guard_cluster", lambda snapshot, manifest: None),),
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
-    "what a kill left is not taken up": ((Executor, "settle", lambda self, resource, defer=False: None),),
+    "what a kill left is not taken up": ((Execution, "settle", lambda self, timing=None: None),),
     "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
-    "a start has read the new files": ((Reloading, "due", lambda self: Due.HEALTH_TEST),),
+    "a start has read the new files": ((Reloading, "due", lambda self, look: Due.HEALTH_TEST),),
     "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),
     "a failure is not tried again": (
         (Pacer, "failed", lambda self, now, **how: setattr(self, "failures", 1)),
@@ -231,7 +230,7 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
 
 
 def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(executor, "judge", lambda before, after, is_suspect: Verdict.CONTENT)
+    monkeypatch.setattr(evidence, "judge", lambda before, after, is_suspect: Verdict.CONTENT)
 
 
 def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,7 +240,7 @@ def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:
     def wrong(
         self: Scheduler, status: ResourceStatus, outcome: PassOutcome, pacer: Pacer, *, complete: bool
     ) -> ResourceStatus:
-        return right(self, status, replace(outcome, held=""), pacer, complete=complete)
+        return right(self, status, outcome.with_findings(held=""), pacer, complete=complete)
 
     monkeypatch.setattr(Scheduler, "_after", wrong)
 

@@ -26,10 +26,10 @@ def test_a_change_through_the_socket_is_drift_and_a_draining_worker_is_none(tmp_
         )
         with socket.create_connection(("127.0.0.1", site.port)) as unfinished:
             unfinished.sendall(b"GET / HTTP/1.1\r\n")
-            assert site.change({"/backends/app/servers/b": site.b.address}).drift == ()
+            assert site.change({"/backends/app/servers/b": site.b.address}).findings.drift == ()
         control.ask(f"{tmp_path}/admin.sock", "set server app/a state maint")
         outcome = site.change({})
-        assert not outcome.reloaded and "haproxy: app/a: " in outcome.drift[0]
+        assert not outcome.reloaded and "haproxy: app/a: " in outcome.findings.drift[0]
 
 
 def test_an_old_process_that_still_listens_is_noticed(tmp_path: Path) -> None:

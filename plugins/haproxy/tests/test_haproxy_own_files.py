@@ -94,4 +94,4 @@ def test_an_own_frontend_answers_503_and_the_others_follow_their_keys(tmp_path: 
         assert (status("/shop"), status("/")) == (200, 503)
         outcome = site.change({"/backends/shop/servers/a": None, "/backends/blog/servers/a": site.b.address})
         wait_until(lambda: (status("/shop"), status("/")) == (503, 200), "the backends follow their keys")
-        assert outcome.warnings == ("backend shop has no servers; its clients are refused",)
+        assert outcome.findings.warnings == ("backend shop has no servers; its clients are refused",)

@@ -457,7 +457,7 @@ def test_drift_is_reported_repaired_or_ignored(tmp_path: Path) -> None:
         (folder / "a.conf").write_text("edited")
         outcome = host.applier.run(host.resource, snapshot({"/app/value": "one"}, host.revision))
         assert (outcome.kind, text(folder / "a.conf")) == (kind, left)
-        assert bool(outcome.drift) == (policy == "report")
+        assert bool(outcome.findings.drift) == (policy == "report")
         assert host.apply("two") == APPLIED and host.text == "two\n", "a changed key always writes the file"
 
 

@@ -135,7 +135,7 @@ def test_content_that_stops_the_service_is_held_the_second_time(tmp_path: Path, 
         assert (outcome.retry, outcome.blameless) == (retry, False)
     daemon.runs = True
     outcome = attempt(host, "KILL")
-    assert (outcome.kind, daemon.loaded, daemon.runs) == (RESUMED, "old\n", True) and outcome.held
+    assert (outcome.kind, daemon.loaded, daemon.runs) == (RESUMED, "old\n", True) and outcome.findings.held
 
 
 def test_the_bad_files_of_another_resource_do_not_get_valid_ones_held(tmp_path: Path) -> None:
@@ -326,8 +326,8 @@ def test_keys_may_expire_while_their_files_wait_for_the_reload(tmp_path: Path) -
     host = Host(tmp_path, configure(tmp_path))
     host.applier.run(host.resource, with_backends(1, ""))
     host.applier.run(host.resource, with_backends(2, "abcde"), defer=True)
-    host.executor.note_leased(host.resource, with_backends(3, ""))  # a pass whose new files are refused
-    host.executor.settle(host.resource)
+    host.executor.state(host.resource).note_leased(with_backends(3, ""))  # a pass whose new files are refused
+    host.executor.begin(host.resource).settle()
     assert host.applier.run(host.resource, with_backends(4, "")).kind == APPLIED
 
 
@@ -339,7 +339,7 @@ def test_once_holds_content_that_stops_the_service_the_second_time(tmp_path: Pat
         host.applier, _ = make_applier(host.config, daemon)
         assert attempt(host, "KILL").retry == retry
     daemon.runs = True
-    assert attempt(host, "KILL").held and daemon.runs
+    assert attempt(host, "KILL").findings.held and daemon.runs
 
 
 def test_the_warnings_of_a_function_reach_the_outcome(tmp_path: Path) -> None:
@@ -352,7 +352,9 @@ def test_the_warnings_of_a_function_reach_the_outcome(tmp_path: Path) -> None:
     config = load_config(tmp_path, {"app": resource}, {"t": "a{{ skip() }}{{ skip() }}"})
     applier, _ = make_applier(config, Skipping())
     for _ in range(2):
-        assert applier.run(config.resources[0], snapshot({KEY: ""})).warnings == ("a key is left out",)
+        assert applier.run(config.resources[0], snapshot({KEY: ""})).findings.warnings == (
+            "a key is left out",
+        )
 
 
 @pytest.mark.parametrize("form", ["confd", "own", "variable"])

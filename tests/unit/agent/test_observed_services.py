@@ -63,11 +63,11 @@ class World:
 def test_a_starting_service_is_reloaded_once_it_runs_even_by_the_next_agent(tmp_path: Path) -> None:
     world = World(tmp_path)
     world.daemon.activity = Activity.STARTING
-    assert world.run("new").service == "web is not running yet"
+    assert world.run("new").findings.service == "web is not running yet"
     world.daemon.activity = Activity.RUNNING
     world.restart_agent()
     outcome = world.run("new")
-    assert (outcome.kind, outcome.service, world.daemon.loaded) == (RESUMED, "", "new")
+    assert (outcome.kind, outcome.findings.service, world.daemon.loaded) == (RESUMED, "", "new")
     assert (world.run("new").kind, world.daemon.reloads) == (UNCHANGED, 2)
 
 
@@ -75,13 +75,13 @@ def test_a_starting_service_is_reloaded_once_it_runs_even_by_the_next_agent(tmp_
 def test_a_service_that_starts_later_is_tested_but_not_reloaded(tmp_path: Path, value: str) -> None:
     world = World(tmp_path)
     world.daemon.activity = Activity.STOPPED
-    assert world.run(value).service == "web is not running"
+    assert world.run(value).findings.service == "web is not running"
     world.daemon.activity, world.daemon.loaded = Activity.RUNNING, value
     if value == "SICK":
         with pytest.raises(HealthError, match="sick"):
             world.run(value)
     else:
-        assert world.run(value).service == ""
+        assert world.run(value).findings.service == ""
     assert world.daemon.reloads == 1
 
 
@@ -105,7 +105,7 @@ def test_valid_keys_are_not_held_because_reloads_were_ignored(tmp_path: Path) ->
 def test_a_service_that_is_not_to_be_observed(tmp_path: Path, setting: str) -> None:
     world = World(tmp_path, f"[reload]\n{setting}")
     world.daemon.activity = Activity.STOPPED
-    assert world.run("new").service == ""
+    assert world.run("new").findings.service == ""
 
 
 def test_a_stop_is_noticed_once_even_if_the_master_lives_on(
@@ -175,3 +175,25 @@ def test_a_health_hook_is_called_before_the_reload_only_if_it_allows_that(
     host = Host(tmp_path, config)
     assert (host.apply("one"), host.apply("two")) == (APPLIED, APPLIED)
     assert (tmp_path / "calls").read_text() == calls
+
+
+@pytest.mark.parametrize("reload", ["", '[reload]\ncmd = "true"'])
+def test_a_reload_asks_for_the_state_before_it_after_it_and_after_the_health_test(
+    tmp_path: Path, reload: str
+) -> None:
+    asked: list[str] = []
+
+    class Counting:
+        @hookimpl
+        def agent_observe(self) -> ServiceState:
+            asked.append("state")
+            return ServiceState("web", Activity.RUNNING, os.getpid())
+
+        @hookimpl
+        def agent_health(self) -> None:
+            asked.append("health")
+
+    config = configure(tmp_path, reload)
+    applier, _ = make_applier(config, Counting())
+    assert applier.run(config.resources[0], snapshot({KEY: "new"})).kind == APPLIED
+    assert asked == ["health", "state", "state", "health", "state"]

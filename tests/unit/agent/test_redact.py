@@ -220,7 +220,7 @@ cmd = "false"
 """
     config = load_config(tmp_path, {"pool": resource}, {})
     applier, _ = make_applier(config, Chatty())
-    known = applier._secrets(
+    known = applier._sensitive.secrets(
         config.resources[0], snapshot({"/a": '{"user": "pgbouncer", "password": "hunter2"}'})
     )
     assert known is not None and known.masked("pgbouncer: not hunter2") == f"pgbouncer: not {MASK}"

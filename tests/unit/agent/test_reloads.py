@@ -27,6 +27,7 @@ class Service:
     def __init__(self) -> None:
         self.reloads = Reloads()
         self.begun: list[Applied] = []
+        self.sharing: list[str] = []
         self.refuses: set[str] = set()
         self.results: dict[str, str | None] = {}
         self._turns = threading.Semaphore(0)
@@ -48,7 +49,9 @@ class Service:
 
         def run() -> None:
             try:
-                self.results[each.name] = self.reloads.run(each, applied, self.reload)
+                self.results[each.name] = self.reloads.run(
+                    each, applied, self.reload, lambda: self.sharing.append(each.name)
+                )
             except ReloadError as error:
                 self.results[each.name] = str(error)
 
@@ -173,3 +176,12 @@ def test_one_transaction_causes_one_named_reload(tmp_path: Path, monkeypatch: py
             live.wait(name, state=State.APPLIED, revision=3)
     lines = (tmp_path / "log").read_text().splitlines()
     assert [sorted(line.split()) for line in lines if line.startswith("3")] == [["3", "a", "b"]]
+
+
+def test_only_a_resource_that_shares_a_reload_prepares_for_it_and_before_it_begins(service: Service) -> None:
+    for count, name in enumerate("abc", 1):
+        service.start(resource(name, Reload(unit="web")))
+        wait_until(lambda count=count: len(service.begun) + service.waiting() == count)  # type: ignore[misc]
+    assert service.sharing == ["c"] and len(service.begun) == 1
+    service.let(2)
+    service.join()

@@ -1,0 +1,177 @@
+"""One pass over one resource: finish pending work, plan, apply, observe the service."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from etcd_agent.apply.execution import Execution
+from etcd_agent.apply.modes import Override, Timing
+from etcd_agent.apply.plan import Plan, awaits_trigger
+from etcd_agent.apply.planner import Planner
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError, ReloadError
+from etcd_agent.model.results import (
+    APPLIED,
+    DRIFTED,
+    HELD,
+    PLANNED,
+    ROLLED_BACK,
+    UNCHANGED,
+    WAITING,
+    WRITTEN,
+    PassOutcome,
+    Snapshot,
+)
+from etcd_agent.model.settings import Resource
+
+
+@dataclass(frozen=True, slots=True)
+class Pass:
+    """``apply``, ``dry_run`` or ``roll_back`` is called once. Without a snapshot, the store is unreachable.
+
+    ``on_rendered`` gets the hash of the planned files.
+    """
+
+    resource: Resource
+    snapshot: Snapshot | None
+    planner: Planner
+    execution: Execution
+    timing: Timing = Timing.NOW
+    override: Override = Override.NONE
+    on_rendered: Callable[[str], None] = lambda files_hash: None
+
+    def apply(self, before: Manifest) -> PassOutcome:
+        """``before``: the present manifest. Raises an AgentError when the resource is FAILED."""
+        snapshot = self.snapshot
+        if snapshot is None:
+            return self._observed(self._finish_pending())
+        if self._awaits_trigger(snapshot, before):
+            outcome = self._still_written(snapshot, before) or self._between_triggers(
+                snapshot, self._finish_pending()
+            )
+        else:
+            self.execution.state.note_leased(snapshot)
+            is_written = before.phase is Phase.WRITTEN
+            outcome = self._apply_over_written(snapshot) if is_written else self._settle_and_apply(snapshot)
+        self.planner.use_acceptance(self.resource, snapshot, before.current)
+        return self._observed(outcome)
+
+    def dry_run(self, before: Manifest) -> PassOutcome:
+        """As ``apply``, but it only reports what is to be done."""
+        snapshot = self.snapshot
+        if snapshot is None:
+            return unchanged(before)
+        if self._awaits_trigger(snapshot, before):
+            return self._still_written(snapshot, before) or self._between_triggers(
+                snapshot, unchanged(before)
+            )
+        plan = self.planner.plan(self.resource, snapshot)
+        detail = f"{len(plan.actions)} changes, not applied"
+        return PassOutcome(PLANNED, plan.target.revision, plan.changed, detail).with_findings(
+            drift=plan.drift, warnings=plan.warnings, awaits="" if plan.empty else "noop"
+        )
+
+    def roll_back(self, number: int | None) -> tuple[PassOutcome, Manifest]:
+        """Restore generation ``number`` (None: the previous one), and hold the snapshot's keys.
+
+        Also returns the manifest from before, with the restored content as its target.
+        """
+        self.execution.settle()
+        state = self.execution.state
+        numbers = state.generations.numbers()
+        if not numbers or (number is not None and number not in numbers):
+            known = ", ".join(map(str, numbers)) or "none"
+            raise ConfigError(f"{self.resource.name}: there is no generation {number or ''}; kept: {known}")
+        generation = state.generations.read(numbers[-1] if number is None else number)
+        before, plan = state.manifest(), self.planner.plan_return(self.resource, generation)
+        present = None
+        if self.snapshot is not None:
+            with contextlib.suppress(AgentError):  # keys that cannot be rendered need not be held
+                present = self.planner.plan(self.resource, self.snapshot, Override.GUARDS).target
+        outcome = self.execution.roll_back(generation.number, plan, present)
+        if outcome.kind is APPLIED:
+            removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
+            detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
+            outcome = replace(outcome, detail=detail)
+        return outcome, replace(before, target=plan.target)
+
+    def _settle_and_apply(self, snapshot: Snapshot) -> PassOutcome:
+        settled, failure, timing = None, None, self.timing
+        try:
+            settled = self.execution.settle()
+        except (ReloadError, HealthError, CheckError) as error:
+            failure = error  # the old files may be the cause, so continue with the keys
+            timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
+        if settled is not None and settled.kind is WAITING:
+            return settled
+        plan = self._plan(snapshot)
+        if not plan.actions and failure is not None:
+            raise failure
+        outcome = self.execution.apply(plan, snapshot, timing, self.override)
+        if settled is not None and outcome.kind in (UNCHANGED, HELD):
+            outcome = settled.with_findings(held=outcome.error)
+        return _with_findings_of(plan, outcome)
+
+    def _apply_over_written(self, snapshot: Snapshot) -> PassOutcome:
+        """Written files wait for their reload. Newer files go first, but the reload still happens."""
+        try:
+            plan = self._plan(snapshot)
+            outcome = self.execution.apply(plan, snapshot, self.timing, self.override)
+            if outcome.kind is not HELD:
+                return _with_findings_of(plan, outcome)
+            if settled := self.execution.settle(self.timing):
+                return settled.with_findings(held=outcome.error)
+            return replace(outcome, kind=WRITTEN, error="", detail=outcome.error)
+        except AgentError:
+            if self.timing is Timing.NOW and self.execution.state.manifest().phase is Phase.WRITTEN:
+                self.execution.settle()
+            raise
+
+    def _plan(self, snapshot: Snapshot) -> Plan:
+        plan = self.planner.plan(self.resource, snapshot, self.override)
+        self.on_rendered(plan.target.hash)
+        return plan
+
+    def _finish_pending(self) -> PassOutcome:
+        return self.execution.settle(self.timing) or unchanged(self.execution.state.manifest())
+
+    def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
+        return self.override is not Override.ALL and awaits_trigger(self.resource, snapshot, manifest)
+
+    def _still_written(self, snapshot: Snapshot, manifest: Manifest) -> PassOutcome | None:
+        is_too_early = self.timing is Timing.LATER and manifest.phase is Phase.WRITTEN
+        return PassOutcome(WRITTEN, snapshot.revision) if is_too_early else None
+
+    def _between_triggers(self, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
+        """Nothing is rendered until the next trigger, but the outcome says if keys or files have changed."""
+        differs = snapshot.revisions() != self.execution.state.manifest().current.keys
+        return outcome.with_findings(
+            awaits=f"trigger {self.resource.trigger}" if differs else "",
+            drift=self.planner.drifted(self.resource) if self.resource.drift != "ignore" else (),
+        )
+
+    def _observed(self, outcome: PassOutcome) -> PassOutcome:
+        try:
+            return self.execution.observe(outcome)
+        except AgentError:
+            if outcome.kind in (ROLLED_BACK, HELD):
+                return outcome  # the cause of the rollback says more
+            raise
+
+
+def unchanged(manifest: Manifest) -> PassOutcome:
+    return PassOutcome(UNCHANGED, manifest.current.revision, hash=manifest.current.hash)
+
+
+def _with_findings_of(plan: Plan, outcome: PassOutcome) -> PassOutcome:
+    """The outcome with the plan's warnings, and with the files that stay as they were changed externally.
+
+    If nothing else has happened, these files are an outcome of their own.
+    """
+    drift = tuple(sorted(set(plan.drift).difference(plan.changed)))
+    outcome = outcome.with_findings(drift=drift, warnings=plan.warnings)
+    if outcome.kind is UNCHANGED and drift:
+        return replace(outcome, kind=DRIFTED, changed=drift, detail=f"changed externally: {', '.join(drift)}")
+    return outcome

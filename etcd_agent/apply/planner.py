@@ -1,0 +1,145 @@
+"""From keys to a plan: checks the values, renders, reads the files on disk and calls ``plan.py``.
+
+It changes no file. The caller masks secrets in its errors.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import lru_cache, partial
+
+from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.isolation import Isolated
+from etcd_agent.apply.modes import Override
+from etcd_agent.apply.plan import Plan, go_back, make_plan, record_of
+from etcd_agent.apply.redact import masked
+from etcd_agent.apply.render import Renderer
+from etcd_agent.disk.generations import Generation
+from etcd_agent.disk.manifest import Content
+from etcd_agent.errors import printable
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import FileState, RenderedFile, Snapshot
+from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety
+from etcd_agent.store import apis, schema
+
+_Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
+"""By ``Resource.sources``."""
+
+
+class Planner:
+    """``renderer`` is that of the deployed templates."""
+
+    def __init__(self, config: AgentConfig, plugins: PluginSet, executor: Executor) -> None:
+        self._config = config
+        self._plugins = plugins
+        self._executor = executor
+        self._accepted: dict[str, int] = {}
+        new_renderer = partial(
+            Renderer,
+            config.template_dir,
+            plugin_templates=plugins.templates(),
+            host_id=config.host_id,
+            labels=config.labels,
+            error_on_missing_key=config.safety.error_on_missing_key,
+        )
+        self._renderers: _Renderers = lru_cache(1 + 2 * len(config.resources))(
+            lambda sources: new_renderer(sources=dict(sources) or None)
+        )
+        self.renderer = self._renderers(())
+        self._isolated: Isolated | None = None
+
+    def isolate(self, limits: RenderLimits) -> None:
+        """From now on, check values and render in separate processes, which are copies of this one."""
+        self._isolated = Isolated(partial(_render, self._renderers, self._plugins), limits)
+
+    def stop(self) -> None:
+        if self._isolated is not None:
+            self._isolated.close()
+
+    def accept(self, cluster_id: int) -> None:
+        self._accepted = {resource.name: cluster_id for resource in self._config.resources}
+
+    def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
+        """It ends when the accepted keys are in force, not with a pass that waits or is rolled back."""
+        if _goes_back(snapshot, before) and not _goes_back(
+            snapshot, self._executor.manifest(resource).current
+        ):
+            self._accepted.pop(resource.name, None)
+
+    def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
+        if self._isolated is None:
+            return _render(self._renderers, self._plugins, resource, snapshot)
+        files: tuple[RenderedFile, ...] = self._isolated(resource, snapshot)
+        return files
+
+    def plan(self, resource: Resource, snapshot: Snapshot, override: Override = Override.NONE) -> Plan:
+        """Raises SchemaError, RenderError, GuardError, FilesError."""
+        files = self.render(resource, snapshot)
+        self._executor.owners.claim(resource.name, (file.dest for file in files))
+        state = self._executor.state(resource)
+        manifest = state.manifest()
+        disk = self.read({*manifest.owned, *(file.dest for file in files)})
+        files, adapted = self._plugins.adapt(resource, files, disk)
+        rendered = (each for file in files for each in file.warnings)
+        warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
+        plan = make_plan(
+            resource,
+            snapshot,
+            files,
+            disk,
+            manifest,
+            default_owner=(os.geteuid(), os.getegid()),
+            safety=self._safety(resource, snapshot, manifest.current),
+            force=override is not Override.NONE,
+            leased=state.leased(),
+            folder_groups=self._folder_groups(disk),
+        )
+        of_backend = apis.warnings(self._config.backend, snapshot)
+        return replace(plan, warnings=(*of_backend, *plan.warnings, *warnings))
+
+    def plan_return(self, resource: Resource, generation: Generation) -> Plan:
+        """The plan that restores a saved generation."""
+        state = self._executor.state(resource)
+        manifest, states = state.manifest(), state.own(generation.states)
+        return go_back(resource, generation.content, states, self.read({*manifest.owned, *states}), manifest)
+
+    def drifted(self, resource: Resource) -> tuple[str, ...]:
+        """The files that are not as they were last applied."""
+        records = self._executor.manifest(resource).current.files
+        return tuple(
+            dest
+            for dest, state in self.read(records).items()
+            if state is None or record_of(state, records[dest].template) != records[dest]
+        )
+
+    def read(self, destinations: Iterable[str]) -> dict[str, FileState | None]:
+        """The files on disk. FilesError for one that cannot be read."""
+        return {dest: self._executor.files.read(dest) for dest in destinations}
+
+    def _safety(self, resource: Resource, snapshot: Snapshot, known: Content) -> Safety:
+        accepted = self._accepted.get(resource.name)
+        is_accepted = accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)
+        if is_accepted or apis.may_change_api(self._config.backend, snapshot, known.cluster_id, known.keys):
+            return replace(self._config.safety, accept_cluster=True)
+        return self._config.safety
+
+    def _folder_groups(self, disk: Mapping[str, FileState | None]) -> dict[str, int]:
+        """The group of each destination's set-group-id folder, except for files of the agent's own group."""
+        own = os.getegid()
+        others = (dest for dest, state in disk.items() if state is None or state.gid != own)
+        found = {dest: self._executor.files.folder_group(dest) for dest in others}
+        return {dest: group for dest, group in found.items() if group is not None}
+
+
+def _goes_back(snapshot: Snapshot, before: Content) -> bool:
+    """Whether these keys could only be applied because an older or different store was accepted."""
+    return snapshot.cluster_id != before.cluster_id or snapshot.revision < before.revision
+
+
+def _render(
+    renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot
+) -> tuple[RenderedFile, ...]:
+    schema.check(snapshot)
+    return renderers(resource.sources).render(resource, snapshot, plugins.functions(resource))

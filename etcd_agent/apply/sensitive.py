@@ -1,0 +1,61 @@
+"""Finds the values that messages about a resource must not contain; ``redact.py`` masks them."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+
+from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.redact import Secrets
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_agent.store.keyspace import in_subtree
+
+
+class SensitiveKeys:
+    """The keys of all sensitive resources of a configuration."""
+
+    def __init__(self, resources: Iterable[Resource], executor: Executor) -> None:
+        self._executor = executor
+        self._tops = minimal_ranges(top for each in resources if each.sensitive for top in each.ranges)
+        self._seen: dict[str, Snapshot] = {}
+
+    def concern(self, resource: Resource) -> bool:
+        """Whether the resource is sensitive, or shares keys with one that is."""
+        return resource.sensitive or any(
+            in_subtree(top, mine) or in_subtree(mine, top) for top in self._tops for mine in resource.ranges
+        )
+
+    def secrets(self, resource: Resource, snapshot: Snapshot | None) -> Secrets | None:
+        """The values that the resource shares with a sensitive one, now and in the previous pass, or None.
+
+        If neither is known, the contents of its files are used.
+        """
+        if not self.concern(resource):
+            return None
+        tops = resource.ranges if resource.sensitive else self._tops
+        seen = [each for each in (snapshot, self._seen.get(resource.name)) if each is not None]
+        if snapshot is not None:
+            self._seen[resource.name] = snapshot
+
+        def values() -> Iterator[bytes]:
+            for each in seen:
+                yield from (
+                    entry.value
+                    for key, entry in each.entries.items()
+                    if any(in_subtree(key, top) for top in tops)
+                )
+            if not seen and resource.sensitive:
+                files = map(self._executor.files.read, self._executor.manifest(resource).owned)
+                yield from (state.content for state in files if state is not None)
+
+        def public() -> Iterator[str]:
+            yield from (resource.name, resource.source, *self._executor.manifest(resource).owned)
+            for name in (name for each in resource.templates for name in (each.src, each.dest)):
+                # A file is often named after its program, and the program's user may have the same name.
+                yield from (name, *re.findall(r"\w+", os.path.basename(name)))
+            for key in {key for each in seen for key in each.entries}:
+                yield from map(key.removeprefix, ("", *resource.prefixes))
+
+        return Secrets(values, public)

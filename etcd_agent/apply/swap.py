@@ -1,0 +1,151 @@
+"""Replaces the files of a resource, and restores them. It knows nothing of the service.
+
+The old files are saved as a generation, and the manifest says SWAPPING, before the first file changes. So
+a swap that a kill has interrupted can be completed or undone.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from etcd_agent.apply.checks import stage_path
+from etcd_agent.apply.plan import Plan, sha256
+from etcd_agent.disk import paths
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.generations import Generation
+from etcd_agent.disk.manifest import FileRecord, Manifest, Phase
+from etcd_agent.disk.state_folder import StateFolder
+from etcd_agent.errors import FilesError
+from etcd_agent.model.results import FileState
+from etcd_agent.model.settings import Resource, Template
+
+# What each destination should be; None: removed.
+_States = Mapping[str, FileState | None]
+
+
+class Swap:
+    def __init__(self, resource: Resource, files: FileSystem, state: StateFolder) -> None:
+        self._resource = resource
+        self._files = files
+        self._state = state
+
+    def run(self, plan: Plan, before: Manifest, *, needs_reload: bool) -> Manifest:
+        """Replace the old files by the new ones. All new files are written before the first rename.
+
+        Returns the manifest in the phase SWAPPING. After a FilesError the old files are back.
+        """
+        generation = self._save_generation(before, plan)
+        manifest = replace(
+            before,
+            phase=Phase.SWAPPING,
+            target=plan.target,
+            generation=generation,
+            removed=plan.removed,
+            changed=tuple(dict.fromkeys((*before.changed, *plan.changed))),
+            reload_pending=before.reload_pending or needs_reload,
+        )
+        self._state.save(manifest)
+        if before.phase is Phase.WRITTEN:
+            self._state.generations.remove(before.generation)
+        try:
+            states = self._state.acls.states_after(plan.actions)
+            self._files.sync_above(self._replace(manifest, states))
+        except FilesError:
+            self._state.save(replace(manifest, phase=Phase.RESTORING))
+            self.restore(manifest)
+            # No new file was loaded by a reload, so the reload is pending exactly if it was before.
+            self._state.save(replace(before.idle(), generation=generation))
+            raise
+        return manifest
+
+    def resume(self, manifest: Manifest) -> bool:
+        """Finish an interrupted swap if every (checked) staged file is intact. Returns whether it could."""
+        assert manifest.target is not None
+        wanted: dict[str, FileState] = {}
+        for dest in (*manifest.target.files, *(set(manifest.changed) - manifest.target.files.keys())):
+            record = manifest.target.files.get(dest)
+            staged = self._files.read(stage_path(self._state.stage, dest))
+            if record is None and staged is None:
+                continue  # it is removed
+            # A rollback to the files from before the first apply stages them without a record.
+            if record is None or staged is None or sha256(staged.content) != record.sha256:
+                return False
+            wanted[dest] = FileState(staged.content, record.mode, record.uid, record.gid)
+        self._complete(manifest, {**wanted, **dict.fromkeys(manifest.removed)})
+        return True
+
+    def restore(self, manifest: Manifest) -> None:
+        """Put back the files of the manifest's generation."""
+        states = self._state.generations.read(manifest.generation).states
+        self._complete(manifest, self._state.own(states))
+
+    def _save_generation(self, before: Manifest, plan: Plan) -> int:
+        """Save the state to return to, under a new number.
+
+        After a delayed reload this is the content that the service last loaded, not the files on disk. Files
+        that are new in this plan are saved as they are.
+        """
+        number = before.generation + 1
+        generations = self._state.generations
+        known: dict[str, FileState | None] = {}
+        if before.phase is Phase.WRITTEN:
+            known = dict(generations.read(before.generation).states)
+        for dest in sorted({*before.owned, *plan.target.files} - known.keys()):
+            state = self._files.read(dest)
+            if state is not None:
+                state = replace(state, attributes=tuple(self._files.attributes(dest).items()))
+            known[dest] = state
+        generations.save(Generation(number, before.current, before.applied_at, known))
+        return number
+
+    def _replace(self, manifest: Manifest, states: _States) -> list[str]:
+        """Give each destination its state. Returns the changed paths, whose directories the caller syncs."""
+        written = {dest: state for dest, state in states.items() if state is not None}
+        templates = templates_of(self._resource, manifest.owned, written)
+        for dest, template in templates.items():
+            if template.make_directories:  # they stay when the file is removed
+                self._files.make_directory(os.path.dirname(dest), 0o755)
+        in_place = self._in_place(templates)
+        self._files.prepare({dest: state for dest, state in written.items() if dest not in in_place})
+        changed = self._files.commit_all(written, lambda dest: dest in in_place)
+        removed = [dest for dest in states if dest not in written]
+        for dest in removed:
+            self._files.remove(dest)
+        return changed + removed
+
+    def _complete(self, manifest: Manifest, states: _States) -> None:
+        """As ``_replace``, after a swap that has left temporary files, and changes that are not synced."""
+        for dest in states:
+            self._files.discard(dest)
+        left = {
+            dest: state for dest, state in states.items() if state is None or self._files.read(dest) != state
+        }
+        for dest in self._in_place(templates_of(self._resource, manifest.owned, states.keys() - left.keys())):
+            self._files.sync(dest)
+        self._replace(manifest, left)
+        self._files.sync_above([*states, *map(paths.real, states)])
+
+    def _in_place(self, templates: Mapping[str, Template]) -> set[str]:
+        """The destinations to overwrite. A missing file has no inode to keep, and is created atomically."""
+        return {
+            dest for dest, each in templates.items() if each.in_place and self._files.read(dest) is not None
+        }
+
+
+def templates_of(
+    resource: Resource, records: Mapping[str, FileRecord], destinations: Iterable[str]
+) -> dict[str, Template]:
+    """The template of each destination, if it still exists.
+
+    Its number in a record may be from before an edit of the resource file, so a matching ``dest`` wins.
+    """
+    named = {each.dest: each for each in resource.templates if each.for_each is None}
+    found = {}
+    for dest in destinations:
+        if dest in named:
+            found[dest] = named[dest]
+        elif dest in records and records[dest].template < len(resource.templates):
+            found[dest] = resource.templates[records[dest].template]
+    return found
