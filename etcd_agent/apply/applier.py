@@ -24,15 +24,17 @@ from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.planner import Planner
-from etcd_agent.apply.redact import cleaned, concealed
+from etcd_agent.apply.redact import cleaned, concealed, masked
 from etcd_agent.apply.sensitive import SensitiveKeys
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.access import ServiceAccess
 from etcd_agent.model.gate import ApplyKind, ApplyStep, Gate, HostFiles, PassResult
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, Entry, PassOutcome, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Rollout
+from etcd_agent.selinux.denials import Denial, denials
 
 logger = logging.getLogger(__name__)
 
@@ -112,6 +114,19 @@ class ResourceApplier:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
         with self._concealed(resource, snapshot):
             self._executor.checker.check_plan(resource, plan, snapshot, directory)
+
+    def denials(
+        self, resource: Resource, plan: Plan | None = None, snapshot: Snapshot | None = None
+    ) -> list[Denial]:
+        """What SELinux would deny to the service with the files of the plan, or with those on disk."""
+
+        def services() -> list[ServiceAccess]:
+            files = {file.dest: file.content for file in plan.files} if plan else {}
+            removed = plan.removed if plan else ()
+            return self._plugins.gather("agent_access", resource=resource, files=files, removed=removed)
+
+        with self._concealed(resource, snapshot) if snapshot else contextlib.nullcontext():
+            return [each.masked(masked) for each in denials(services)]
 
     def changed_services(self) -> list[Resource]:
         """The resources whose service has started or stopped since their last pass."""

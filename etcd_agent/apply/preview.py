@@ -13,6 +13,7 @@ from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import AgentError, unexpected
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.keyspace import in_subtree
 from etcd_client.secrets import Secrets
 from etcd_client.types import to_bytes
@@ -46,6 +47,7 @@ class Preview:
     held: str = ""
     hidden: redact.Secrets | None = None
     hides_old: bool = False
+    denials: Sequence[Denial] = ()
 
     def diff(self, plan: Plan) -> str:
         """Of the plan, or of a part of it, without secrets."""
@@ -86,6 +88,10 @@ def preview_of(
             )
         made = applier.plan(resource, snapshot)
         preview = replace(preview, plan=made)
+        found, hidden = applier.denials(resource, made, snapshot), preview.hidden
+        preview = replace(
+            preview, denials=[each.masked(hidden.masked) for each in found] if hidden else found
+        )
         if made.actions and manifest.bad is not None and manifest.refuses(made.target):
             preview = replace(preview, held=manifest.bad.error)
         if check and made.actions:

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any
 from etcd_agent.disk import attributes, paths
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
+from etcd_agent.selinux import labels
 
 if TYPE_CHECKING:
     from concurrent.futures import ThreadPoolExecutor
@@ -262,8 +263,8 @@ class FileSystem:
         found = _attributes(place)
         if owner in (0, os.geteuid(), state.uid):
             return found
-        labels = {name: value for name, value in found.items() if name.startswith("security.")}
-        return {**labels, attributes.ACL: attributes.NO_ACL}
+        security = {name: value for name, value in found.items() if name.startswith("security.")}
+        return {**security, attributes.ACL: attributes.NO_ACL}
 
     def _create_temporary(self, place: paths.Place) -> int:
         name, path = temporary_path(place.name), temporary_path(place.path)
@@ -276,9 +277,15 @@ class FileSystem:
         path = temporary_path(place.path)
         self._write(descriptor, path, state.content)
         kept = dict(state.attributes) or self._inherited(place, state)
+        if attributes.LABEL not in kept:
+            self._label_new(descriptor, place.path)
         self._set_access(descriptor, path, state, kept, is_new=True)
         # Linux starts writing the content at this advice, and does not wait for it.
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def _label_new(self, file: int | str, path: str) -> None:
+        """``path`` is the final one. Without SELinux this does nothing."""
+        labels.label_new(file, path, lambda: self.step("attribute", path))
 
     def _write(self, descriptor: int, path: str, content: bytes) -> None:
         rest = memoryview(content)
@@ -420,11 +427,13 @@ class FileSystem:
         if mode == 0o700:
             self.step("mkdir", place.path)
             os.mkdir(place.name, mode, dir_fd=directory)
+            self._label_new(f"/proc/self/fd/{directory}/{place.name}", place.path)
         else:  # the umask may reduce the mode, so it is set before the directory gets its name
             name, path = temporary_path(place.name), temporary_path(place.path)
             self.step("mkdir", path)
             with contextlib.suppress(FileExistsError):
                 os.mkdir(name, 0o700, dir_fd=directory)
+            self._label_new(f"/proc/self/fd/{directory}/{name}", place.path)
             self._set_mode(name, path, mode, directory)
             self.step("rename", place.path)
             os.rename(name, place.name, src_dir_fd=directory, dst_dir_fd=directory)
