@@ -188,14 +188,17 @@ class Scheduler:
         random: Callable[[], float],
         clock: Callable[[], float],
         on_status: Callable[[ResourceStatus], None] = lambda status: None,
+        awaits_stage: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        """``on_status`` is called with every status that differs from the previous one."""
+        """``on_status`` is called with every status that differs from the previous one. ``awaits_stage``:
+        whether a resource has nothing to do but a change that its rollout group holds."""
         self._retry = retry
         self._interval_s = interval_s
         self._on_error = on_error
         self._random = random
         self._clock = clock
         self._on_status = on_status
+        self._awaits_stage = awaits_stage
         self._pacers: dict[str, Pacer] = {}
         self._dependants: dict[str, list[str]] = {}
         self._running: dict[str, float] = {}
@@ -360,7 +363,7 @@ class Scheduler:
         waits, _ = pacer.waiting()
         if waits:
             self._note(pacer, now, self.statuses[resource.name].state)
-        if pacer.idle:
+        if pacer.idle or self._awaits_stage(resource.name):
             self._unblock(resource.name)
 
     def _share_reload(self, reload: str, now: float) -> None:
@@ -412,12 +415,15 @@ class Scheduler:
 
     def _obstacles(self, pacer: Pacer) -> list[str]:
         """The required resources that have work left."""
-        return [
-            name
-            for name in pacer.resource.requires
-            if name in self._running or name not in self._pacers or not self._pacers[name].idle
-            or not self._pacers[name].in_force
-        ]  # fmt: skip
+        return [name for name in pacer.resource.requires if self._is_obstacle(name, pacer.resource)]
+
+    def _is_obstacle(self, name: str, dependant: Resource) -> bool:
+        required = self._pacers.get(name)
+        if required is None or name in self._running or required.first_change_at is not None:
+            return True
+        if dependant.rollout.group and self._awaits_stage(name):
+            return False  # the gate holds the dependant's change, but not its urgent keys or its undo
+        return not (required.idle and required.in_force)
 
     def _unblock(self, name: str) -> None:
         for dependant in self._dependants.get(name, ()):

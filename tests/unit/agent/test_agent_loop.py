@@ -20,7 +20,7 @@ from etcd_agent.model.results import (
     PassOutcome,
     State,
 )
-from etcd_agent.model.settings import Reload, Resource, Retry, Wait
+from etcd_agent.model.settings import Reload, Resource, Retry, Rollout, Wait
 from etcd_agent.process.backoff import backoff_s
 
 RESOURCE = Resource("web", "web.toml", "", ("/web",), (), wait=Wait(2.0, 10.0))
@@ -315,6 +315,20 @@ def test_a_dependent_resource_waits_until_its_requirements_are_applied() -> None
     made.due(21.0)
     run(base, PassOutcome(APPLIED, 9, reloaded=True), 21.0)
     assert made.due(21.0) == [top]
+
+
+@pytest.mark.parametrize("group", ["", "web"])
+@pytest.mark.parametrize("result", [PassOutcome(WAITING, 8), CheckError("no")])
+def test_a_change_that_a_rollout_holds_blocks_only_dependants_outside_the_group(group, result) -> None:
+    top = replace(RESOURCE, name="top", requires=("web",), rollout=Rollout(group))
+    made = Scheduler(RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_stage="web".__eq__)
+    made.set_resources([RESOURCE, top], 0.0)
+    for resource in made.due(0.0):
+        made.started(resource, 0.0)
+    made.finished(top, PassOutcome(UNCHANGED, 0), 0.0, pending=False, complete=False)
+    assert made.due(1.0) == []
+    made.finished(RESOURCE, result, 2.0, pending=False)
+    assert made.due(2.0) == ([top] if group else [])
 
 
 def test_a_new_configuration_affects_only_changed_resources() -> None:
