@@ -28,6 +28,7 @@ from etcd_agent.cli.adopt_draft import Draft, OneApply, extended, new_resource, 
 from etcd_agent.cli.agent_setup import Place, checked
 from etcd_agent.cli.person import error_of
 from etcd_agent.cli.samples import with_settings
+from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, store_of
 from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
@@ -164,6 +165,8 @@ class _Adopter:
         plan = self._plan()
         _show(plan)
         if not plan.adoption.templates:
+            with self._one_apply(plan) as apply:
+                show_denials(apply.applier.denials(plan.resource))
             echo("There is nothing to adopt. Nothing was changed.")
             return
         self._refuse_conflicts(plan)

@@ -16,6 +16,7 @@ import click
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.render import owner_ids
+from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import LoadConfig
 from etcd_agent.cli.terminal import counted, echo, progress
 from etcd_agent.daemon import logs
@@ -35,17 +36,22 @@ def check_config(load_config: LoadConfig) -> None:
     """Check the configuration, without the store.
 
     Checks agent.toml, resource files, all branches of templates and the settings of plugins, and that
-    programs, folders and owners exist. Exit status 1 if there is an error.
+    programs, folders and owners exist. Warns of what SELinux would deny to the services. Exit status 1 if
+    there is an error.
     """
     config = load_config()
     logs.set_up("warning", "text")
     with progress("checking templates and programs"):
-        found = list(problems(config, applier_of(config)))
+        applier = applier_of(config)
+        found = list(problems(config, applier))
+        denials = [each for resource in config.resources for each in applier.denials(resource)]
+    show_denials(denials)
     for problem in found:
         echo(problem, err=True)
     if found:
         sys.exit(1)
-    echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error")
+    doubt = ", but see the warnings about SELinux" if denials else ""
+    echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error{doubt}")
 
 
 def problems(config: AgentConfig, applier: ResourceApplier) -> Iterator[str]:

@@ -34,6 +34,7 @@ from etcd_agent.cli.agent_setup import (
     write,
 )
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, literal, samples, template_text
+from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, selected, store_of
 from etcd_agent.cli.terminal import echo
 from etcd_agent.config import converters
@@ -117,7 +118,7 @@ def init(context: click.Context, /, **options: Any) -> None:
         for path, text in _files(place, load(place.path, place.instance), name, sample, options).items():
             done.append(write(path, text, undo, force=options["force"]))
         config = load(place.path, place.instance)
-        applier_of(config)  # the plugins check their settings
+        applier = applier_of(config)  # the plugins check their settings
         # The unit can only be allowed to write a folder that exists.
         done += [f"created    {each}/" for each in _folders(sample) if make_folder(Path(each), undo)]
         undo.pop_all()
@@ -128,6 +129,8 @@ def init(context: click.Context, /, **options: Any) -> None:
     status = 0
     if options["plan"]:
         status, examples = _first_plan(place, config, resource, examples)
+    if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
+        show_denials(applier.denials(resource))
     echo("", styled("Next:", bold=True))
     for line in _next_steps(place, resource, examples, failed=status != 0):
         echo(f"  {line}")

@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
@@ -20,6 +20,7 @@ from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.cli.person import as_person, check_access, error_of
+from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import (
     CHANGES,
     LoadConfig,
@@ -193,7 +194,8 @@ def show(found: Sequence[Preview], *, checked: bool = True) -> None:
     echo(summary(found, checked=checked))
 
 
-def _show_errors(found: Iterable[Preview]) -> None:
+def _show_errors(found: Sequence[Preview]) -> None:
+    show_denials(denial for preview in found for denial in preview.denials)
     for preview in found:
         if preview.error is not None:
             echo(styled(f"{preview.resource.name}: {preview.error}", fg="red"), err=True)
@@ -222,6 +224,7 @@ def _document(preview: Preview) -> dict[str, Any]:
         "reload_pending": made is not None and made.reload_pending,
         "drift": made.drift if made else (),
         "warnings": made.warnings if made else (),
+        "selinux": [asdict(each) for each in preview.denials],
         "files": files,
     }
 

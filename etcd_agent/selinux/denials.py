@@ -65,9 +65,6 @@ class Denial:
         """A port or a path may come from a secret."""
         return Denial(mask(self.message), tuple(map(mask, self.commands)))
 
-    def lines(self) -> list[str]:
-        return [f"SELinux: {self.message}", *(f"    {each}" for each in self.commands)]
-
 
 def denials(services: Callable[[], Iterable[ServiceAccess]]) -> list[Denial]:
     """One for each remedy. ``services`` is called only where SELinux enforces."""
@@ -90,7 +87,7 @@ def denials(services: Callable[[], Iterable[ServiceAccess]]) -> list[Denial]:
 
 def _with_semanage(denial: Denial) -> Denial:
     is_needed = any(each.startswith("semanage ") for each in denial.commands)
-    if not is_needed or shutil.which("semanage") or os.path.exists("/usr/sbin/semanage"):
+    if not is_needed or shutil.which("semanage", path=f"{os.defpath}:/usr/sbin"):
         return denial
     installer = "apt-get" if shutil.which("apt-get") else "dnf"
     return Denial(denial.message, (f"{installer} install policycoreutils-python-utils", *denial.commands))
@@ -167,7 +164,8 @@ class _Review:
             return ()
         remedy: list[str] = []
         if closed := self._first_closed(folder):
-            remedy += self._relabel(Use.SERVE, closed, stat.S_IFDIR, domain.may_search, scope=None)
+            kind = Use.SERVE if use is Use.SERVE else Use.READ
+            remedy += self._relabel(kind, closed, stat.S_IFDIR, domain.may_search, scope=None)
         if use in (Use.PID_FILE, Use.BIND_SOCKET) and not domain.creates(use, domain.label_of(folder), name):
             # The service makes these anew at each start.
             if not self._is_own_folder(folder):

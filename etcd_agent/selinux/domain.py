@@ -72,11 +72,13 @@ class Domain:
         )
 
     def label_for_new(self, use: Use, path: str) -> str:
-        """The policy's label; if that is of no use, the one that the service would have given itself."""
+        """The policy's label if it has a usable one for the path, or else the one the service would give."""
         folder, name = os.path.split(path)
         above = self.label_of(folder)
         default = labels.for_new(self.host, path, mode_of(use), above)
-        return default if self.may(use, default) else self.creates(use, above, name) or default
+        if default != above and self.may(use, default):
+            return default
+        return self.creates(use, above, name) or default
 
 
 @contextmanager
