@@ -258,6 +258,8 @@ def _read_properties(text: str, warn: Warn) -> Iterable[Entry]:
 def _doubt_about(setting: javaproperties.KeyValue) -> str | None:
     if any(each.isalnum() and each not in "tnrfu" for each in re.findall(r"\\(.)", setting.source)):
         return "a single backslash is dropped, as in Java; write \\\\ for a backslash"
+    if re.fullmatch(r"""(["']).*\1""", setting.value):
+        return "the quotes are a part of the value, as in Java"
     if setting.source.isascii():
         return None
     if textfiles.is_in_curly_quotes(setting.value):

@@ -118,6 +118,14 @@ def test_copy_writes_nothing_if_either_side_changes_after_the_plan(store, monkey
     assert store.keys("/prod/") == {**PRODUCTION, **({key: "meanwhile"} if "prod" in key else {})}
 
 
+def test_more_keys_than_a_transaction_can_compare(store):
+    Path("many.json").write_text(json.dumps({"many": list(range(300))}))
+    store.run("apply many.json --nested --prefix /test --yes")
+    store.run("copy /test /prod many --yes")
+    assert json.loads(store.run("export /prod --nested --as json").stdout)["many"] == list(range(300))
+    assert len({kv.mod_revision for kv in store.client.get_prefix("/prod/many/").kvs}) == 1
+
+
 def test_copy_is_never_split(store):
     store.put({f"/test/large/{number}": "x" * 900_000 for number in range(3)})
     assert "--max-request-bytes" in store.run("copy /test /prod --yes", 1).stderr

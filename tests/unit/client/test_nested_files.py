@@ -162,6 +162,7 @@ def test_quotes_are_dropped_or_kept(form, text):
     [
         ("\na=café\n".encode("latin-1"), {"a": "café"}, "ISO-8859-1"),
         ("\na=C:\\data\n", {"a": "C:data"}, "backslash"),
+        ('\na="x"\n', {"a": '"x"'}, "quotes are a part"),
         ("\na=“x”\n", {"a": "“x”"}, "curly"),
         ("\na\uff1db\n", {"a\uff1db": ""}, "FULLWIDTH EQUALS"),
     ],
@@ -224,7 +225,9 @@ def test_any_keys_come_back_or_are_refused(form):
             exported = text_of(form, found)
         except TextError:
             continue
-        assert keys(form, exported, "keep") == found, seed
+        warnings = []
+        assert keys(form, exported, "keep", warnings) == found, seed
+        assert all("as in Java" in each.reason for each in warnings), seed
         written += 1
     assert written > len(SEEDS) * 0.7
 
@@ -240,4 +243,4 @@ def test_a_damaged_file_is_refused_or_comes_back(form):
         except TextError as error:
             assert error.line or "UTF-16" in error.reason, seed
         else:
-            assert keys(form, text_of(form, found), "keep") == found, seed
+            assert keys(form, text_of(form, found), "keep", []) == found, seed
