@@ -207,6 +207,8 @@ _BY_CODE: dict[int, type[EtcdError]] = {
     16: Unauthenticated,
 }
 
+DISK_FULL = "etcdserver: no space left on device"
+
 # Where one code stands for several things, etcd's text decides (clientv3 maps by exact text as well).
 _BY_TEXT: tuple[tuple[str, type[EtcdError]], ...] = (
     ("required revision has been compacted", Compacted),

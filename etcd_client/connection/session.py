@@ -37,12 +37,14 @@ from etcd_client.connection.transport import (
     TransportError,
 )
 from etcd_client.errors import (
+    DISK_FULL,
     UNIMPLEMENTED,
     UNKNOWN,
     AtLearner,
     BadAnswer,
     Closed,
     EtcdError,
+    NoSpace,
     OutcomeUnknown,
     ServerError,
     Unavailable,
@@ -291,6 +293,7 @@ class BaseSession:
         is_repetition = False
         while True:
             endpoints = (endpoint,) if endpoint else await self.in_order_async()
+            full: NoSpace | None = None
             for turn, target in enumerate(endpoints):
                 if self.closed:
                     raise Closed("the client is closed")
@@ -325,9 +328,17 @@ class BaseSession:
                         raise  # only a person can promote it
                     if not endpoint:
                         await self.rotate_async(target, deadline - self.clock())
+                except NoSpace as error:
+                    # Unlike the quota, a disk is one member's. That member has refused before proposing.
+                    if len(endpoints) == 1 or error.text != DISK_FULL:
+                        raise
+                    last = full = error
+                    await self.rotate_async(target, deadline - self.clock())
                 else:
                     self._endpoints.answered()
                     return answer
+            if full is not None:
+                raise full
             pause_s = backoff.next_s()
             if deadline - self.clock() <= pause_s + min_round_s:
                 raise last or Unavailable("timed out")

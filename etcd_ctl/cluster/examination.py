@@ -25,7 +25,7 @@ from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import all_at_once, member_list, own_version
-from etcd_ctl.cluster.findings import SNAPSHOT_TIME, SYNCS, record_of
+from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, EXPIRED, SNAPSHOT_TIME, SYNCS, record_of
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
@@ -62,8 +62,14 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         if scope.hashes and len(cluster.reading) > 1:
             _compare_keys(settings, client, cluster)
     cluster.unchecked += [
-        f"{each.name}, which could not be asked from here ({each.error}); add its address to --endpoints"
+        f"{each.name}, which could not be asked from here ({each.error}); "
+        + (
+            "check its certificate and --cacert"
+            if "certificate" in each.error
+            else "add its address to --endpoints"
+        )
         for each in cluster.unasked
+        if each.metrics.get(CONNECTIONS_LEFT) != 0 and EXPIRED not in each.error  # Those are findings.
     ]
     if not any(SNAPSHOT_TIME in each.metrics for each in cluster.members):
         cluster.unchecked.append("backups and certificates: only the metrics of etcd-py 0.2.0 have both")

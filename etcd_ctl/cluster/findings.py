@@ -25,7 +25,8 @@ SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
 _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
-_CONNECTIONS_LEFT = "etcdpy_client_connections_left"
+CONNECTIONS_LEFT = "etcdpy_client_connections_left"
+EXPIRED = "the server's certificate expired"
 _NO_LEADER = "the cluster has no leader"
 _LOST_WRITES = "lost committed writes"
 _LAG_ENTRIES = 5000
@@ -107,11 +108,12 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
                 f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
+                "if it has old certificates, copy the current ones to it; "
                 f"if it has lost its data, stop it and: etcd-pyctl member replace {shlex.quote(name)}"
             )
             yield Finding(level, "member", f"{name} is cut off from the leader", fix)
         elif status is None:
-            if each not in cluster.unasked and each.metrics.get(_CONNECTIONS_LEFT) != 0:
+            if each not in cluster.unasked and each.metrics.get(CONNECTIONS_LEFT) != 0:
                 text = f"{name} does not answer ({each.error})"
                 yield Finding(level, "member", text, inspect if each.is_stuck else start)
         elif is_disk_full(status):
@@ -197,7 +199,10 @@ def _quota(cluster: Cluster) -> Iterator[Finding]:
 
 def _make_room(cluster: Cluster, *then: str) -> str:
     """The command that frees space with the least loss of history, and what is lost."""
-    defrag = " && ".join(["etcd-pyctl defrag --cluster", *then])
+    # `defrag --cluster` fails for a member that is down, and the commands after it would not run.
+    urls = [each.url for each, _ in cluster.running]
+    where = "--cluster" if len(urls) == len(cluster.members) else f"--endpoints {shlex.quote(','.join(urls))}"
+    defrag = " && ".join([f"etcd-pyctl defrag {where}", *then])
     if not any(_is_near_quota(each, "dbSizeInUse") for each in cluster.members):
         return defrag
     revision = cluster.revision
@@ -253,8 +258,8 @@ def _descriptors(cluster: Cluster) -> Iterator[Finding]:
         used, limit = (each.metrics.get(f"process_{name}_fds", 0) for name in ("open", "max"))
         fix = f"systemctl edit etcd-py  # on {each.name}; raise LimitNOFILE and restart it"
         # Clients are turned away before the limit, because the member keeps a reserve.
-        usable = min(limit, used + each.metrics.get(_CONNECTIONS_LEFT, limit))
-        if each.metrics.get(_CONNECTIONS_LEFT) == 0:
+        usable = min(limit, used + each.metrics.get(CONNECTIONS_LEFT, limit))
+        if each.metrics.get(CONNECTIONS_LEFT) == 0:
             text = f"{each.name} turns new clients away: it has too few file descriptors"
             yield Finding(CRITICAL, "descriptors", text, fix)
         elif 0 < usable * _DESCRIPTOR_SHARE <= used:
@@ -277,14 +282,16 @@ def _clocks(cluster: Cluster) -> Iterator[Finding]:
 
 def _certificates(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
+        fix = (
+            f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
+            f"  # in the folder of the CA; then copy the changed files to {each.name}"
+        )
+        if each.status is None and EXPIRED in each.error:
+            yield Finding(CRITICAL, "certificate", f"{each.name}: {each.error}", fix)
         for name, days in each.metrics.items():
             found = re.fullmatch(r'etcdpy_tls_certificate_days_left\{file="(.*)"\}', name, re.DOTALL)
             if found and days < _CERTIFICATE_DAYS:
                 when = f"expires in {days:.0f} days" if days > 0 else "has expired"
-                fix = (
-                    f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
-                    f"  # in the folder of the CA; then copy the changed files to {each.name}"
-                )
                 level = CRITICAL if days < _LAST_DAYS else WARNING
                 yield Finding(level, "certificate", f"{each.name}: {found[1]} {when}", fix)
 
@@ -308,9 +315,9 @@ def _archives(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _snapshots(cluster: Cluster) -> Iterator[Finding]:
-    """Any member may have the backup, so all that run must have told."""
+    """Any member may have the backup, so all must have told."""
     members = [each for each, _ in cluster.running]
-    if not members or cluster.unasked or any(SNAPSHOT_TIME not in each.metrics for each in members):
+    if len(members) < len(cluster.members) or any(SNAPSHOT_TIME not in each.metrics for each in members):
         return
     if any(each.metrics.get(_ARCHIVE_TIME) or _is_archive_failing(each) for each in members):
         return

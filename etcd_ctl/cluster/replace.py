@@ -59,6 +59,8 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
     if old is not None and old.status is not None:
         if urls and set(urls) != set(old.member["peerURLs"]):
             raise Failure(f"{name} is running: stop it first, or change its address with `member update`")
+        if errors := [each for each in old.status["errors"] if "alarm:" not in each]:
+            raise Failure(f"{name} is running: stop it first. It reports: {'; '.join(errors)}")
         echo(f"{name} is a voter and answers: there is nothing to replace")
         return
     running = _running_voters(members)

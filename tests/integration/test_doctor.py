@@ -80,6 +80,18 @@ def test_a_healthy_cluster_and_its_quota(cluster: Patient) -> None:
         assert client.put("/key", "v", prev_kv=True).prev_kv.value == b"w" * 100_000
 
 
+def test_room_is_made_while_a_member_is_down(cluster: Patient) -> None:
+    cluster.followers()[0].kill()
+    with cluster.client() as client:
+        with pytest.raises(NoSpace):
+            for _ in range(100):
+                client.put("/key", "w" * 100_000)
+        cluster.expect("critical member", "critical alarm", "warning quota")
+        cluster.follow(cluster.finding("alarm")["fix"])
+        cluster.expect("critical member")
+        client.put("/key", "v")
+
+
 @pytest.mark.parametrize(
     ("role", "fault"), [("follower", "hanging"), ("leader", "hanging"), ("follower", "frozen")]
 )
@@ -117,6 +129,9 @@ def test_a_disk_is_full_and_another_is_slow(cluster: Patient) -> None:
         assert (
             full.folder.name in cluster.finding("space")["text"] and cluster.report["survives_failures"] == 0
         )
+        assert run_ctl(f"{full.url},{slow.url}", *cluster.user, "put", "/key", "v").returncode == 0
+        refused = cluster.ctl("member", "replace", full.folder.name, "--yes")
+        assert refused.returncode == 1 and "is running: stop it first" in refused.stderr
     cluster.expect()
     with cluster.fault(slow, "slow"):
         cluster.expect("warning disk")

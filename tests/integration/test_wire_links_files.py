@@ -187,7 +187,8 @@ def test_a_file_that_becomes_shorter_fails(near: Owner, far: Receiver, source: P
     os.truncate(source, 300_000)
     far.wire.send(list(rule(asked)))
     assert sent(near) == f"cannot read {source}: it was truncated"
-    assert far.wait_kind(_wire.FILE_FAILED)[2].startswith("the connection was closed ")
+    # "closed" or "lost": the sender's end may arrive before or after the receiver has begun to read.
+    assert far.wait_kind(_wire.FILE_FAILED)[2].startswith("the connection was ")
     assert not far.file.exists()
 
 

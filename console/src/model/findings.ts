@@ -113,6 +113,7 @@ function* eachMember({
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
       const fix =
         `journalctl -u etcd-py  # on ${name}; if it has moved, run etcd-pyctl member update; ` +
+        "if it has old certificates, copy the current ones to it; " +
         `if it has lost its data, stop it and: etcd-pyctl member replace ${quoted(name)}`;
       yield found("member", t("{name} is cut off from the leader", { name }), fix);
     } else if (!status) {
@@ -213,8 +214,11 @@ function* quota(facts: Facts): Findings {
 }
 
 /** The command that frees space with the least loss of history, and what is lost. */
-function makeRoom({ members, revision, past }: Facts, then = ""): string {
-  const defrag = `etcd-pyctl defrag --cluster${then}`;
+function makeRoom({ members, running, revision, past }: Facts, then = ""): string {
+  // `defrag --cluster` fails for a member that is down, and the commands after it would not run.
+  const urls = running.map(({ url }) => url).join();
+  const where = running.length === members.length ? "--cluster" : `--endpoints ${quoted(urls)}`;
+  const defrag = `etcd-pyctl defrag ${where}${then}`;
   if (!members.some((each) => isNearQuota(each, "dbSizeInUse"))) return defrag;
   const compacted = Math.max(1, ...members.map((each) => metric(each, COMPACTED)));
   if (compacted >= revision)
@@ -315,14 +319,16 @@ function* clocks({ members }: Facts): Findings {
 }
 
 function* certificates({ members }: Facts): Findings {
-  for (const { name, metrics } of members) {
+  for (const { name, metrics, status, error } of members) {
+    const fix =
+      `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
+      `  # in the folder of the CA; then copy the changed files to ${name}`;
+    if (!status && error.includes("the server's certificate expired"))
+      yield critical("certificate", `${name}: ${error}`, fix);
     for (const [series, days] of Object.entries(metrics)) {
       const file = /^etcdpy_tls_certificate_days_left\{file="(.*)"\}$/s.exec(series)?.[1];
       if (file === undefined || days >= CERTIFICATE_DAYS) continue;
       const text = days > 0 ? "{name}: {file} expires in {n} days" : "{name}: {file} has expired";
-      const fix =
-        `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
-        `  # in the folder of the CA; then copy the changed files to ${name}`;
       yield (days < LAST_DAYS ? critical : warning)(
         "certificate",
         t(text, { name, file, n: rounded(days) }),
@@ -354,8 +360,9 @@ function* archives(facts: Facts): Findings {
 
 /** Any member may have the backup, so all that run must have told. */
 function* snapshots(facts: Facts): Findings {
-  const { running, serving, unasked } = facts;
-  if (!running[0] || unasked.length || running.some(({ metrics }) => !(SNAPSHOT_TIME in metrics))) return;
+  const { members, running, serving } = facts;
+  if (!running[0] || running.length < members.length) return;
+  if (running.some(({ metrics }) => !(SNAPSHOT_TIME in metrics))) return;
   if (running.some((each) => metric(each, ARCHIVE_TIME) || isArchiveFailing(each))) return;
   const { url } = serving[0] ?? running[0];
   const save = `etcd-pyctl snapshot save backup.db --endpoints ${quoted(url)}  # or set --archive-dir`;

@@ -47,7 +47,7 @@ from etcd_server.services.member.background import BackgroundWork
 from etcd_server.services.member.corruption import Corruption
 from etcd_server.services.member.handover import Handover
 from etcd_server.services.member.leader_duties import LeaderDuties
-from etcd_server.services.member.lost_entries import LostEntries
+from etcd_server.services.member.lost_entries import LostEntries, needs_the_cluster
 from etcd_server.services.member.probes import Probes
 from etcd_server.services.member.publication import Publication
 from etcd_server.services.member.root_password import RootPassword
@@ -484,6 +484,8 @@ class Engine:
             self._refuse_at_learner(batch)
         if not self.state.leader_id:
             self._refuse_calls(batch, errors.NoLeader(), lambda path, request, caller: caller.requires_leader)
+        if self.state.lost_entries and (refusal := self._lost_entries.refusal()):
+            self._refuse_calls(batch, refusal, needs_the_cluster)
         self.reads.calls = batch.calls
         for path, calls in batch.calls.items():
             self._handle_calls(path, calls)

@@ -5,8 +5,8 @@ snapshot. Raft assumes that this never happens, and refuses the messages that sh
   never send them again, so this member asks for another leader, which compares the logs anew. Until it has
   the entries it helps to elect nobody who lacks them.
 - The leader lacks entries that this member has committed: a member that was set back has already helped to
-  elect it. This member has the only copy of acknowledged writes. It keeps them, and serves no linearizable
-  read, because its state is not the cluster's.
+  elect it. This member has the only copy of acknowledged writes. It keeps them, and refuses writes and
+  linearizable reads, because its state is not the cluster's.
 
 Invariant: a single damaged or forged message changes nothing. The leader must repeat its claim, with no valid
 message of the same kind in between.
@@ -15,10 +15,14 @@ message of the same kind in between.
 from __future__ import annotations
 
 from math import inf
+from typing import Any
 
+from etcd_server.api import errors
 from etcd_server.raft.errors import EntriesLost, LeaderLacksCommitted, LogSetBack
 from etcd_server.raft.messages import ForwardReadResponse, ForwardTransfer, Heartbeat, Message
 from etcd_server.raft.node import Node
+from etcd_server.services.access.requirements import REQUIREMENTS
+from etcd_server.services.turn.caller import Caller
 from etcd_server.services.turn.state import MemberState
 
 REPETITIONS = 3
@@ -32,6 +36,12 @@ LEADER_LACKS_COMMITTED = (
     "set back, as by a snapshot of its virtual machine; save them with 'etcd-pyctl snapshot save' at this "
     "member or 'etcd-pyutl backup copy' on its machine, then replace it, or restore the cluster from them"
 )
+
+
+def needs_the_cluster(path: str, request: Any, caller: Caller) -> bool:
+    """Whether a call is one on keys or leases that the member cannot answer from its own state."""
+    services = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/")
+    return path.startswith(services) and not REQUIREMENTS[path].is_local(request)
 
 
 class LostEntries:
@@ -64,6 +74,12 @@ class LostEntries:
     def admits(self, message: Message) -> bool:
         """Whether raft may get this message; call it while there is a claim."""
         return type(message) is not ForwardReadResponse or self._state.lost_entries != LEADER_LACKS_COMMITTED
+
+    def refusal(self) -> errors.EtcdError | None:
+        """For calls that need the cluster. Its first words tell clients that they may try another member."""
+        if self._state.lost_entries != LEADER_LACKS_COMMITTED:
+            return None
+        return errors.Unhealthy(LEADER_LACKS_COMMITTED.replace("etcdserver", errors.Unhealthy.text, 1))
 
     def accepted(self, message: Message) -> None:
         """Raft has handled a message; call it while there is a claim."""

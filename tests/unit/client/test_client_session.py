@@ -82,6 +82,21 @@ def test_a_call_for_one_member_that_cannot_be_reached() -> None:
         fake_client(transport).status(B)
 
 
+def test_a_full_disk_is_one_members_and_the_quota_is_the_clusters() -> None:
+    full = refused(8, "etcdserver: no space left on device", 429)
+    transport = FakeTransport(a=[full], b=[ok(revision=9)])
+    assert fake_client(transport).put("k", "v").revision == 9
+    for answers, asked in (
+        ({"a": [full], "b": [full]}, "ab"),
+        ({"a": [full], "b": [ConnectFailed("Connection refused")]}, "ab"),
+        ({"a": [refused(8, "etcdserver: mvcc: database space exceeded", 429)], "b": []}, "a"),
+    ):
+        transport = FakeTransport(**answers)
+        with pytest.raises(errors.NoSpace):
+            fake_client(transport).put("k", "v")
+        assert transport.asked == asked
+
+
 def test_a_write_is_repeated_at_the_next_endpoint_only_if_it_was_not_sent() -> None:
     transport = FakeTransport(a=[ConnectFailed("Connection refused")], b=[ok(revision=9)])
     assert fake_client(transport).put("k", "v").revision == 9
@@ -154,7 +169,6 @@ def test_only_txns_without_writes_are_repeated() -> None:
         (5, "etcdserver: requested lease not found", errors.NotFound),
         (7, "etcdserver: permission denied", errors.PermissionDenied),
         (8, "etcdserver: mvcc: database space exceeded", errors.NoSpace),
-        (8, "etcdserver: no space left on device", errors.NoSpace),
         (8, "etcdserver: too many requests", errors.TooManyRequests),
         (9, "etcdserver: lease already exists", errors.FailedPrecondition),
         (11, "etcdserver: mvcc: required revision has been compacted", errors.Compacted),

@@ -130,8 +130,11 @@ def test_the_member_with_the_only_copy_of_a_write_says_so_and_keeps_it(
     cluster.wait(lambda: LEADER_LACKS_COMMITTED in status_errors(leader), "the error")
     assert leader.engine.takes_clients
     assert not leader.engine.is_ready
-    with pytest.raises(errors.TimedOut):
-        leader.call(RANGE, KEY)
+    for path, request in ((RANGE, KEY), (PUT, rpc_pb2.PutRequest(key=b"k"))):
+        with pytest.raises(
+            errors.Unhealthy, match="unhealthy cluster: the cluster has lost committed writes"
+        ):
+            leader.call(path, request)
     assert (
         leader.call(RANGE, rpc_pb2.RangeRequest(key=b"k", serializable=True)).kvs[0].value == b"acknowledged"
     )
@@ -155,9 +158,9 @@ def test_the_member_with_the_only_copy_tells_those_whom_it_cannot_log_in(cluster
     token = cluster.wait_for_leader().call(f"{AUTH}/Authenticate", login).token
     leader.start()
     cluster.wait(lambda: leader.engine.takes_clients, "the end of the start")
-    with pytest.raises(errors.Unhealthy, match="lost committed writes"):
+    with pytest.raises(errors.Unhealthy, match="lost committed"):
         leader.call(f"{AUTH}/Authenticate", login)
-    with pytest.raises(errors.Unhealthy, match="lost committed writes"):
+    with pytest.raises(errors.Unhealthy, match="lost committed"):
         leader.call(STATUS, rpc_pb2.StatusRequest(), caller=replace(CALLER, token=token))
 
 
