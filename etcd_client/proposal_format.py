@@ -44,6 +44,13 @@ class Problem(Enum):
     AMBIGUOUS = "several proposals have this number"
 
 
+class Caveat(Enum):
+    """What an approver must accept explicitly."""
+
+    OWN = "the approver is the proposer"
+    UNVERIFIED = "that is not known"
+
+
 @dataclass(frozen=True, slots=True)
 class Proposal:
     """key: where it is stored. changes: in the order of their keys, without `old_value`; none if it has a
@@ -127,6 +134,15 @@ def problem_of(changes: Sequence[KeyChange], folder: bytes) -> Problem | None:
 
 def size_bytes(changes: Sequence[KeyChange]) -> int:
     return sum(len(each.key) + len(each.value or b"") for each in changes)
+
+
+def caveat_of(proposer: str, user: str | None) -> Caveat | None:
+    """proposer: empty if it is not known. user: empty without authentication, None if it is not known."""
+    if user == "":
+        return None
+    if not proposer or user is None:
+        return Caveat.UNVERIFIED
+    return Caveat.OWN if proposer == user else None
 
 
 def closing_note(verb: str, proposal: Proposal, proposer: str, user: str | None, comment: str = "") -> str:

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
-from functools import cached_property
+from functools import cache, partial
 from operator import attrgetter
 from secrets import token_hex
 
@@ -33,8 +33,10 @@ from etcd_client.internal_keys import PREFIXES, SECRETS
 from etcd_client.ops import prefix_of
 from etcd_client.proposal_format import (
     MAX_OPEN,
+    Caveat,
     Problem,
     Proposal,
+    caveat_of,
     closing_note,
     decode,
     encode,
@@ -74,7 +76,7 @@ class Proposer:
     doubt: str = ""
 
     def __str__(self) -> str:
-        return printable(self.user) or f"cannot be verified: {self.doubt}"
+        return printable(self._user()) or f"cannot be verified: {self.doubt}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,18 +119,8 @@ class Proposals:
         self._client = client
         self._given_user = user
         self._span = Span(*prefix_of(stored_prefix(prefix)))
-
-    @cached_property
-    def user(self) -> str | None:
-        """Empty while authentication is off; None if it is not known."""
-        with suppress(PermissionDenied):  # etcd tells only root
-            if Users(self._client).is_off():
-                return ""
-        return self._given_user
-
-    @cached_property
-    def _records_authors(self) -> bool:
-        return changelog.records_authors(self._client)
+        self._user = cache(partial(_known_as, client, user))
+        self._records_authors = cache(partial(changelog.records_authors, client))
 
     def _spans(self) -> list[Span]:
         try:
@@ -187,7 +179,7 @@ class Proposals:
         return decode(found[0], is_ambiguous=len(found) > 1)
 
     def proposer(self, proposal: Proposal) -> Proposer:
-        if not self._records_authors:
+        if not self._records_authors():
             return Proposer(doubt="this server records no users")
         change = next(self._log([Span(proposal.key)], proposal.number, proposal.number), None)
         if change is None:
@@ -210,13 +202,13 @@ class Proposals:
         """Raises what `approve` would, as far as the review shows it."""
         number, proposer = review.proposal.number, review.proposer
         self.check_current(review)
-        if proposer.user and proposer.user == self.user and not own:
+        caveat = caveat_of(proposer.user, self._user()) if self._records_authors() else None
+        if caveat is Caveat.OWN and not own:
             raise OwnProposal(f"proposal {number} is your own")
-        if self._records_authors and self.user != "" and not unverified:
-            if not proposer.user:
-                raise Unverified(f"the proposer of proposal {number} {proposer}")
-            if self.user is None:
+        if caveat is Caveat.UNVERIFIED and not unverified:
+            if proposer.user:
                 raise Unverified(f"proposal {number} is by {proposer}, and your own name is not known")
+            raise Unverified(f"the proposer of proposal {number} {proposer}")
 
     def check_current(self, review: Review) -> None:
         """Raises FailedPrecondition if the proposal is invalid, and Outdated."""
@@ -247,7 +239,7 @@ class Proposals:
     def withdraw(self, proposal: Proposal, *, comment: str = "") -> int:
         """For the proposer. Raises NotOpen, and FailedPrecondition if it is known to be another's."""
         proposer = self.proposer(proposal)
-        if proposer.user and self.user and proposer.user != self.user:
+        if proposer.user and self._user() and proposer.user != self._user():
             raise FailedPrecondition(
                 f"proposal {proposal.number} is by {proposer}: only its proposer withdraws it; "
                 "an approver can reject it"
@@ -262,7 +254,7 @@ class Proposals:
         comment: str,
         changes: Sequence[KeyChange] = (),
     ) -> int:
-        note = closing_note(verb, proposal, proposer.user, self.user, comment)
+        note = closing_note(verb, proposal, proposer.user, self._user(), comment)
         removal = KeyChange(proposal.key, None, proposal.number)
         # The guards of a large change set do not notice a deletion, so the proposal has one of its own.
         is_open = compare.mod_revision(proposal.key) == proposal.number
@@ -276,7 +268,7 @@ class Proposals:
 
     def _log(self, spans: Sequence[Span], first: int = 0, last: int = 0) -> Iterator[changelog.Change]:
         """The newest first. Nothing if `first` is compacted, or if the store would name no users anyway."""
-        if self._records_authors:
+        if self._records_authors():
             with suppress(Compacted):
                 yield from changelog.log(
                     self._client, spans, min_revision=first, max_revision=last, keys_only=True
@@ -318,6 +310,14 @@ def check(changes: Sequence[KeyChange]) -> bytes:
     if problem:
         raise InputError("expected at least one change, each key once, and deletions only of existing keys")
     return folder
+
+
+def _known_as(client: Client, user: str | None) -> str | None:
+    """Empty while authentication is off."""
+    with suppress(PermissionDenied):  # etcd tells only root
+        if Users(client).is_off():
+            return ""
+    return user
 
 
 def _ends(span: Span) -> tuple[bytes, bytes | None]:

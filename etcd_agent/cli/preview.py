@@ -20,6 +20,7 @@ from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.cli.person import as_person, check_access, error_of
+from etcd_agent.cli.proposal import proposed_change
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import (
     CHANGES,
@@ -257,6 +258,9 @@ def _as_host(config: AgentConfig, host: str | None, labels: Sequence[str]) -> Ag
 @resource_arguments
 @click.option("--set", "settings", multiple=True, metavar="KEY=VALUE", help="as if this key had this value")
 @click.option("--delete", "deleted", multiple=True, metavar="KEY", help="as if this key did not exist")
+@click.option(
+    "--proposal", type=click.IntRange(1, 2**62), metavar="N", help="as if this proposal were approved"
+)
 @click.option("--host", metavar="ID", help="render as this host would; compared with the files here")
 @click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help="a label of that host")
 @click.option("--check/--no-check", default=True, help="run the checks of changed resources (default)")
@@ -268,6 +272,7 @@ def plan(
     names: Sequence[str],
     settings: Sequence[str],
     deleted: Sequence[str],
+    proposal: int | None,
     host: str | None,
     labels: Sequence[str],
     check: bool,
@@ -285,12 +290,17 @@ def plan(
     Examples:
       etcd-py-agent plan
       etcd-py-agent plan nginx --set /nginx/upstreams/app/servers/a=10.0.0.9:80
+      etcd-py-agent plan --proposal 1204
       etcd-py-agent plan --json | jq -r '.resources[].files[].path'
     """
     config = _as_host(load_config(), host, labels)
     logs.set_up("warning", "text")
     change = _change(settings, deleted)
+    if proposal and change.keys:
+        raise ConfigError("--proposal excludes --set and --delete: expected one of them")
     with store_of(config) as store:
+        if proposal:
+            change = proposed_change(config, store.client, proposal)
         found = previews(
             config, store, selected(config, names), change, check=check, show_secrets=show_secrets
         )

@@ -1,10 +1,12 @@
 """Answers the question what a value would change on this host, before the value is put.
 
     <prefix>/request/<id>         {key, value}, both in base64; written by the console, with a lease
+                                  or {proposal, number}: the key of a proposal in base64, and its number
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
 A host whose resources do not read the key does not answer. No answer has a diff or an error text of a
-resource that shares keys with a sensitive one. Declared secrets are masked.
+resource that shares keys with a sensitive one. Declared secrets are masked. The host reads a proposal with
+its own permissions, because all agents can read a request.
 """
 
 from __future__ import annotations
@@ -25,8 +27,10 @@ from etcd_agent.fleet.report import SENSITIVE, host_key, parse
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
-from etcd_agent.store.keyspace import key_text
-from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing
+from etcd_agent.store.keyspace import in_subtree, key_text
+from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
+from etcd_client.internal_keys import PROPOSALS
+from etcd_client.proposal_format import Proposal, decode, folder_of, stored_prefix
 
 logger = logging.getLogger(__name__)
 
@@ -52,6 +56,21 @@ def parse_request(value: bytes) -> Change | None:
     except (KeyError, TypeError, ValueError):
         return None
     return Change({key_text(key): proposed})
+
+
+def parse_proposal_request(value: bytes) -> tuple[bytes, int] | None:
+    """The key and the number of the proposal; None if the request names none."""
+    document = parse(value)
+    try:
+        key, number = b64decode(document["proposal"], validate=True), int(document["number"])
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return None
+    return (key, number) if key.startswith(stored_prefix(b"/")) else None
+
+
+def change_of(proposal: Proposal) -> Change:
+    values = {key_text(each.key): each.value for each in proposal.changes if each.value is not None}
+    return Change(values, [key_text(each.key) for each in proposal.changes if each.value is None])
 
 
 def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
@@ -117,24 +136,47 @@ class Planner:
 
     def _answer(self, request: KeyValue) -> None:
         config, client = self._config, self._store.client
-        change = parse_request(request.value)
-        resources = readers(config, change.keys[0])[:MAX_RESOURCES] if change else []
         # The request may have been withdrawn while earlier ones were answered.
-        if change is None or not resources or client.get(request.key) is None:
+        if client.get(request.key) is None:
             return
+        if named := parse_proposal_request(request.value):
+            documents = self._plan_proposal(*named)
+        else:
+            documents = self._plan(parse_request(request.value) or Change())
+        if documents:
+            key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
+            answer = json.dumps({"resources": documents}, separators=(",", ":"))
+            client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)
+
+    def _plan_proposal(self, key: bytes, number: int) -> list[dict[str, Any]]:
+        try:
+            found = self._store.client.get(key)
+        except PermissionDenied:
+            place = key_text(folder_of([key]))
+            top = place.removeprefix(PROPOSALS).removesuffix("/")
+            error = f"not checked: this agent may not read the proposals below {place}"
+            return [
+                {"name": resource.name, "diff": "", "error": error[:MAX_ERROR]}
+                for resource in self._config.resources
+                if any(in_subtree(top, each) or in_subtree(each, top) for each in resource.ranges)
+            ][:MAX_RESOURCES]
+        return self._plan(change_of(decode(found))) if found and found.mod_revision == number else []
+
+    def _plan(self, change: Change) -> list[dict[str, Any]]:
+        config = self._config
+        resources = {each.name: each for key in change.keys for each in readers(config, key)}
+        if not resources:
+            return []
         declared = declared_secrets(self._store)
         applier = self._new_applier()
         read = partial(read_resource, self._store, config.schema_prefix)
         try:
-            documents = [
+            return [
                 document_of(
                     preview_of(applier, each, read, change, declared=declared),
                     has_secrets=applier.has_secrets(each),
                 )
-                for each in resources
+                for each in list(resources.values())[:MAX_RESOURCES]
             ]
         finally:
             applier.stop()
-        key = answers_prefix(config).encode() + request.key.removeprefix(requests_prefix(config).encode())
-        answer = json.dumps({"resources": documents}, separators=(",", ":"))
-        client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)

@@ -11,7 +11,7 @@ from itertools import count
 
 import pytest
 
-from etcd_client import Client, PermissionDenied, ops, proposal_format
+from etcd_client import Client, PermissionDenied, ops
 from etcd_client.admin.users import Users
 from etcd_client.changeset import KeyChange
 from etcd_client.errors import FailedPrecondition
@@ -146,7 +146,10 @@ def test_each_command_proposes(team: Team, tmp_path) -> None:
     editor.chmod(0o755)
     approve(team.propose("dev", "edit", "~/a", VISUAL=str(editor)), a=b"2")
     approve(team.propose("dev", "revert", "~/", "--to", revision), a=b"1")
-    team.put("b", "")
+    (file := tmp_path / "keys.json").write_text(json.dumps({f"{team.top}b": ""}))
+    team.ctl("dev", "apply", file, "--propose", "--dry-run")
+    assert not team.stored()
+    approve(team.propose("dev", "apply", file), a=b"1", b=b"")
     number = team.propose("dev", "del", "--prefix", "~/")
     team.put("later", "not reviewed")
     approve(number, later=b"not reviewed")
@@ -305,7 +308,7 @@ def test_the_largest_proposal_is_one_transaction_and_is_not_made_after_its_rejec
 
 
 def test_the_number_of_open_proposals_is_limited(team: Team) -> None:
-    value = proposal_format.encode([team.change("~/a", b"1")], "")
+    value = encode([team.change("~/a", b"1")], "")
     team.clients["dev"].txn(success=[ops.put(f"/_proposals/shop/{n}", value) for n in range(MAX_OPEN - 1)])
     team.propose("dev", "put", "~/a", "1")
     with pytest.raises(FailedPrecondition, match=f"{MAX_OPEN} proposals are open"):
