@@ -76,7 +76,7 @@ class Proposer:
     doubt: str = ""
 
     def __str__(self) -> str:
-        return printable(self._user()) or f"cannot be verified: {self.doubt}"
+        return printable(self.user) or f"cannot be verified: {self.doubt}"
 
 
 @dataclass(frozen=True, slots=True)
