@@ -7,6 +7,7 @@ Red Hat's and Debian's policy.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import re
@@ -18,7 +19,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import PurePath
 
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, printable
 from etcd_agent.model.access import Access, ServiceAccess, Use
 from etcd_agent.selinux import policy
 from etcd_agent.selinux.domain import MADE_IF_MISSING, Domain, mode_of
@@ -48,6 +49,7 @@ _TYPES = {
     Use.STORE: ("httpd_cache_t", "haproxy_var_lib_t"),
 }
 _NO_REMEDY = "# no boolean or label is known to allow this; audit2allow can make a policy module"
+_ROTATED = re.compile(r"(?<=\.log)[.-]\d.*")
 _SERVED_FILES = 200
 """How many entries below a served folder are looked at."""
 
@@ -74,7 +76,8 @@ def denials(services: Callable[[], Iterable[ServiceAccess]]) -> list[Denial]:
     messages: dict[Commands, list[str]] = {}
     try:
         for service in services() if host.is_enforcing() else ():
-            for denial in _Review(host, service).denials():
+            # Without its program the service runs elsewhere, as in a container.
+            for denial in _Review(host, service).denials() if os.path.exists(service.program) else ():
                 messages.setdefault(denial.commands, []).append(denial.message)
     except (OSError, AgentError) as error:
         messages[()] = [f"not everything could be checked: {error}"]
@@ -101,14 +104,14 @@ class _Review:
         self._service = service
         self._domain = Domain(host, service.program)
         self._closed_above: dict[str, str | None] = {}
-        self._is_own: dict[str, bool] = {}
 
     def denials(self) -> Iterator[Denial]:
         first: dict[tuple[Use, int | str], Access] = {}
         for access in self._service.accesses:
             first.setdefault((access.use, access.target), access)
         name = os.path.basename(self._service.program)
-        for access in first.values():
+        # The last rule of semanage that matches a path counts, so inner paths come last.
+        for access in sorted(first.values(), key=lambda each: str(each.target).count("/")):
             if commands := self._remedy(access.use, access.target):
                 where = f" ({access.where})" if access.where else ""
                 yield Denial(f"{name} may not {access.use.value} {access.target}{where}", commands)
@@ -128,7 +131,7 @@ class _Review:
         name = _BOOLEANS.get((type_of(self._domain.label), reason))
         return (f"setsebool -P {name} 1",) if name and self._host.boolean(name) is False else ()
 
-    def _type(self, use: Use, label: str, is_usable: Callable[[str], bool]) -> str | None:
+    def _type(self, use: Use, label: str, is_usable: Callable[[str], object]) -> str | None:
         return next((each for each in _TYPES.get(use, ()) if is_usable(with_type(label, each))), None)
 
     # --- ports
@@ -168,16 +171,16 @@ class _Review:
             remedy += self._relabel(kind, closed, stat.S_IFDIR, domain.may_search, scope=None)
         if use in (Use.PID_FILE, Use.BIND_SOCKET) and not domain.creates(use, domain.label_of(folder), name):
             # The service makes these anew at each start.
-            if not self._is_own_folder(folder):
-                return (f"# move it from {folder} to a folder of its own, and label that",)
-            can_create = lambda label: domain.creates(use, label, name) is not None  # noqa: E731
+            if folder not in self._own_folders:
+                return (f"# move it from {printable(folder)} to a folder of its own, and label that",)
+            can_create = partial(domain.creates, use, name=name)
             return (*remedy, *self._relabel(use, folder, stat.S_IFDIR, can_create, scope=folder))
         if use is Use.SERVE:
             return (*remedy, *self._for_served(path))
         is_made = use in MADE_IF_MISSING and not os.path.exists(path)
         label = domain.label_for_new(use, path) if is_made else domain.label_of(path, mode_of(use))
         if use is not Use.BIND_SOCKET and not domain.may(use, label):
-            scope = folder if self._is_own_folder(folder) else path if use is Use.STORE else None
+            scope = folder if folder in self._own_folders else path if use is Use.STORE else None
             remedy += self._relabel(use, path, mode_of(use), partial(domain.may, use), scope=scope)
         return tuple(remedy)
 
@@ -206,20 +209,24 @@ class _Review:
         return self._closed_above[folder]
 
     @cached_property
-    def _paths(self) -> set[str]:
-        accesses = (each for each in self._service.accesses if each.use is not Use.SET_LIMITS)
-        return {os.path.realpath(each.target) for each in accesses if isinstance(each.target, str)}
-
-    def _is_own_folder(self, folder: str) -> bool:
-        """Whether it holds only what the configuration names, and rotated logs. Else it keeps its label."""
-        if folder not in self._is_own:
-            names = os.listdir(folder) if os.path.isdir(folder) else []
-            paths = (os.path.join(folder, re.sub(r"(?<=\.log)[.-]\d.*", "", name)) for name in names)
-            self._is_own[folder] = not _is_system_folder(folder) and self._paths.issuperset(paths)
-        return self._is_own[folder]
+    def _own_folders(self) -> set[str]:
+        """Those that hold nothing but paths of one use, and rotated logs. Others must keep their label."""
+        named: dict[str, dict[str, Use]] = {}
+        for each in self._service.accesses:
+            if isinstance(each.target, str) and each.use is not Use.SET_LIMITS:
+                folder, name = os.path.split(os.path.realpath(each.target))
+                named.setdefault(folder, {})[name] = each.use
+        found = set()
+        for folder, uses in named.items():
+            with contextlib.suppress(PermissionError):
+                names = os.listdir(folder) if os.path.isdir(folder) else []
+                is_known = all(_ROTATED.sub("", name) in uses for name in names)
+                if is_known and len(set(uses.values())) == 1 and not _is_system_folder(folder):
+                    found.add(folder)
+        return found
 
     def _relabel(
-        self, use: Use, path: str, mode: int, is_usable: Callable[[str], bool], *, scope: str | None
+        self, use: Use, path: str, mode: int, is_usable: Callable[[str], object], *, scope: str | None
     ) -> Commands:
         """Give ``path`` a usable label. ``scope``: the folder that is relabelled with all its contents."""
         present, top = self._domain.label_of(path, mode), scope or path
@@ -232,7 +239,7 @@ class _Review:
         if default and is_usable(default):
             return (restore,)
         if _is_system_folder(top):
-            return (f"# {top} must keep its label: use another folder",)
+            return (f"# {printable(top)} must keep its label: use another folder",)
         name = self._type(use, default or present, is_usable)
         if name is None:
             return (_NO_REMEDY,)

@@ -177,7 +177,7 @@ def agent_access(
     resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
 ) -> ServiceAccess | None:
     settings = settings_of(resource)
-    if settings is None:
+    if settings is None or not os.path.exists(settings.binary):
         return None
     # The settings count before any key has brought them into a file.
     planned = list(web_service.destinations(resource, NAME))

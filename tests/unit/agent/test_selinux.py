@@ -79,7 +79,7 @@ def labelled(host, path, name):
 )
 def test_the_ports_of_nginx(host, tmp_path, use, target, wanted):
     assert advice(tmp_path, use, target) == wanted
-    assert advice(tmp_path, use, target, "other") == []
+    assert advice(tmp_path, use, target, "other") == advice(tmp_path, use, target, "not-installed") == []
 
 
 @pytest.mark.parametrize(
@@ -185,6 +185,16 @@ def test_served_files_and_caches(host, tmp_path):
     assert advice(tmp_path, Use.SERVE, "F/www") == relabel("httpd_sys_content_t", "F/www")
     labelled(host, tmp_path / "mounted", "nfs_t")
     assert advice(tmp_path, Use.SERVE, "F/mounted") == ["setsebool -P httpd_use_nfs 1"]
+
+
+def test_the_rules_for_one_application_do_not_undo_each_other(host, tmp_path):
+    labelled(host, tmp_path / "app", "default_t")
+    write_tree(tmp_path, {"app/etc/a.log": "", "app/etc/a.pem": ""})
+    used = {Use.LOG: "app/etc/a.log", Use.READ: "app/etc/a.pem", Use.SERVE: "app"}
+    accesses = tuple(Access(use, f"{tmp_path}/{path}") for use, path in used.items())
+    found = denials(lambda: [ServiceAccess(f"{tmp_path}/nginx", accesses)])
+    patterns = [each.commands[0].partition(str(tmp_path))[2] for each in found]
+    assert patterns == ["/app(/.*)?'", r"/app/etc/a\.log'", r"/app/etc/a\.pem'"]
 
 
 def test_a_closed_folder_on_the_way(host, tmp_path):
