@@ -218,6 +218,7 @@ _FORMATS = {
     "kept": "{:.2f} x the rate without",
     "compaction_s": "compaction {:.1f} s",
     "raised": "{:.2f} x the p99 without",
+    "took_s": "{:.2f} s",
     "pause_s": "pause {:.2f} s",
     "start_s": "start {:.2f} s",
     "rss_mib": "rss {:,.0f} MiB",

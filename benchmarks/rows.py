@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks import loads
+from benchmarks import loads, maintenance
 from benchmarks.loads import Sample, Scale
 
 CORES = tuple(sorted(os.sched_getaffinity(0)))
@@ -51,6 +51,11 @@ class Row:
 def faster(ratio: float) -> tuple[Target, ...]:
     """This many times etcd's rate."""
     return (Target("rate", ratio),)
+
+
+def at_most_times(ratio: float) -> tuple[Target, ...]:
+    """At most this many times etcd's duration."""
+    return (Target("took_s", ratio, at_most=True),)
 
 
 HALF_P99 = (Target("p99_us", 0.5, at_most=True),)
@@ -122,6 +127,9 @@ ROWS = (
         loads.startup,
         (QUICK_START, HALF_MEMORY, Target("started_rss_mib", 0.5, at_most=True)),
     ),
+    Row("snapshot-save", "snapshot save, large store", maintenance.save, at_most_times(2.0)),
+    Row("snapshot-restore", "snapshot restore, large store", maintenance.restore, at_most_times(3.0)),
+    Row("hashkv", "endpoint hashkv, large store", maintenance.hash_kv, at_most_times(2.0)),
     *(
         Row(
             f"cores-{cores}", f"put, 1,000 clients, cores of the server: {cores}", loads.put_1000, cores=cores
