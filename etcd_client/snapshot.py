@@ -9,8 +9,9 @@ from typing import BinaryIO
 
 from etcd_client.connection.auth import is_about_the_token
 from etcd_client.connection.session import BaseSession, decode, no_answer, result_of_frame
-from etcd_client.connection.transport import TransportError
+from etcd_client.connection.transport import TransportError, binary_snapshot
 from etcd_client.errors import BadAnswer, EtcdError
+from etcd_client.types import Json
 from etcd_client.watch import Lines
 
 WAIT_S = 600.0
@@ -43,12 +44,20 @@ async def _receive(session: BaseSession, endpoint: str, token: str, file: Binary
         head_timeout_s=WAIT_S,
     )
     digest, last, version = hashlib.sha256(), b"", ""
-    lines = Lines(response)
+    lines, binary = Lines(response), binary_snapshot(response)
+    frames = None if binary is None else binary.snapshot_frames()
+
+    async def next_frame() -> Json | None:
+        if frames is not None:
+            return next(frames, None)
+        return decode(line, endpoint) if (line := await lines.next()) else None
+
     try:
-        while line := await lines.next():
-            part = result_of_frame(decode(line, endpoint), endpoint, repeatable=True)
+        while (frame := await next_frame()) is not None:
+            part = result_of_frame(frame, endpoint, repeatable=True)
             digest.update(last)
-            last = a2b_base64(str(part.get("blob", "")))
+            blob = part.get("blob", "")
+            last = blob if isinstance(blob, bytes) else a2b_base64(str(blob))
             version = str(part.get("version", ""))
             file.write(last)
     except TransportError as error:

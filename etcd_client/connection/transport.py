@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol, runtime_checkable
 
 EXPECTS_TLS = "the server expects TLS; use an endpoint with https"
 
@@ -106,6 +106,15 @@ class Response(Protocol):
         ...
 
 
+@runtime_checkable
+class BinarySnapshot(Protocol):
+    """A Response whose snapshot does not arrive as JSON. A detour through JSON would double its time."""
+
+    def snapshot_frames(self) -> Iterator[dict[str, Any]]:
+        """In place of `chunks`: the decoded lines, with each `blob` as bytes. Raises as `chunks`."""
+        ...
+
+
 class Answer:
     """A Response that has arrived completely."""
 
@@ -196,3 +205,9 @@ class _BlockingResponse:
 
     def close(self) -> None:
         self._response.close()
+
+
+def binary_snapshot(response: AsyncResponse) -> BinarySnapshot | None:
+    """The transport's own response, if it is one of that kind."""
+    own = response._response if isinstance(response, _BlockingResponse) else None
+    return own if isinstance(own, BinarySnapshot) else None

@@ -27,7 +27,7 @@ from etcd_client.connection.transport import (
 from etcd_client.types import Json
 from etcd_common.grpc import Status
 from etcd_ctl.grpc.connection import INVALID_ARGUMENT, Connection, Options, within_limit
-from etcd_ctl.grpc.messages import document, path_of, request_bytes
+from etcd_ctl.grpc.messages import document, path_of, request_bytes, snapshot_part
 
 _NAMES = {method.path: name for name, method in methods().items()}
 _METADATA = {"Authorization": "token", "Grpc-Metadata-hasleader": "hasleader", NOTE: "etcd-py-note"}
@@ -159,20 +159,22 @@ def _whole(connection: Connection, name: str, timeout_s: float) -> Response:
     messages = list(iter(partial(connection.receive, timeout_s), None))
     if not messages:
         raise ConnectionLost("the server has ended the call without an answer")
-    found = _parsed(name, b"".join(messages))  # protobuf merges messages that follow each other
+    found = _parsed(
+        partial(document, name), b"".join(messages)
+    )  # protobuf merges messages that follow each other
     return Answer(200, _line({"result": found} if methods()[name].stream else found))
 
 
-def _parsed(name: str, message: bytes) -> Json:
+def _parsed(parse: Callable[[bytes], Json], message: bytes) -> Json:
     try:
-        return document(name, message)
+        return parse(message)
     except ValueError as error:
         raise ConnectionLost(f"the answer is no message of etcd: {error}") from error
 
 
 def _parsed_or_none(name: str, message: bytes) -> Json | None:
     with suppress(ConnectionLost):
-        return _parsed(name, message)
+        return _parsed(partial(document, name), message)
     return None
 
 
@@ -215,19 +217,25 @@ class _Stream:
         return b"".join(self.chunks())
 
     def chunks(self) -> Iterator[bytes]:
+        return map(_line, self._frames(partial(document, self._name)))
+
+    def snapshot_frames(self) -> Iterator[Json]:
+        return self._frames(snapshot_part)
+
+    def _frames(self, parse: Callable[[bytes], Json]) -> Iterator[Json]:
         message = self._first
         try:
             while message is not None:
-                found = _parsed(self._name, message)
+                found = _parsed(parse, message)
                 # etcd before 3.5.9 answers before it has sent all events up to that revision, so a watch
                 # must not resume from there.
                 if self._tell and found.get("watch_id") == _ALL_WATCHES and not found.get("canceled"):
                     self._tell(found)
                 else:
-                    yield _line({"result": found})
+                    yield {"result": found}
                 message = self._connection.receive(self._timeout_s)
         except Status as status:
-            yield _line({"error": {"code": status.code, "message": status.text}})
+            yield {"error": {"code": status.code, "message": status.text}}
 
     def abort(self) -> None:
         self._connection.abort()

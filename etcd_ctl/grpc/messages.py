@@ -6,6 +6,7 @@ The classes are the server's, which protoc generates; the packages ship the comm
 from __future__ import annotations
 
 import re
+from typing import Any
 
 from google.protobuf import json_format
 from google.protobuf.message import DecodeError
@@ -48,10 +49,20 @@ def response_bytes(name: str, message: Message) -> bytes:
 
 def document(name: str, content: bytes) -> Json:
     """The response as the gateway gives it. Unknown fields are left out. Raises ValueError."""
-    try:
-        response = GetMessageClass(_METHODS[name].output_type).FromString(content)
-    except DecodeError as error:
-        raise ValueError(str(error)) from None
+    response = _response(name, content)
     if isinstance(response, rpc_pb2.RangeStreamResponse):
         response = response.range_response
     return json_format.MessageToDict(response, preserving_proto_field_name=True)
+
+
+def snapshot_part(content: bytes) -> Json:
+    """A SnapshotResponse, with its blob as bytes. Raises ValueError."""
+    response = _response("Snapshot", content)
+    return {"blob": response.blob, "version": response.version}
+
+
+def _response(name: str, content: bytes) -> Any:
+    try:
+        return GetMessageClass(_METHODS[name].output_type).FromString(content)
+    except DecodeError as error:
+        raise ValueError(str(error)) from None
