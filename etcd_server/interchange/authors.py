@@ -12,8 +12,7 @@ from itertools import chain
 from etcd_server.interchange import buckets
 from etcd_server.interchange.own_rows import items_of_rows, row_of
 from etcd_server.storage.bolt.reader import BoltFile
-from etcd_server.storage.errors import DamagedFile
-from etcd_server.storage.tables.changes import NO_AUTHOR, ChangeTables
+from etcd_server.storage.tables.changes import NO_AUTHOR, AuthorRow, ChangeTables
 from etcd_server.storage.tables.small import Meta
 
 
@@ -25,14 +24,17 @@ def items_of(tables: ChangeTables, meta: Meta) -> Iterator[tuple[bytes, bytes]]:
 
 def load_authors(file: BoltFile, tables: ChangeTables, revision: int) -> None:
     """Write the authors of a file to the empty table. revision: of the file. Raises DamagedFile."""
-    previous = 0
     try:
-        for _, value in file.items(buckets.AUTHORS):
-            first, time_s, user, note = row_of(value, (int, int, str, str))
-            if first <= previous:
-                raise ValueError(f"revision {first} does not fit after {previous}")
-            if first <= revision:
-                tables.insert_authors([(first, time_s, user, note)])
-            previous = first
+        tables.insert_authors(row for row in _rows(file) if row[0] <= revision)
     except (ValueError, OverflowError, RecursionError) as error:
-        raise DamagedFile(f"{file.path}: the file is damaged: the authors of changes: {error}") from error
+        raise file.damage(f"the authors of changes: {error}") from error
+
+
+def _rows(file: BoltFile) -> Iterator[AuthorRow]:
+    previous = 0
+    for _, value in file.items(buckets.AUTHORS):
+        first, time_s, user, note = row_of(value, (int, int, str, str))
+        if first <= previous:
+            raise ValueError(f"revision {first} does not fit after {previous}")
+        yield first, time_s, user, note
+        previous = first

@@ -18,13 +18,13 @@ import json
 import os
 import sys
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import BinaryIO
 
 import apsw
 
 from etcd_server.api.proto import auth_pb2, lease_pb2, rpc_pb2
 from etcd_server.interchange import authors, buckets, v2
-from etcd_server.machine.hashing import etcd_row
 from etcd_server.machine.v2.users import V2Users
 from etcd_server.storage.bolt import writer
 from etcd_server.storage.directory.files import abandon, connect
@@ -34,7 +34,6 @@ from etcd_server.storage.errors import StorageError, translated
 from etcd_server.storage.schema import STATE_ADDITIONS, last_of
 from etcd_server.storage.tables.auth import AuthTables
 from etcd_server.storage.tables.changes import ChangeTables
-from etcd_server.storage.tables.keys import KeyTables
 from etcd_server.storage.tables.limit import ReadLimit
 from etcd_server.storage.tables.small import Meta, SmallTables
 from etcd_server.storage.tables.v2 import V2Tables
@@ -42,7 +41,6 @@ from etcd_server.storage.tables.v2 import V2Tables
 Item = tuple[bytes, bytes]
 
 _CACHE_BYTES = 4 << 20
-_STEP_ROWS = 100
 _STEP_BYTES = 64 * 1024
 """Small, because `pacing.py` cannot interrupt a write or a hash."""
 
@@ -65,7 +63,8 @@ def write(state_path: str, file: BinaryIO, storage_version: str, *, for_client: 
             connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
             show_missing_tables(connection, STATE_ADDITIONS)
             connection.execute("BEGIN")
-            size_bytes = writer.write(file, _buckets(connection, storage_version, for_client))
+            content = _buckets(connection, storage_version, for_client)
+            size_bytes = writer.write(file, content, connection, partial(_check_parent, os.getppid()))
         finally:
             abandon(connection)
     file.flush()
@@ -89,9 +88,9 @@ def _buckets(
     yield buckets.AUTH_ROLES, _roles(auth)
     yield buckets.AUTH_USERS, _users(auth)
     if (changes := ChangeTables(connection)).last_author() is not None:
-        yield buckets.AUTHORS, _while_wanted(authors.items_of(changes, meta))
+        yield buckets.AUTHORS, authors.items_of(changes, meta)
     yield buckets.CLUSTER, [(buckets.CLUSTER_VERSION, (meta.cluster_version or storage_version).encode())]
-    yield buckets.KEY, _while_wanted(_keys(KeyTables(connection), meta))
+    yield buckets.KEY, writer.Revisions(last_of(meta.revision))
     yield buckets.LEASE, _leases(small)
     yield buckets.MEMBERS, _members(small)
     yield (
@@ -106,25 +105,13 @@ def _buckets(
             file=sys.stderr,
         )
         return
-    for name, items in v2.items_of(tree).items():
-        yield name, _while_wanted(items)
+    yield from v2.items_of(tree).items()
 
 
-def _while_wanted(items: Iterator[Item]) -> Iterator[Item]:
+def _check_parent(parent_id: int) -> None:
     """Raises ParentEnded when the process that has started this one has ended."""
-    parent = os.getppid()
-    for count, item in enumerate(items):
-        if count % _STEP_ROWS == 0 and os.getppid() != parent:
-            raise ParentEnded
-        yield item
-
-
-def _keys(tables: KeyTables, meta: Meta) -> Iterator[Item]:
-    position, end = 0, last_of(meta.revision)
-    while rows := tables.some_revisions(position, end, _STEP_ROWS, _STEP_BYTES):
-        for packed, is_tombstone, kv in rows:
-            yield etcd_row(packed, is_tombstone, kv)
-        position = rows[-1][0] + 1
+    if os.getppid() != parent_id:
+        raise ParentEnded
 
 
 def _leases(small: SmallTables) -> list[Item]:

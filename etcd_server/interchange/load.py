@@ -9,20 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from struct import error as StructError
 from typing import TypeVar
 
 import apsw
 from google.protobuf.message import DecodeError, Message
 
-from etcd_server.api.proto import auth_pb2, kv_pb2, lease_pb2
+from etcd_server.api.proto import auth_pb2, lease_pb2
 from etcd_server.interchange import buckets, v2
 from etcd_server.interchange.authors import load_authors
-from etcd_server.machine.writer import revision_fields, serialize, tombstone
 from etcd_server.storage.bolt.reader import BoltFile
-from etcd_server.storage.bulk import Change, load_keys, new_state
-from etcd_server.storage.errors import DamagedFile, StorageError, UnknownFormat
-from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, pack
+from etcd_server.storage.bulk import load_keys, new_state
+from etcd_server.storage.errors import StorageError, UnknownFormat
+from etcd_server.storage.extensions.rows import rejections_as
+from etcd_server.storage.schema import pack
 from etcd_server.storage.tables.auth import AuthMeta, AuthTables, PermissionRow, UserRow
 from etcd_server.storage.tables.changes import ChangeTables
 from etcd_server.storage.tables.limit import ReadLimit
@@ -57,7 +56,7 @@ class Source:
             raise UnknownFormat(f"{file.path}: not a database of etcd v3: it has no bucket 'key'")
         self.meta = dict(file.items(buckets.META))
         self.revision = 1
-        """The highest revision that `changes` has returned so far."""
+        """The highest revision that `leaves` has returned so far."""
 
     @property
     def compacted_revision(self) -> int:
@@ -65,7 +64,7 @@ class Source:
         found = [-1]
         for name in (buckets.FINISHED_COMPACTION, buckets.SCHEDULED_COMPACTION):
             if name in self.meta:
-                found.append(self._revision(self.meta[name])[0])
+                found.append(self._main_revision(self.meta[name]))
         return max(found)
 
     @property
@@ -73,37 +72,17 @@ class Source:
         """The index of the last entry of etcd's log whose effect the file has."""
         return int.from_bytes(self.meta.get(buckets.CONSISTENT_INDEX, b""), "big")
 
-    def changes(self) -> Iterator[Change]:
-        """All changes of keys, in order."""
-        for name, value in self.file.items(buckets.KEY):
-            main, sub, is_deletion = self._revision(name)
-            self.revision = main
-            try:
-                kv = kv_pb2.KeyValue.FromString(value)
-            except DecodeError as error:
-                raise self.damage(f"revision {main} holds no key") from error
-            if not kv.key:
-                continue  # `etcdutl snapshot restore --bump-revision` marks the new revision by such a row.
-            packed = pack(main, sub)
-            if is_deletion:
-                yield Change(kv.key, packed, 0, 0, 0, None, tombstone(kv.key, main))
-                continue
-            if kv.version < 1 or not 0 < kv.create_revision <= main or kv.mod_revision != main:
-                raise self.damage(f"the key of revision {main} has other revisions")
-            revisions = revision_fields(kv.create_revision, main, kv.version)
-            data = serialize(kv.key, revisions, kv.lease, kv.value)
-            yield Change(kv.key, packed, kv.create_revision, kv.version, kv.lease, len(kv.value), data)
+    def leaves(self) -> Iterator[bytes]:
+        """All changes of keys, in order, as arguments of the extension's table `leaf_changes`."""
+        for pages, last_key in self.file.leaves(buckets.KEY):
+            if last_key is not None:
+                self.revision = self._main_revision(last_key)
+            yield pages
 
-    def _revision(self, name: bytes) -> tuple[int, int, bool]:
-        """(main, number within it, whether it is a deletion) of a key in the bucket "key"."""
-        try:
-            main, separator, sub = buckets.REVISION.unpack(name[: buckets.REVISION.size])
-        except StructError:
-            main, separator, sub = 0, b"", 0
-        mark = name[buckets.REVISION.size :]
-        if separator != b"_" or mark not in (b"", b"t") or main >= 1 << 39 or sub >= MAX_CHANGES_PER_REVISION:
-            raise self.damage(f"{name[:40]!r} is no revision")
-        return main, sub, bool(mark)
+    def _main_revision(self, name: bytes) -> int:
+        """Of a key in the bucket "key"."""
+        [(main,)] = self.file.select("SELECT main_revision_of(?)", name)
+        return int(main)
 
     def leases(self) -> list[tuple[int, int]]:
         """(ID, TTL in seconds)."""
@@ -127,10 +106,7 @@ class Source:
         try:
             return kind.FromString(value)
         except DecodeError as error:
-            raise self.damage(f"a {kind.__name__.lower()} cannot be read") from error
-
-    def damage(self, what: str) -> DamagedFile:
-        return DamagedFile(f"{self.file.path}: the file is damaged: {what}")
+            raise self.file.damage(f"a {kind.__name__.lower()} cannot be read") from error
 
 
 def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision: int = 0) -> Loaded:
@@ -138,13 +114,13 @@ def load(source: Source, path: str, members: Sequence[MemberRow], bump_revision:
 
     bump_revision: how much to increase the revision. If it is positive, all earlier revisions are compacted,
     so watchers that have seen later ones start again. The state is that after entry `len(members)` of a new
-    log, whose term is 1. Raises StorageError; then there may be a part of the file.
+    log, whose term is 1. The file is not synced. Raises StorageError; then there may be a part of it.
     """
-    with new_state(path) as connection, _unique(source):
+    with new_state(path) as connection, _unique(source), rejections_as(source.file.damage):
         small, auth = SmallTables(connection), AuthTables(connection)
         compacted = source.compacted_revision
         # With a bump, all revisions are compacted at the end of the file, which is not known yet.
-        load_keys(connection, source.changes(), _EVERYTHING if bump_revision else compacted)
+        load_keys(connection, source.leaves, _EVERYTHING if bump_revision else compacted)
         revision = max(source.revision, compacted)
         if bump_revision:
             revision += bump_revision
@@ -174,7 +150,7 @@ def _unique(source: Source) -> Iterator[None]:
     try:
         yield
     except apsw.ConstraintError as error:
-        raise source.damage(f"something is in it twice ({error})") from error
+        raise source.file.damage(f"something is in it twice ({error})") from error
 
 
 def _load_auth(source: Source, auth: AuthTables) -> int:
@@ -201,4 +177,4 @@ def _text(source: Source, data: bytes) -> str:
         return data.decode()
     except UnicodeDecodeError as error:
         # Another name could be that of another user.
-        raise source.damage("the name of a user or role is not UTF-8") from error
+        raise source.file.damage("the name of a user or role is not UTF-8") from error

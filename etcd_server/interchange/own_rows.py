@@ -14,8 +14,9 @@ from etcd_server.interchange import buckets
 
 
 def items_of_rows(rows: Iterable[tuple[object, ...]]) -> Iterator[tuple[bytes, bytes]]:
+    encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
     for number, row in enumerate(rows):
-        yield buckets.NUMBER.pack(number), json.dumps(row, ensure_ascii=False).encode()
+        yield buckets.NUMBER.pack(number), encode(row).encode()
 
 
 def row_of(value: bytes, kinds: tuple[Any, ...]) -> list[Any]:

@@ -43,8 +43,9 @@ def status_of(file: BoltFile) -> Status:
                 value = extend(value, b"".join(parts))
                 parts.clear()
     live: set[bytes] = set()
-    for change in source.changes():
-        (live.add if change.version else live.discard)(change.key)
+    for pages in source.leaves():
+        for key, version in file.select("SELECT key, version FROM leaf_changes(?)", pages):
+            (live.add if version else live.discard)(key)
     revision = source.revision if live or source.revision > 1 else 0
     version = source.meta.get(buckets.STORAGE_VERSION, b"").decode(errors="replace")
     return Status(extend(value, b"".join(parts)), revision, len(live), file.size_bytes, version)

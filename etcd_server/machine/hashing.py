@@ -2,7 +2,7 @@
 
 It is the CRC-32C of the content of etcd's database: the name of its bucket, then for each row, in order, the
 revision (8 bytes, '_', 8 bytes, 't' for a tombstone) and the mvccpb.KeyValue with its fields in the order of
-their numbers; a tombstone has only the key. The rows of state.db have another format and are converted.
+their numbers; a tombstone has only the key. The extension converts the rows of state.db to this form.
 
 The revision and the compacted revision determine which rows are included, not the progress of the compaction:
 
@@ -22,24 +22,20 @@ Source: etcd server/storage/mvcc/hash.go (kvHasher), kvstore.go (hashByRev), key
 from __future__ import annotations
 
 from dataclasses import dataclass
-from struct import Struct
 
 from google_crc32c import extend
 
 from etcd_server.api import errors
-from etcd_server.api.proto import kv_pb2, rpc_pb2
+from etcd_server.api.proto import rpc_pb2
 from etcd_server.machine.alarms import Alarms
 from etcd_server.machine.auth.store import AuthStore
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
 from etcd_server.machine.mvcc import Store
 from etcd_server.machine.v2.store import FIRST_INDEX, V2Store
-from etcd_server.machine.writer import key_of
-from etcd_server.storage.schema import MAX_CHANGES_PER_REVISION, SUB_REVISION_BITS, last_of
+from etcd_server.storage.schema import last_of
 
 _BUCKET = b"key"
-_REVISION = Struct(">QcQ")
-_SUB_REVISION = MAX_CHANGES_PER_REVISION - 1
 _POLYNOMIAL = 0x82F63B78
 """Of CRC-32C. The highest bit is the coefficient of x^0."""
 _X_TO_THE_8 = 1 << 23
@@ -59,22 +55,12 @@ class _Rows:
 
     def step(self, store: Store, limit_rows: int, limit_bytes: int) -> bool:
         """Add rows until a limit is reached; returns whether there were any."""
-        tables = store.tables
-        rows = tables.some_revisions(self.position, self.end, limit_rows, limit_bytes)
-        parts: list[bytes] = []
-        for packed, is_tombstone, kv in rows:
-            if packed <= self.compacted_end:
-                if is_tombstone:
-                    continue
-                superseded = tables.superseded_by(key_of(kv), packed)
-                if superseded is not None and superseded <= self.live_at:
-                    continue
-            parts += etcd_row(packed, is_tombstone, kv)
-        data = b"".join(parts)
+        span = (self.position, self.end)
+        last, data = store.tables.hashed(span, self.compacted_end, self.live_at, limit_rows, limit_bytes)
         self.value = extend(self.value, data)
         self.size_bytes += len(data)
-        self.position = rows[-1][0] + 1 if rows else self.end + 1
-        return bool(rows)
+        self.position = (self.end if last is None else last) + 1
+        return last is not None
 
 
 def _rows_at(store: Store, revision: int) -> _Rows:
@@ -100,8 +86,7 @@ class BeforeCompaction:
         """Hash further rows; returns the packed revision up to which all are hashed."""
         rows = self.rows
         rows.step(store, limit_rows, limit_bytes)
-        is_complete = not store.tables.some_revisions(rows.position, rows.end, 1, 0)
-        return rows.end if is_complete else rows.position - 1
+        return rows.position - 1 if store.tables.has_revision(rows.position, rows.end) else rows.end
 
     def kept_rows(self) -> _Rows:
         """The rows of the hash before `rows`."""
@@ -173,14 +158,6 @@ def _product(first: int, second: int) -> int:
             product ^= second
         second = (second >> 1) ^ (_POLYNOMIAL if second & 1 else 0)
     return product
-
-
-def etcd_row(packed: int, is_tombstone: bool, kv: bytes) -> tuple[bytes, bytes]:
-    """(key, value) of a row of `revisions` in the bucket "key" of etcd's database."""
-    revision = _REVISION.pack(packed >> SUB_REVISION_BITS, b"_", packed & _SUB_REVISION)
-    if is_tombstone:
-        return revision + b"t", kv_pb2.KeyValue(key=key_of(kv)).SerializeToString()
-    return revision, kv_pb2.KeyValue.FromString(kv).SerializeToString(deterministic=True)
 
 
 def small_tables_hash(leases: Leases, alarms: Alarms, members: Members, auth: AuthStore, v2: V2Store) -> int:

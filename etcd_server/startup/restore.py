@@ -17,6 +17,7 @@ from __future__ import annotations
 import hashlib
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,7 +35,7 @@ from etcd_server.storage import snapshot
 from etcd_server.storage.bolt.reader import BoltFile
 from etcd_server.storage.directory.datadir import HARMLESS, DataDirectory
 from etcd_server.storage.directory.files import make_private
-from etcd_server.storage.directory.filesystem import failures_of
+from etcd_server.storage.directory.filesystem import failures_of, sync_file
 from etcd_server.storage.directory.identity import Identity
 from etcd_server.storage.directory.origin import Origin, write_origin
 from etcd_server.storage.install import Installation, Plan
@@ -103,7 +104,10 @@ class NewDirectory:
         path, index = directory.restored_path, len(members)
         loaded = load(source, path, members, bump_revision)
         shutil.rmtree(self._work)
-        identity = Identity(first.member_id, _cluster_id(first.cluster_id, digest_of(path)))
+        with ThreadPoolExecutor(1) as pool:  # The digest is computed while the disk writes.
+            syncing = pool.submit(sync_file, path)
+            identity = Identity(first.member_id, _cluster_id(first.cluster_id, digest_of(path)))
+            syncing.result()
         write_origin(directory.path, Origin.new(identity.member_id, loaded.revision))
         raft_log = RaftLog.open(directory.raft_log_path)
         try:

@@ -10,12 +10,12 @@
 //! Each connection has one chunk. `tests/properties/test_extension.py` compares it with a twin in Python.
 
 use std::mem;
-use std::sync::{Arc, Mutex, PoisonError};
 
-use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::{Connection, Result, ToSql};
+use rusqlite::functions::Context;
+use rusqlite::{Connection, Result};
 
 use crate::field::Field;
+use crate::functions::Functions;
 
 /// It is full when it has `most_rows`, or exceeds `size_bytes`.
 #[derive(Default)]
@@ -47,26 +47,9 @@ impl Chunk {
 
 /// Adds the functions to a connection.
 pub fn register(connection: &Connection) -> Result<()> {
-    let chunk = Arc::default();
-    define(connection, "chunk_begin", 3, &chunk, Chunk::begin)?;
-    define(connection, "chunk_add", 1, &chunk, Chunk::add)?;
-    define(connection, "chunk_rows", 0, &chunk, |chunk, _| Ok(chunk.rows))?;
-    define(connection, "chunk_take", 0, &chunk, |chunk, _| Ok(mem::take(&mut chunk.field.joined)))
-}
-
-/// The function is not declared deterministic, so SQLite neither moves nor merges its calls.
-fn define<T: ToSql>(
-    connection: &Connection,
-    name: &str,
-    argument_count: i32,
-    chunk: &Arc<Mutex<Chunk>>,
-    function: impl Fn(&mut Chunk, &Context<'_>) -> Result<T> + Send + 'static,
-) -> Result<()> {
-    let chunk = Arc::clone(chunk);
-    connection.create_scalar_function(
-        name,
-        argument_count,
-        FunctionFlags::SQLITE_DIRECTONLY,
-        move |arguments| function(&mut chunk.lock().unwrap_or_else(PoisonError::into_inner), arguments),
-    )
+    let functions = Functions::of(connection);
+    functions.define("chunk_begin", 3, Chunk::begin)?;
+    functions.define("chunk_add", 1, Chunk::add)?;
+    functions.define("chunk_rows", 0, |chunk, _| Ok(chunk.rows))?;
+    functions.define("chunk_take", 0, |chunk, _| Ok(mem::take(&mut chunk.field.joined)))
 }

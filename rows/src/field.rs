@@ -1,7 +1,7 @@
 //! A repeated field of protobuf whose elements are serialised messages.
 
 /// Protobuf's wire type of a field with a length.
-const LENGTH_DELIMITED: u64 = 2;
+pub const LENGTH_DELIMITED: u64 = 2;
 
 /// The elements so far, each with the tag and its length.
 #[derive(Default)]
@@ -16,16 +16,16 @@ impl Field {
     }
 
     pub fn push(&mut self, message: &[u8]) {
-        self.push_varint(self.tag);
-        self.push_varint(message.len() as u64);
+        push_varint(&mut self.joined, self.tag);
+        push_varint(&mut self.joined, message.len() as u64);
         self.joined.extend_from_slice(message);
     }
+}
 
-    fn push_varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.joined.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.joined.push(number as u8);
+pub fn push_varint(output: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        output.push(number as u8 | 0x80);
+        number >>= 7;
     }
+    output.push(number as u8);
 }

@@ -1,13 +1,22 @@
-//! A loadable extension of SQLite: functions that join rows to protobuf, and a VFS that
-//! coalesces writes and paces long reads.
+//! A loadable extension of SQLite: functions that do the work for each row of ranges, hashes and snapshots, and a
+//! VFS that coalesces writes and paces long reads.
 //!
 //! The extension links no SQLite: it uses that of the connection, because two copies in one process would break
-//! each other's file locks. It knows no table and no rule of etcd. `etcd_server/storage/extensions/rows.py` loads it.
+//! each other's file locks. It knows formats, but no table, and its functions do no I/O.
+//! `etcd_server/storage/extensions/rows.py` loads it.
 
+mod bolt;
 mod chunk;
 mod coalesce;
+mod digest;
 mod field;
+mod functions;
+mod hashed;
+mod key_bucket;
+mod key_value;
 mod pace;
+#[allow(unsafe_code)]
+mod table;
 #[allow(unsafe_code)]
 mod vfs;
 
@@ -19,6 +28,11 @@ use rusqlite::{Connection, Result, ffi};
 fn register(connection: Connection) -> Result<bool> {
     vfs::register()?;
     chunk::register(&connection)?;
+    hashed::register(&connection)?;
+    digest::register(&connection)?;
+    bolt::leaves::register(&connection)?;
+    bolt::tree::register(&connection)?;
+    key_bucket::register(&connection)?;
     Ok(true)
 }
 

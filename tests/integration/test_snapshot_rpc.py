@@ -34,7 +34,7 @@ def fill(calls: Calls) -> None:
         calls.put(b"changed", b"%d" % number)
     calls.put(b"deleted before", b"")
     calls.call(DELETE, rpc_pb2.DeleteRangeRequest(key=b"deleted before"))
-    revision = calls.put(b"large", b"x" * 100_000).header.revision
+    revision = calls.put(b"large", b"x" * 300_000).header.revision
     calls.call(COMPACT, rpc_pb2.CompactionRequest(revision=revision, physical=True))
     calls.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=LEASE_ID, TTL=4000))
     calls.call(PUT, rpc_pb2.PutRequest(key=b"leased", value=b"1", lease=LEASE_ID))
@@ -173,7 +173,9 @@ def test_a_client_that_reads_nothing_holds_little(tmp_path: Path) -> None:
     with LiveServer(tmp_path) as server, server.calls() as calls:
         for number in range(12):
             calls.put(b"%d" % number, bytes(1_000_000))
-        make = calls.channel.unary_stream(SNAPSHOT, rpc_pb2.SnapshotRequest.SerializeToString, bytes)
+        # gRPC would otherwise widen its window on a fast stream, and buffer the whole file itself.
+        channel = grpc.insecure_channel(server.address, [("grpc.http2.bdp_probe", 0)])
+        make = channel.unary_stream(SNAPSHOT, rpc_pb2.SnapshotRequest.SerializeToString, bytes)
         running = [make(rpc_pb2.SnapshotRequest(), timeout=60) for _ in range(2)]
         assert all(next(each) for each in running)
         with pytest.raises(grpc.RpcError, match="too many requests"):
@@ -189,4 +191,5 @@ def test_a_client_that_reads_nothing_holds_little(tmp_path: Path) -> None:
         for each in running:
             each.cancel()
         wait_until(lambda: not temporary(), "the files of cancelled backups are closed")
+        channel.close()
         assert sum(len(part.blob) for part in save(calls)) > 12_000_000

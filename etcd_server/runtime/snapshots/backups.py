@@ -4,6 +4,8 @@ Each has a thread, which starts a process (`interchange/export.py`) and waits fo
 interpreter lock, so the loop is not delayed. The file has no name: it is gone when the client has it, when
 the client disconnects, and after a crash. If the member has a data key, the file is encrypted with a key that
 exists only for it. The process gets both keys on its standard input.
+
+Writing and sending pause only while the member serves other clients.
 """
 
 from __future__ import annotations
@@ -16,8 +18,9 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from typing import BinaryIO
@@ -38,13 +41,17 @@ log = logging.getLogger("etcd_server")
 
 SMALLEST_PART_BYTES, LARGEST_PART_BYTES = 64 * 1024, 1024 * 1024
 """Small if possible, because the loop converts each part to JSON for clients of the gateway."""
+IDLE_PART_BYTES = 256 * 1024
+"""While there are no other clients."""
 LEAST_BYTES_PER_S = 25_000_000
 PAUSE_S = 0.001
-"""Between two parts: 60 MB/s at most, so that requests of other clients are not delayed."""
+"""Between two parts while there are other clients: 60 MB/s at most, so that they are not delayed."""
+REPORT_INTERVAL_S = pacing.REPORT_HOLDS_S / 10
+"""The loop tells a process about other clients at most this often."""
 TRAILER_BYTES = 32
 _PROGRAM = (
     "import os, sys; sys.path[:] = sys.argv[4:]; del sys.argv[4:]; "
-    f"from {pacing.__name__} import begin; begin(); "
+    "from etcd_server.interchange.pacing import begin; begin({reports}); "
     "from etcd_server.interchange.export import main; os._exit(main())"
 )
 
@@ -97,6 +104,10 @@ class Backups:
                 self._running[stream_id].go_on()
             else:
                 self._running.pop(stream_id).end()
+        # A follower writes the entries for the clients of other members.
+        if effects.answers or effects.persist or effects.long_reads:
+            for backup in self._running.values():
+                backup.report_clients()
 
     @contextmanager
     def state_closed(self) -> Iterator[None]:
@@ -132,12 +143,30 @@ class Backup:
         self._starting = threading.Lock()
         self._is_stopped = False
         self._process: subprocess.Popen[bytes] | None = None
+        self._reports: int | None = None
+        """The pipe for `pacing.py`, while the process runs."""
+        self._reporting = threading.Lock()
+        self._reported_s = -inf
         self._file_key = None if directory.key is None else DataKey.random()
         start_thread("backup", self._run, post)
 
     def go_on(self) -> None:
         """Read the next part."""
         self._wanted.put(True)
+
+    def report_clients(self) -> None:
+        """The member is serving other clients."""
+        now = time.monotonic()
+        if now - self._reported_s < REPORT_INTERVAL_S:
+            return
+        self._reported_s = now
+        with self._reporting, suppress(BlockingIOError):  # The pipe can be full of reports.
+            if self._reports is not None:
+                os.write(self._reports, b".")
+
+    @property
+    def _expects_clients(self) -> bool:
+        return time.monotonic() - self._reported_s < pacing.REPORT_HOLDS_S
 
     def end(self) -> None:
         """The client has the whole file, or has disconnected."""
@@ -163,7 +192,8 @@ class Backup:
             self._directory.make_snapshot_directory()
             self._check_room()
             with tempfile.TemporaryFile(dir=self._directory.snapshot_path) as file:
-                size_bytes = self._write(file)
+                with self._pipe_for_reports() as reports:
+                    size_bytes = self._write(file, reports)
                 writing_s = time.monotonic() - begun_s
                 log.info("sending database snapshot to client", extra={"total-bytes": size_bytes})
                 if not self._send(file, size_bytes):
@@ -183,7 +213,22 @@ class Backup:
         if self._directory.free_size_bytes() < size_bytes:
             raise DeviceFull
 
-    def _write(self, file: BinaryIO) -> int:
+    @contextmanager
+    def _pipe_for_reports(self) -> Iterator[int]:
+        """The end of the pipe for the process. Raises OSError."""
+        reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._reports = writing
+        try:
+            if self._expects_clients:
+                os.write(writing, b".")
+            yield reading
+        finally:
+            with self._reporting:
+                self._reports = None
+            os.close(writing)
+            os.close(reading)
+
+    def _write(self, file: BinaryIO, reports: int) -> int:
         """Write the state to the file; returns its size without the trailer. Raises StorageError, OSError."""
         descriptor = file.fileno()
         path = [str(Path(etcd_server.__file__).parents[1]), *sys.path]
@@ -192,11 +237,11 @@ class Backup:
             if self._is_stopped:
                 raise StorageError("it was stopped")
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", "-B", "-c", _PROGRAM, *arguments],
+                [sys.executable, "-I", "-S", "-B", "-c", _PROGRAM.format(reports=reports), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
-                pass_fds=[descriptor],
+                pass_fds=[descriptor, reports],
             )
         keys = (self._directory.key, self._file_key)
         output, complaint = self._process.communicate(
@@ -217,7 +262,8 @@ class Backup:
             begun_s = time.monotonic()
             # The trailer is a part of its own, as in etcd.
             limit = size_bytes - position if position < size_bytes else TRAILER_BYTES
-            blob = os.pread(file.fileno(), min(part_bytes(interval_s), limit), position)
+            wanted_bytes = part_bytes(interval_s) if self._expects_clients else IDLE_PART_BYTES
+            blob = os.pread(file.fileno(), min(wanted_bytes, limit), position)
             if not blob:
                 raise StorageError("its file is incomplete")
             if self._file_key is not None:
@@ -229,6 +275,7 @@ class Backup:
             self._post(BackupRead(self._stream_id, response.SerializeToString()))
             if not self._wanted.get():
                 return False
-            time.sleep(PAUSE_S)
+            if self._expects_clients:
+                time.sleep(PAUSE_S)
             interval_s = time.monotonic() - begun_s
         return True

@@ -68,7 +68,7 @@ class SnapshotExchange:
             self._files.request(request)
         for snapshot in effects.refused_snapshots:
             self._files.refused(snapshot)
-        if effects.backups or effects.backup_steps:
+        if effects.backups or self._backups.running:
             self._backups.perform(effects)
 
     def install(self, received: ReceivedSnapshot, effects: Effects) -> None:

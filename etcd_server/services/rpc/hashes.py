@@ -23,7 +23,7 @@ from etcd_server.machine.hashing import KeySpaceHash
 from etcd_server.services.service import Calls, Handler, Parts, Service, always
 from etcd_server.services.turn.caller import CallerKind
 
-STEP_ROWS = 500
+STEP_ROWS = 1_000
 STEP_BYTES = 1024 * 1024
 
 

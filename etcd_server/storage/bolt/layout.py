@@ -7,7 +7,7 @@ tree of the root bucket holds the names of the buckets.
 
 leaf page      elements (flags, position, key size, value size), then the keys and values
 branch page    elements (position, key size, page ID), then the keys: the first key of each child
-bucket         an element with the flag BUCKET, whose value is (root page, sequence); for a small bucket, root
+bucket         an element with the flag 1, whose value is (root page, sequence); for a small bucket, root
                is 0 and its only page follows
 
 Positions count from the beginning of the element. Numbers have the byte order of the machine that wrote the
@@ -28,11 +28,8 @@ BRANCH: Final = 0x01
 LEAF: Final = 0x02
 META: Final = 0x04
 FREE_LIST: Final = 0x10
-BUCKET: Final = 0x01
-"""Flag of an element in a leaf page."""
 
 HEADER: Final = Struct("<QHHI")
-LEAF_ELEMENT: Final = Struct("<IIII")
 BRANCH_ELEMENT: Final = Struct("<IIQ")
 BUCKET_ROOT: Final = Struct("<QQ")
 META_FIELDS: Final = Struct("<IIIIQQQQQ")

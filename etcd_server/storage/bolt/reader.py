@@ -4,6 +4,9 @@ Every number from the file is checked before it is used: sizes and positions aga
 against the file. A page is used at most once, so that a damaged tree cannot lead to an endless loop. Damage
 raises DamagedFile when the page with it is read. The file has no checksums of pages; a snapshot has one of
 the whole file at its end (`interchange/status.py`).
+
+This module walks the trees. The extension checks and reads the elements of their leaves
+(rows/src/bolt/leaves.rs).
 """
 
 from __future__ import annotations
@@ -11,18 +14,20 @@ from __future__ import annotations
 import fcntl
 import os
 from collections.abc import Iterator
+from struct import Struct
 from struct import error as StructError
 from types import TracebackType
+from typing import Any, NamedTuple
+
+import apsw
 
 from etcd_server.storage.bolt.layout import (
     BRANCH,
     BRANCH_ELEMENT,
-    BUCKET,
     BUCKET_ROOT,
     CHECKSUM,
     HEADER,
     LEAF,
-    LEAF_ELEMENT,
     MAGIC,
     META_FIELDS,
     META_SIZE_BYTES,
@@ -30,14 +35,23 @@ from etcd_server.storage.bolt.layout import (
     checksum,
 )
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, DiskFailed, UnknownFormat
+from etcd_server.storage.extensions.rows import load_extension, rejections_as
 
 _PAGE_SIZES = tuple(1 << power for power in range(10, 17))
 """The sizes of pages that an operating system may have."""
-_MAX_PAGE_BYTES = 1 << 30
-"""Limit for a page with its further ones. etcd's largest values are some MiB."""
+_MAX_PAGE_BYTES = 900 << 20
+"""Limit for a page with its further ones: SQLite's blobs end at 1 GB. etcd's largest values are some MiB."""
+_STEP_BYTES = 96 * 1024
+"""Of the leaves that one statement reads. They are copied a few times, so they should stay in the cache."""
+_SIZE = Struct("<I")
 
-Element = tuple[int, bytes, bytes]
-"""(flags, key, value) of a leaf page."""
+
+class Leaves(NamedTuple):
+    """Some leaf pages of a bucket, checked, as the argument of the extension's tables `leaf_*`. last_key: of
+    the bucket so far; None if it has none yet."""
+
+    pages: bytes
+    last_key: bytes | None
 
 
 class BoltFile:
@@ -46,6 +60,8 @@ class BoltFile:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Raises UnknownFormat, DamagedFile, DiskFailed, and DirectoryInUse while an etcd uses the file."""
         self.path = os.fspath(path)
+        self._connection = apsw.Connection(":memory:")
+        load_extension(self._connection)
         try:
             self._descriptor = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
@@ -75,6 +91,7 @@ class BoltFile:
 
     def close(self) -> None:
         os.close(self._descriptor)
+        self._connection.close()
 
     def buckets(self) -> list[bytes]:
         """The names of all buckets, in order."""
@@ -85,10 +102,19 @@ class BoltFile:
 
         Raises DamagedFile, also while iterating, DiskFailed.
         """
+        return self._items(self.leaves(bucket))
+
+    def leaves(self, bucket: bytes) -> Iterator[Leaves]:
+        """As `items`, for statements that handle many items at once."""
         for name, value in self._roots(bytearray(self._pages)):
             if name == bucket:
-                return self._items(name, value, bytearray(self._pages))
+                return self._leaves(name, value, bytearray(self._pages))
         return iter(())
+
+    def select(self, statement: str, *bindings: bytes | None) -> list[Any]:
+        """The rows of a statement that passes content of the file to the extension. Raises DamagedFile."""
+        with rejections_as(self.damage):
+            return self._connection.execute(statement, bindings).fetchall()
 
     def contents(self) -> Iterator[tuple[bytes, Iterator[tuple[bytes, bytes]]]]:
         """Each bucket with its items, in order.
@@ -98,105 +124,71 @@ class BoltFile:
         """
         used = bytearray(self._pages)
         for name, value in self._roots(used):
-            yield name, self._items(name, value, used)
+            yield name, self._items(self._leaves(name, value, used))
 
-    def _items(self, name: bytes, value: bytes, used: bytearray) -> Iterator[tuple[bytes, bytes]]:
-        root, inline = self._bucket(name, value)
-        elements = self._inline(name, inline) if root == 0 else self._elements(root, used)
-        return self._plain_items(name, elements)
+    def _items(self, all_leaves: Iterator[Leaves]) -> Iterator[tuple[bytes, bytes]]:
+        for leaves in all_leaves:
+            yield from self.select("SELECT key, value FROM leaf_items(?)", leaves.pages)
 
     def _roots(self, used: bytearray) -> Iterator[tuple[bytes, bytes]]:
         """(name, value) of each bucket. used: the pages that have been read, here and below."""
-        for flags, name, value in self._elements(self._root, used):
-            if not flags & BUCKET:
-                raise self._damage(f"the root bucket has a key, {name[:40]!r}, that is no bucket")
-            yield name, value
+        return self._items(self._checked(None, self._leaf_pages(self._root, used)))
 
-    def _bucket(self, name: bytes, value: bytes) -> tuple[int, bytes]:
-        if len(value) < BUCKET_ROOT.size:
-            raise self._damage(f"the bucket {name[:40]!r} has no root page")
-        return BUCKET_ROOT.unpack_from(value)[0], value[BUCKET_ROOT.size :]
-
-    def _plain_items(self, bucket: bytes, elements: Iterator[Element]) -> Iterator[tuple[bytes, bytes]]:
-        for flags, key, value in elements:
-            if flags & BUCKET:
-                raise self._damage(f"the bucket {bucket[:40]!r} has another one in it, {key[:40]!r}")
-            yield key, value
-
-    def _inline(self, name: bytes, page: bytes) -> Iterator[Element]:
+    def _leaves(self, name: bytes, value: bytes, used: bytearray) -> Iterator[Leaves]:
+        """value: of the bucket in the root bucket."""
         what = f"the bucket {name[:40]!r}"
+        if len(value) < BUCKET_ROOT.size:
+            raise self.damage(f"{what} has no root page")
+        root, _ = BUCKET_ROOT.unpack_from(value)
+        if root:
+            return self._checked(name, self._leaf_pages(root, used))
+        page = value[BUCKET_ROOT.size :]
         if len(page) < HEADER.size:
-            raise self._damage(f"{what} has no page")
+            raise self.damage(f"{what} has no page")
         _, kind, count, _ = HEADER.unpack_from(page)
         if kind != LEAF:
-            raise self._damage(f"{what} has a page of kind {kind:#x}: expected a leaf page")
-        return self._ordered(iter([self._leaf(page, count, what)]))
+            raise self.damage(f"{what} has a page of kind {kind:#x}: expected a leaf page")
+        return self._checked(name, iter([HEADER.pack(0, LEAF, count, 0) + page[HEADER.size :]]))
 
-    def _elements(self, root: int, used: bytearray) -> Iterator[Element]:
-        """The elements of all leaf pages below a page."""
-        return self._ordered(self._leaves(root, used))
+    def _checked(self, bucket: bytes | None, pages: Iterator[bytes]) -> Iterator[Leaves]:
+        """bucket: None for the root bucket."""
+        last_key = None
+        while step := _next_step(pages):
+            [(last_key,)] = self.select("SELECT leaves_check(?, ?, ?)", step, bucket, last_key)
+            yield Leaves(step, last_key)
 
-    def _ordered(self, leaves: Iterator[list[Element]]) -> Iterator[Element]:
-        last = None
-        for leaf in leaves:
-            for element in leaf:
-                key = element[1]
-                if last is not None and key <= last:
-                    raise self._damage(
-                        f"the key {key[:40]!r} follows {last[:40]!r}, which is not their order"
-                    )
-                last = key
-                yield element
-
-    def _leaves(self, root: int, used: bytearray) -> Iterator[list[Element]]:
+    def _leaf_pages(self, root: int, used: bytearray) -> Iterator[bytes]:
+        """All leaf pages below a page, in order."""
         waiting = [root]
         while waiting:
             page_id = waiting.pop()
             kind, count, page = self._read_page(page_id, used)
-            what = f"page {page_id}"
             if kind == LEAF:
-                yield self._leaf(page, count, what)
+                yield page
             elif kind == BRANCH:
-                waiting += reversed(self._children(page, count, what))
+                waiting += reversed(self._children(page, count, f"page {page_id}"))
             else:
-                raise self._damage(f"{what} is of kind {kind:#x}: expected a leaf or branch page")
-
-    def _leaf(self, page: bytes, count: int, what: str) -> list[Element]:
-        found: list[Element] = []
-        start, size_bytes = HEADER.size, len(page)
-        data_begins = start + count * LEAF_ELEMENT.size
-        if data_begins > size_bytes:
-            raise self._damage(f"{what} is too short for {count} elements")
-        for flags, position, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(page[start:data_begins]):
-            key_begins = start + position
-            value_begins = key_begins + key_bytes
-            end = value_begins + value_bytes
-            if key_begins < data_begins or end > size_bytes:
-                raise self._damage(f"{what} has an element outside of its place")
-            data_begins = end  # No bytes belong to two elements, so a page cannot become larger in memory.
-            found.append((flags, page[key_begins:value_begins], page[value_begins:end]))
-            start += LEAF_ELEMENT.size
-        return found
+                raise self.damage(f"page {page_id} is of kind {kind:#x}: expected a leaf or branch page")
 
     def _children(self, page: bytes, count: int, what: str) -> list[int]:
         end = HEADER.size + count * BRANCH_ELEMENT.size
         if end > len(page) or not count:
-            raise self._damage(f"{what} cannot have {count} children")
+            raise self.damage(f"{what} cannot have {count} children")
         return [page_id for _, _, page_id in BRANCH_ELEMENT.iter_unpack(page[HEADER.size : end])]
 
     def _read_page(self, page_id: int, used: bytearray) -> tuple[int, int, bytes]:
         """(kind, number of elements, the page with its further ones)."""
         if not 2 <= page_id < self._pages:
-            raise self._damage(f"it refers to page {page_id} of {self._pages}")
+            raise self.damage(f"it refers to page {page_id} of {self._pages}")
         page = self._read(page_id * self._page_bytes, self._page_bytes)
         own_id, kind, count, further = HEADER.unpack_from(page)
         end = page_id + further + 1
         if own_id != page_id:
-            raise self._damage(f"page {page_id} has the ID {own_id}")
+            raise self.damage(f"page {page_id} has the ID {own_id}")
         if end > self._pages or (further + 1) * self._page_bytes > _MAX_PAGE_BYTES:
-            raise self._damage(f"page {page_id} is said to be {further + 1} pages long")
+            raise self.damage(f"page {page_id} is said to be {further + 1} pages long")
         if any(used[page_id:end]):
-            raise self._damage(f"page {page_id} is used twice")
+            raise self.damage(f"page {page_id} is used twice")
         used[page_id:end] = b"\1" * (end - page_id)
         if further:
             page += self._read((page_id + 1) * self._page_bytes, further * self._page_bytes)
@@ -225,7 +217,7 @@ class BoltFile:
             )
         _, page_bytes, root, pages = max(found)
         if pages * page_bytes > self._file_bytes:
-            raise self._damage(
+            raise self.damage(
                 f"it has {self._file_bytes} bytes, but its pages need {pages * page_bytes}: it is incomplete"
             )
         return page_bytes, root, pages
@@ -236,8 +228,20 @@ class BoltFile:
         except OSError as error:
             raise DiskFailed(f"{self.path}: {error.strerror}") from error
         if len(data) < size_bytes:
-            raise self._damage("it ends too early")
+            raise self.damage("it ends too early")
         return data
 
-    def _damage(self, what: str) -> DamagedFile:
+    def damage(self, what: str) -> DamagedFile:
+        """The error for damage that was found in the file."""
         return DamagedFile(f"{self.path}: the file is damaged: {what}")
+
+
+def _next_step(pages: Iterator[bytes]) -> bytes:
+    """The next pages, each after its size; empty at the end."""
+    parts, size_bytes = [], 0
+    for page in pages:
+        parts += (_SIZE.pack(len(page)), page)
+        size_bytes += len(page)
+        if size_bytes >= _STEP_BYTES:
+            break
+    return b"".join(parts)

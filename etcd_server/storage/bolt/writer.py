@@ -1,26 +1,22 @@
 """Writes a bbolt file from sorted keys, in one pass and with constant memory.
 
-Pages are written as soon as they are full: the leaf pages of a bucket, and the branch pages above them. Only
-the page in progress of each level is in memory. The list of free pages is empty, because every page is used.
+The extension builds the tree of each bucket (rows/src/bolt/tree.rs), and returns its pages in parts. The list
+of free pages is empty, because every page is used.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import chain
-from struct import pack
-from typing import BinaryIO
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, BinaryIO
+
+import apsw
 
 from etcd_server.storage.bolt.layout import (
-    BRANCH,
-    BRANCH_ELEMENT,
-    BUCKET,
     BUCKET_ROOT,
     CHECKSUM,
     FREE_LIST,
     HEADER,
-    LEAF,
-    LEAF_ELEMENT,
     MAGIC,
     META,
     META_FIELDS,
@@ -28,64 +24,83 @@ from etcd_server.storage.bolt.layout import (
     VERSION,
     checksum,
 )
+from etcd_server.storage.extensions.rows import load_extension, rejections_as
 
-Items = Iterable[tuple[bytes, bytes]]
+
+@dataclass(frozen=True, slots=True)
+class Revisions:
+    """The content of etcd's bucket "key": the rows of `revisions` up to the packed revision `last`."""
+
+    last: int
+
+
+Items = Iterable[tuple[bytes, bytes]] | Revisions
 """(key, value), in the order of the keys, each key once."""
 
-_MAX_INLINE_BYTES = PAGE_SIZE_BYTES // 4
-_MIN_CHILDREN = 2
-"""Each branch page has at least this number of children, however long their keys are. With a single one, the
-tree would never end."""
-_ELEMENT_BYTES = LEAF_ELEMENT.size
+_ADD_ITEM = "SELECT tree_take() WHERE tree_add(?, ?)"
+_ADD_REVISIONS = (
+    "SELECT tree_take() FROM revisions WHERE revision BETWEEN 0 AND ?"
+    " AND tree_add_revision(revision, value_size IS NULL, kv) ORDER BY revision"
+)
+_META_PAGES = 2
 _TRANSACTION_ID = 2
 
 
-def write(file: BinaryIO, buckets: Iterable[tuple[bytes, Items]]) -> int:
+def write(
+    file: BinaryIO,
+    buckets: Iterable[tuple[bytes, Items]],
+    connection: apsw.Connection,
+    after_part: Callable[[], None] = lambda: None,
+) -> int:
     """Write buckets, in the order of their names, to an empty file; returns its size in bytes.
 
-    Raises ValueError if keys are not in order, OSError, and what the iterators raise.
+    connection: without a running statement; it has the table for `Revisions`. after_part: called after each
+    64 KiB. Raises ValueError if keys are not in order, OSError, StorageError, apsw.Error, and what the
+    iterators and `after_part` raise.
     """
-    pages = _Pages(file)
-    root = _Tree(pages)
-    entries = [(name, _bucket(pages, items)) for name, items in buckets]
-    root.add_all(entries, flags=BUCKET)
-    root_page = root.finish()
-    free_list = pages.add(FREE_LIST, 0, b"")
-    return pages.finish(root_page, free_list)
-
-
-def _bucket(pages: _Pages, items: Items) -> bytes:
-    """Write the pages of a bucket; returns its value in the root bucket."""
-    tree = _Tree(pages)
-    tree.add_all(items)
-    inline = tree.inline()
-    if inline is not None:
-        return BUCKET_ROOT.pack(0, 0) + inline
-    return BUCKET_ROOT.pack(tree.finish(), 0)
+    load_extension(connection)
+    pages = _Pages(file, connection, after_part)
+    with rejections_as(ValueError):
+        roots = [(name, pages.add_tree(items)) for name, items in buckets]
+        root_page, _ = BUCKET_ROOT.unpack(pages.add_tree(roots, is_root=True))
+    return pages.finish(root_page)
 
 
 class _Pages:
     """The pages of the file, written one after the other."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, connection: apsw.Connection, after_part: Callable[[], None]) -> None:
         self._file = file
-        self._next = 2
-        file.seek(2 * PAGE_SIZE_BYTES)
+        self._connection = connection
+        self._after_part = after_part
+        self._next_id = _META_PAGES
+        file.seek(_META_PAGES * PAGE_SIZE_BYTES)
 
-    def add(self, kind: int, count: int, content: bytes) -> int:
-        """Write a page, with as many further ones as the content needs; returns its ID."""
-        page_id = self._next
-        size_bytes = HEADER.size + len(content)
-        further = (size_bytes - 1) // PAGE_SIZE_BYTES
-        self._file.write(HEADER.pack(page_id, kind, count, further))
-        self._file.write(content.ljust((further + 1) * PAGE_SIZE_BYTES - HEADER.size, b"\0"))
-        self._next += further + 1
-        return page_id
+    def add_tree(self, items: Items, *, is_root: bool = False) -> bytes:
+        """Write the pages of a bucket; returns its value in the root bucket."""
+        execute: Callable[..., Any] = self._connection.execute
+        execute("SELECT tree_begin(?, ?)", (self._next_id, is_root)).fetchall()
+        if isinstance(items, Revisions):
+            parts = execute(_ADD_REVISIONS, (items.last,))
+        else:
+            parts = self._connection.executemany(_ADD_ITEM, items)
+        for (part,) in parts:
+            self._add(part)
+            self._after_part()
+        value: bytes = execute("SELECT tree_finish()").get
+        self._add(execute("SELECT tree_take()").get)
+        return value
 
-    def finish(self, root_page: int, free_list: int) -> int:
-        """Write the two meta pages; returns the size of the file."""
+    def _add(self, pages: bytes) -> None:
+        self._file.write(pages)
+        self._next_id += len(pages) // PAGE_SIZE_BYTES
+
+    def finish(self, root_page: int) -> int:
+        """Write the list of free pages and the meta pages; returns the size of the file."""
+        free_list = self._next_id
+        self._add(HEADER.pack(free_list, FREE_LIST, 0, 0).ljust(PAGE_SIZE_BYTES, b"\0"))
         self._file.seek(0)
-        for page_id in (0, 1):
+        for page_id in range(_META_PAGES):
             fields = META_FIELDS.pack(
                 MAGIC,
                 VERSION,
@@ -94,105 +109,10 @@ class _Pages:
                 root_page,
                 0,
                 free_list,
-                self._next,
+                self._next_id,
                 _TRANSACTION_ID - page_id,
             )
             page = HEADER.pack(page_id, META, 0, 0) + fields + CHECKSUM.pack(checksum(fields))
             self._file.write(page.ljust(PAGE_SIZE_BYTES, b"\0"))
         self._file.seek(0, 2)
-        return self._next * PAGE_SIZE_BYTES
-
-
-class _Tree:
-    """The B+ tree of a bucket, built from its leaves."""
-
-    def __init__(self, pages: _Pages) -> None:
-        self._pages = pages
-        self._keys: list[bytes] = []  # of the leaf page in progress
-        self._values: list[bytes] = []
-        self._flags = 0
-        self._leaf_bytes = HEADER.size
-        self._branches: list[list[tuple[bytes, int]]] = []
-        """For each level from the bottom, the children of the branch page in progress: (first key, page
-        ID)."""
-
-    def add_all(self, items: Items, flags: int = 0) -> None:
-        """Add elements with these flags. Raises ValueError if the keys are not in order."""
-        self._flags = flags
-        keys, values, size_bytes = self._keys, self._values, self._leaf_bytes
-        last = b""
-        for key, value in items:
-            if key <= last:
-                raise ValueError(
-                    f"the key {key[:40]!r} follows {last[:40]!r}: expected keys in ascending order"
-                )
-            last = key
-            needed = _ELEMENT_BYTES + len(key) + len(value)
-            if size_bytes + needed > PAGE_SIZE_BYTES and keys:
-                self._end_leaf()
-                size_bytes = HEADER.size
-            keys.append(key)
-            values.append(value)
-            size_bytes += needed
-        self._leaf_bytes = size_bytes
-
-    def inline(self) -> bytes | None:
-        """The only page of a small bucket, which is stored in its parent; None for others."""
-        if self._branches or self._leaf_bytes > _MAX_INLINE_BYTES:
-            return None
-        return HEADER.pack(0, LEAF, len(self._keys), 0) + _leaf(self._keys, self._values, self._flags)
-
-    def finish(self) -> int:
-        """Write the pages in progress; returns the ID of the root page."""
-        if self._keys or not self._branches:
-            self._end_leaf()
-        depth = 0
-        while depth + 1 < len(self._branches) or len(self._branches[depth]) > 1:
-            self._end_branch(depth)
-            depth += 1
-        return self._branches[depth][0][1]
-
-    def _end_leaf(self) -> None:
-        keys, values = self._keys, self._values
-        page_id = self._pages.add(LEAF, len(keys), _leaf(keys, values, self._flags))
-        self._add_child(0, keys[0] if keys else b"", page_id)
-        keys.clear()
-        values.clear()
-
-    def _add_child(self, depth: int, key: bytes, page_id: int) -> None:
-        if depth == len(self._branches):
-            self._branches.append([])
-        children = self._branches[depth]
-        if len(children) >= _MIN_CHILDREN:
-            size_bytes = HEADER.size + sum(BRANCH_ELEMENT.size + len(each) for each, _ in children)
-            if size_bytes + BRANCH_ELEMENT.size + len(key) > PAGE_SIZE_BYTES:
-                self._end_branch(depth)
-                children = self._branches[depth]
-        children.append((key, page_id))
-
-    def _end_branch(self, depth: int) -> None:
-        children, self._branches[depth] = self._branches[depth], []
-        page_id = self._pages.add(BRANCH, len(children), _branch(children))
-        self._add_child(depth + 1, children[0][0], page_id)
-
-
-def _leaf(keys: Sequence[bytes], values: Sequence[bytes], flags: int) -> bytes:
-    """The content of a leaf page after its header."""
-    position = _ELEMENT_BYTES * len(keys)
-    numbers: list[int] = []
-    for key, value in zip(keys, values, strict=True):
-        key_bytes, value_bytes = len(key), len(value)
-        numbers += (flags, position, key_bytes, value_bytes)
-        position += key_bytes + value_bytes - _ELEMENT_BYTES
-    elements = pack(f"<{len(numbers)}I", *numbers)
-    return b"".join([elements, *chain.from_iterable(zip(keys, values, strict=True))])
-
-
-def _branch(children: Sequence[tuple[bytes, int]]) -> bytes:
-    """The content of a branch page after its header."""
-    position = BRANCH_ELEMENT.size * len(children)
-    elements = []
-    for key, page_id in children:
-        elements.append(BRANCH_ELEMENT.pack(position, len(key), page_id))
-        position += len(key) - BRANCH_ELEMENT.size
-    return b"".join([*elements, *(key for key, _ in children)])
+        return self._next_id * PAGE_SIZE_BYTES

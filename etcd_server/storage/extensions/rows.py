@@ -1,7 +1,7 @@
 """Loads the SQLite extension of the crate `rows/`, which has some functions and a VFS.
 
-The functions `chunk_*` join the rows of a range, without the interpreter lock and without an object for each
-row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
+The functions do the work for each row of ranges, hashes and snapshots, without the interpreter lock and
+without an object for each row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
 (docs/adr/0022-coalesced-writes.md), and lets long reads yield their processor
 (docs/adr/0024-long-work-yields.md).
 """
@@ -9,7 +9,8 @@ row (docs/adr/0016-speed.md). The VFS writes adjacent pages with one system call
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 
 import apsw
 
@@ -20,6 +21,8 @@ _VFS = "coalescing"
 # File controls of rows/src/vfs.rs.
 _ALLOW_CHECKPOINT = 0x6574_0001
 _YIELD_WHILE_READING = 0x6574_0003
+_REJECTED = "rejected: "
+"""Of rows/src/functions.rs."""
 
 
 def coalescing_vfs() -> str:
@@ -57,3 +60,15 @@ def load_extension(connection: apsw.Connection) -> None:
         raise StorageError(f"{LIBRARY}: cannot be loaded ({reason}); install etcd-py again") from error
     finally:
         connection.config(apsw.SQLITE_DBCONFIG_ENABLE_LOAD_EXTENSION, 0)
+
+
+@contextmanager
+def rejections_as(error_for: Callable[[str], Exception]) -> Iterator[None]:
+    """Raise `error_for(reason)` if a function of the extension rejects its input."""
+    try:
+        yield
+    except apsw.SQLError as error:
+        _, is_rejection, reason = str(error).partition(_REJECTED)
+        if not is_rejection:
+            raise
+        raise error_for(reason) from error

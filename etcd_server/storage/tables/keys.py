@@ -76,6 +76,15 @@ _UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE
 _DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
 _INSERT_HISTORY = Insert("history", "?, ?, ?, ?, ?")
 
+# CASE, unlike OR, never evaluates the subquery without need.
+_HASHED = (
+    "SELECT 1 FROM revisions r WHERE revision BETWEEN ?1 AND ?2"
+    " AND hashed_add(revision, value_size IS NULL, kv,"
+    " CASE WHEN revision > ?3 THEN true WHEN value_size IS NULL THEN false ELSE NOT EXISTS"
+    " (SELECT 1 FROM history WHERE key = key_of(r.kv) AND revision = r.revision AND superseded <= ?4) END)"
+    " ORDER BY revision LIMIT 1"
+)
+
 
 class Column(Enum):
     """The SQL expressions by which keys are sorted or compared. LEASE only for
@@ -363,35 +372,23 @@ class KeyTables:
         ).fetchall()
         return rows
 
-    def some_revisions(
-        self, first: int, last: int, limit_rows: int, limit_bytes: int
-    ) -> list[tuple[int, bool, bytes]]:
-        """(packed revision, is tombstone, serialised key-value) from `first` to `last`, in order.
+    def hashed(
+        self, span: tuple[int, int], compacted: int, live_at: int, limit_rows: int, limit_bytes: int
+    ) -> tuple[int | None, bytes]:
+        """Read the first rows of a span of packed revisions, until `limit_rows` or `limit_bytes` is reached.
 
-        Stops after `limit_rows` rows, or when the rows have reached `limit_bytes`.
+        Returns the last packed revision that was read (None: there is none), and the rows as etcd hashes them
+        (rows/src/hashed.rs). Of the rows up to `compacted`, it has only those that are live at `live_at`.
         """
-        rows: list[tuple[int, bool, bytes]] = []
-        size_bytes = 0
-        cursor = self._connection.cursor()
-        cursor.execute(
-            "SELECT revision, value_size IS NULL, kv FROM revisions WHERE revision BETWEEN ? AND ?"
-            " ORDER BY revision LIMIT ?",
-            (first, last, limit_rows),
-        )
-        for packed, is_tombstone, kv in cursor:
-            rows.append((packed, bool(is_tombstone), kv))
-            size_bytes += len(kv)
-            if size_bytes >= limit_bytes:
-                break
-        cursor.close()  # an unfinished statement would prevent the reset of the journal
-        return rows
+        self._execute("SELECT hashed_begin(?, ?)", (limit_rows, limit_bytes)).fetchall()
+        self._execute(_HASHED, (*span, compacted, live_at)).fetchall()
+        found: tuple[int | None, bytes] = self._execute("SELECT hashed_last(), hashed_take()").get
+        return found
 
-    def superseded_by(self, key: bytes, packed: int) -> int | None:
-        """The packed revision that superseded the key's row of `packed`; None while that is current."""
-        superseded: int | None = self._execute(
-            "SELECT superseded FROM history WHERE key = ? AND revision = ?", (key, packed)
-        ).get
-        return superseded
+    def has_revision(self, first: int, last: int) -> bool:
+        """Whether there is a row with first <= packed revision <= last."""
+        statement = "SELECT EXISTS (SELECT 1 FROM revisions WHERE revision BETWEEN ? AND ?)"
+        return bool(self._execute(statement, (first, last)).get)
 
     def is_any_live_at(self, main: int) -> bool:
         """Whether any key exists at this main revision, which must not be below the compacted one."""

@@ -15,13 +15,13 @@ from etcd_server.startup.assembly import look_over
 from etcd_server.startup.bootstrap import BootstrapError, first_entries
 from etcd_server.startup.restore import Restored, restore
 from etcd_server.storage.bolt.reader import BoltFile
-from etcd_server.storage.bolt.writer import write
 from etcd_server.storage.database import StateDatabase
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, StorageError
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION, last_of
 from etcd_server.storage.verify import verify
 from tests.unit.machine.machines import Lab
+from tests.unit.storage.test_bolt import written
 from tests.unit.storage.test_export import exported, fill
 
 TABLES = ("current", "history", "leases", "users", "user_roles", "roles")
@@ -150,10 +150,8 @@ def test_the_log_can_have_its_own_directory(tmp_path: Path) -> None:
 def test_nothing_replaces_another(
     bucket: str, first: Message, second: Message, expected: str, tmp_path: Path
 ) -> None:
-    items = [(b"1", first.SerializeToString()), (b"2", second.SerializeToString())]
-    path = tmp_path / "file"
-    with path.open("wb") as file:
-        write(file, sorted([(b"key", []), (bucket.encode(), items)]))
+    items = {b"1": first.SerializeToString(), b"2": second.SerializeToString()}
+    path = written(tmp_path / "file", {b"key": {}, bucket.encode(): items})
     with pytest.raises(DamagedFile, match=expected):
         restored(path, tmp_path / "new")
 

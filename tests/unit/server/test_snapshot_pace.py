@@ -31,6 +31,28 @@ def test_code_without_pauses_of_its_own_is_interrupted() -> None:
     subprocess.run([sys.executable, "-c", _PACED], cwd=ROOT, timeout=60, check=True)
 
 
+_REPORTED = """
+import os, signal
+from etcd_server.interchange import pacing
+reading, writing = os.pipe2(os.O_NONBLOCK)
+pauses, steps, set_timer = [], [], signal.setitimer
+pacing.pause_s = lambda passed_s, cpu_s: pauses.append(cpu_s) or 1e-6
+signal.setitimer = lambda which, step_s: (steps.append(step_s), set_timer(which, step_s))
+pacing.begin(reading)
+while len(steps) < 20:
+    pass
+assert not pauses, "no client was reported"
+os.write(writing, b".")
+while not pauses or steps[-1] != pacing.IDLE_STEP_S:
+    pass
+os._exit(0)
+"""
+
+
+def test_pauses_begin_with_a_report_of_clients_and_end_without_one() -> None:
+    subprocess.run([sys.executable, "-c", _REPORTED], cwd=ROOT, timeout=60, check=True)
+
+
 def test_a_process_that_has_waited_for_a_processor_makes_no_pause() -> None:
     assert pacing.pause_s(passed_s=2.5, cpu_s=1.0) > 0
     assert pacing.pause_s(passed_s=6.0, cpu_s=1.0) == 0

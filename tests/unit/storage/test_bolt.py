@@ -8,6 +8,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+import apsw
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -22,7 +23,8 @@ Content = Mapping[bytes, Mapping[bytes, bytes]]
 
 def written(path: Path, content: Content) -> Path:
     with path.open("wb") as file:
-        size_bytes = write(file, [(name, sorted(content[name].items())) for name in sorted(content)])
+        buckets = [(name, sorted(content[name].items())) for name in sorted(content)]
+        size_bytes = write(file, buckets, apsw.Connection(":memory:"))
     assert path.stat().st_size == size_bytes and size_bytes % PAGE_SIZE_BYTES == 0
     return path
 
@@ -56,7 +58,7 @@ def test_several_levels_of_branch_pages(key_bytes: int, tmp_path: Path) -> None:
 def test_keys_must_be_in_order() -> None:
     for keys in ([b"b", b"a"], [b"a", b"a"]):
         with pytest.raises(ValueError, match="ascending"):
-            write(io.BytesIO(), [(b"key", [(key, b"") for key in keys])])
+            write(io.BytesIO(), [(b"key", [(key, b"") for key in keys])], apsw.Connection(":memory:"))
 
 
 def test_other_files(tmp_path: Path) -> None:
