@@ -206,7 +206,8 @@ def _check_history(survey: Survey, log: Log, is_claimed: bool) -> None:
     if not (is_claimed or (is_shown and survey.last_index <= log.last_index())):
         raise StorageError(
             f"{survey.folder}: holds entry {survey.last_index} of another cluster, or of this one before it "
-            "was restored, or of another member; use an empty directory for --archive-dir"
+            "was restored, or of another member; if this member was set back, it continues the archive when "
+            "it has caught up; otherwise use an empty directory for --archive-dir"
         )
 
 
