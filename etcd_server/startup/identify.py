@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.settings import Config
@@ -27,7 +28,9 @@ from etcd_server.storage.directory.identity import IDENTITY_FILE, Identity
 from etcd_server.storage.directory.origin import Origin, read_origin, write_origin
 from etcd_server.storage.errors import DamagedFile, DiskFailed, damaged
 from etcd_server.storage.raftlog import RaftLog
-from etcd_server.transport.grpc import Transport
+
+if TYPE_CHECKING:  # A restore needs only `settle`, and this import takes longer than all its others.
+    from etcd_server.transport.grpc import Transport
 
 
 def identify(

@@ -11,7 +11,8 @@ Rows that a compaction would have removed are left out, so the loaded state has 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import apsw
@@ -22,7 +23,7 @@ from etcd_server.storage.errors import translated
 from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION, last_of, pack
 
-_CACHE_BYTES = 64 << 20
+_CACHE_BYTES = 16 << 20
 
 # `OR FAIL`: see `tables/insert.py`. A tombstone has the version 0.
 _WORK_TABLES = """
@@ -101,7 +102,7 @@ def _sort_in(folder: str) -> None:
         connection.pragma("temp_store_directory", folder)
 
 
-def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterable[bytes]], compacted: int) -> None:
+def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterator[bytes]], compacted: int) -> None:
     """Fill `revisions`, `current` and `history` in a connection of `new_state`.
 
     leaves: returns the pages of etcd's bucket "key", as `BoltFile.leaves` has them. compacted: the compacted
@@ -109,6 +110,15 @@ def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterable[bytes]]
     """
     load_extension(connection)
     connection.execute(_WORK_TABLES)
-    connection.executemany(_COLLECT, ((pages,) for pages in leaves()))
+    _run_for_each(connection, _COLLECT, leaves())
     connection.execute(_LINK, {"first": pack(compacted), "last": last_of(compacted)})
-    connection.executemany(_WRITE, ((pages,) for pages in leaves()))
+    _run_for_each(connection, _WRITE, leaves())
+
+
+def _run_for_each(connection: apsw.Connection, statement: str, leaves: Iterator[bytes]) -> None:
+    """A thread reads the next pages meanwhile: SQLite runs without the interpreter lock."""
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(next, leaves, b"")
+        while pages := reading.result():
+            reading = pool.submit(next, leaves, b"")
+            connection.execute(statement, (pages,))
