@@ -313,6 +313,10 @@ class Machine:
         """The serialised KeyValue of one packed revision; None for 0 and for what has been compacted."""
         return self._store.kv_at(packed_revision)
 
+    def count_keys(self, low: bytes, high: bytes) -> int:
+        """The live keys from `low` up to, but without, `high`. For small ranges: the loop waits for it."""
+        return self._store.tables.count(low, high)
+
     # --- compaction -------------------------------------------------------------------------------
 
     @property
