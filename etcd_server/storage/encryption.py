@@ -122,12 +122,16 @@ def is_available() -> bool:
 
 def how_to_install() -> str:
     """The command that replaces this `apsw` by one that can encrypt."""
-    packages = os.path.dirname(os.path.dirname(apsw.__file__))
-    folder = os.path.dirname(packages)
-    # The RPM has its packages in a folder of its own; see packaging/rpm/launch.py.
-    is_rpm = os.path.exists(os.path.join(folder, "launch.py"))
-    how = f"--target {folder}/encryption" if is_rpm else "--force-reinstall"
-    return f"{sys.executable} -m pip install --no-deps {how} apsw-sqlite3mc"
+    folder = os.path.dirname(os.path.dirname(os.path.dirname(apsw.__file__)))
+    pip = f"{sys.executable} -m pip install --no-deps"
+    # Our packages have their modules in a folder of their own; see packaging/rpm/launch.py.
+    if not os.path.exists(os.path.join(folder, "launch.py")):
+        return f"{pip} --force-reinstall apsw-sqlite3mc"
+    installer = "apt-get" if os.path.exists("/etc/debian_version") else "yum"
+    return (
+        f"{installer} install etcd-py-encryption; or, if that package is not available: "
+        f"{pip} --upgrade --target {folder}/encryption apsw-sqlite3mc"
+    )
 
 
 def check_available() -> None:

@@ -31,7 +31,8 @@ RELATIONS = {
 NAMES = {
     r"(etcd-py[a-z-]*) = (\S+)": r"\1 (= \2)",
     r"python\(abi\) = (\S+)": r"python\1",
-    # The limit that packaging/rpm/check_glibc.sh checks.
+    r"lib(c|m)\.so\.6\(GLIBC_(2\.(29|[3-9]\d))\).*": r"libc6 (>= \2)",
+    # The bundled wheels are for this version and newer ones.
     r"(ld-linux[\w-]+|lib(c|m|dl|rt|util|pthread))\.so\..*": "libc6 (>= 2.28)",
     r"libgcc_s\.so\.1.*": "libgcc-s1",
     r"libstdc\+\+\.so\.6.*": "libstdc++6",
@@ -45,6 +46,7 @@ NAMES = {
 """A dependency of an RPM -> that of Debian."""
 PLACES = {
     r"/usr/share/licenses/[^/]+/LICENSE": "/usr/share/doc/{name}/copyright",
+    r"/usr/share/licenses/[^/]+/NOTICE": "/usr/share/doc/{name}/NOTICE",
     r"/usr/share/doc/[^/]+": "/usr/share/doc/{name}",
     r"/usr/share/zsh/site-functions": "/usr/share/zsh/vendor-completions",
     r"/usr/share/licenses/.*|/usr/lib/rpm/.*": "",
@@ -86,7 +88,8 @@ def unpack(package: Path, name: str, work: Path, root: Path) -> list[File]:
     files = []
     for line in rpm(package, "--queryformat", listing).splitlines():
         mode, user, group, flags, path = line.split(" ", 4)
-        if not (moved := place(path, name)):
+        # A ghost is a file that a script creates.
+        if "g" in flags or not (moved := place(path, name)):
             continue
         target = root / moved[1:]
         target.parent.mkdir(parents=True, exist_ok=True)

@@ -11,6 +11,8 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 UNITS = "/usr/lib/systemd/system"
+PRIVATE = "/usr/lib/etcd-py"
+SELECT_PYTHON = f"if [ -x {PRIVATE}/select-python ]; then {PRIVATE}/select-python || true; fi"
 BOOTED = "[ -d /run/systemd/system ]"
 RELOAD = f"if {BOOTED}; then systemctl --system daemon-reload >/dev/null || true; fi"
 RESTARTED = frozenset({"etcd-py-agent"})
@@ -59,6 +61,13 @@ def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
     configure += [f"systemd-tmpfiles --create {each} || true" for each in names_in("/usr/lib/tmpfiles.d")]
     purge = [f"dpkg-statoverride --quiet --remove {file.path} || true" for file in owned]
     before, stop, removed = [], [], []
+    if name == "etcd-py-libs":
+        # What select-python has written belongs to no package.
+        removed.append(f"rm -rf {PRIVATE}/python-version {PRIVATE}/site-packages")
+        removed.append(f"rmdir {PRIVATE} 2>/dev/null || true")
+    if any(file.path.startswith(f"{PRIVATE}/") for file in files):
+        configure.append(SELECT_PYTHON)
+        removed.append(SELECT_PYTHON)
     if name == "etcd-py":
         before = (RETENTION / "before.sh").read_text().splitlines()
         configure += (RETENTION / "after.sh").read_text().splitlines()

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # After the files of the package etcd-py are in place: turn the retention off in each file that before.sh has marked.
 settings="${DPKG_ROOT:-}/etc/etcd-py"
 packaged='^(ETCD_AUTO_COMPACTION_RETENTION=|auto-compaction-retention = )"720h"$'

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Before the files of the package etcd-py are unpacked. The packaged settings compact the history, and they replace a file
 # that nobody has changed. An installation that kept all its history must go on doing so: mark its files for after.sh.
 settings="${DPKG_ROOT:-}/etc/etcd-py"

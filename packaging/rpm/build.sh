@@ -1,20 +1,22 @@
 #!/bin/sh
-# Builds the RPMs and a signed repository of them: `make rpm`. Variables of the environment, with their defaults:
-#   OUTPUT      the folder for the build, build/rpm
-#   REPOSITORY  the folder of the repository, OUTPUT/repository
+# build.sh [source]: builds the RPMs and a signed repository of them, `make rpm`; or the source RPM, `make srpm`.
+# Variables of the environment, with their defaults:
+#   OUTPUT      the folder for the build, build/rpm; the source RPM is in its folder srpm
+#   REPOSITORY  a repository to which the packages are added; by default OUTPUT/repository, which has only this build
 #   SOURCE      the source tree, this one
 #   RELEASE     the release of the packages; the time of the commit, see scripts/version.py
 #   BASEURL     the URL in the .repo file, file://REPOSITORY
-#   SIGN_AS     a secret key of the user's GnuPG; by default a new key, which is only suitable for tests
-# The first step uses the network to collect wheels with known hashes; the second one, rpmbuild, packs them.
+#   SIGN_AS     a secret key of the user's GnuPG; by default a key in OUTPUT, which is only suitable for tests
+# This script uses the network to collect wheels and crates with known hashes. rpmbuild then needs none.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 SOURCE=${SOURCE:-$(cd "$here/../.." && pwd)}
-OUTPUT=${OUTPUT:-$SOURCE/build/rpm}
-repository=${REPOSITORY:-$OUTPUT/repository}
-BASEURL=${BASEURL:-file://$repository}
+OUTPUT=$(realpath -m "${OUTPUT:-$SOURCE/build/rpm}")
+top=$OUTPUT/top
 PYTHONS="3.11 3.12 3.13 3.14"
-GLIBC=2.17
+GLIBC=2.28
+# The project's own wheel needs less than the wheels of its dependencies.
+WHEEL_GLIBC=2.17
 machine=$(uname -m)
 
 say() { printf 'rpm: %s\n' "$*" >&2; }
@@ -32,36 +34,61 @@ first_python() {
     say "expected one of Python $PYTHONS, found none" && exit 1
 }
 
+# is_current FOLDER FILE...: whether the folder was made from this content of the files; `made FOLDER` records that.
+is_current() {
+    mark=$1/.made-from
+    shift
+    wanted=$(cat "$@" | sha256sum)
+    [ "$(cat "$mark" 2>/dev/null || true)" = "$wanted" ]
+}
+
+made() { printf '%s\n' "$wanted" >"$1/.made-from"; }
+
+pip() { "$tools/bin/python" -m pip --quiet --disable-pip-version-check "$@"; }
+
 # The build tools, pinned by hash, in a separate environment.
 make_tools() {
-    wanted=$(cat "$here/build-requirements.txt" "$here/cross-requirements.txt" | sha256sum)
     tools=$OUTPUT/tools
-    [ "$(cat "$tools/.made-from" 2>/dev/null || true)" != "$wanted" ] || return 0
+    ! is_current "$tools" "$here/build-requirements.txt" "$here/cross-requirements.txt" || return 0
     say "getting build tools"
     rm -rf "$tools"
     "$(first_python)" -m venv "$tools"
-    "$tools/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes \
-        -r "$here/build-requirements.txt" -r "$here/cross-requirements.txt"
-    printf '%s\n' "$wanted" >"$tools/.made-from"
+    pip install --require-hashes -r "$here/build-requirements.txt" -r "$here/cross-requirements.txt"
+    made "$tools"
 }
 
-# All bundled packages, for each Python.
+# All bundled packages, for each Python; and those that build the project's own wheel.
 get_wheels() {
-    wanted=$(sha256sum <"$here/requirements.txt")
-    [ "$(cat "$OUTPUT/vendored/.made-from" 2>/dev/null || true)" != "$wanted" ] || return 0
+    wheels=$OUTPUT/wheels
+    ! is_current "$wheels" "$here/requirements.txt" "$here/encryption-requirements.txt" "$here/build-requirements.txt" ||
+        return 0
     say "getting wheels"
-    rm -rf "$OUTPUT/vendored"
+    rm -rf "$wheels"
+    pip download --no-deps --require-hashes --only-binary=:all: --dest "$wheels/build" -r "$here/build-requirements.txt"
     for version in $PYTHONS; do
         # sdnotify has no wheel, so it is built from its source, which is also pinned by hash.
-        "$tools/bin/python" -m pip download --quiet --disable-pip-version-check --no-deps --require-hashes \
-            --only-binary=:all: --no-binary sdnotify --no-build-isolation --dest "$OUTPUT/vendored" \
-            --implementation cp --python-version "$version" --platform "manylinux2014_$machine" \
-            --platform "manylinux_2_17_$machine" --platform "manylinux_2_28_$machine" -r "$here/requirements.txt"
+        pip download --no-deps --require-hashes --only-binary=:all: --no-binary sdnotify --no-build-isolation \
+            --dest "$wheels/bundled" --implementation cp --python-version "$version" --platform "manylinux2014_$machine" \
+            --platform "manylinux_2_17_$machine" --platform "manylinux_2_28_$machine" \
+            -r "$here/requirements.txt" -r "$here/encryption-requirements.txt"
     done
-    "$tools/bin/python" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-index --no-build-isolation \
-        --wheel-dir "$OUTPUT/vendored" "$OUTPUT"/vendored/*.tar.gz
-    rm -f "$OUTPUT"/vendored/*.tar.gz
-    printf '%s\n' "$wanted" >"$OUTPUT/vendored/.made-from"
+    pip wheel --no-deps --no-index --no-build-isolation --wheel-dir "$wheels/bundled" "$wheels"/bundled/*.tar.gz
+    rm -f "$wheels"/bundled/*.tar.gz
+    made "$wheels"
+}
+
+get_crates() {
+    crates=$OUTPUT/crates
+    ! is_current "$crates" "$SOURCE/wire/Cargo.lock" "$SOURCE/rows/Cargo.lock" || return 0
+    say "getting crates"
+    rm -rf "$crates"
+    cargo vendor --quiet --locked --respect-source-config --versioned-dirs --manifest-path "$SOURCE/wire/Cargo.toml" \
+        --sync "$SOURCE/rows/Cargo.toml" "$crates/vendor"
+    # Without the bulk of the crates for Windows, which are never compiled. With a fixed time, so that cargo's cache holds.
+    tar -C "$crates" --exclude='vendor/windows*/src/Windows' --exclude='vendor/windows*/lib' --mtime=2020-01-01 \
+        -I 'gzip -3' -cf "$crates/crates.tar.gz" vendor
+    rm -rf "$crates/vendor"
+    made "$crates"
 }
 
 version_as() { "$tools/bin/python" "$SOURCE/scripts/version.py" "$1"; }
@@ -80,76 +107,80 @@ copy_source() {
     version_as time >"$OUTPUT/source/packaging/commit-time"
     # console/build.sh tells by hashes whether these were built from the copy's source, and then does nothing.
     for built in console/node_modules etcd_server/transport/http/console/static; do
-        [ ! -d "$here/../../$built" ] || cp -a -T "$here/../../$built" "$OUTPUT/source/$built"
+        [ ! -d "$here/../../$built" ] || cp -a --link -T "$here/../../$built" "$OUTPUT/source/$built" 2>/dev/null ||
+            cp -a -T "$here/../../$built" "$OUTPUT/source/$built"
     done
+    "$OUTPUT/source/console/build.sh"
+    find "$OUTPUT/source/console/node_modules" -mindepth 1 -maxdepth 1 ! -name '.built-*' -exec rm -rf {} +
 }
 
-# The project's own wheel. Its Rust libraries are linked by zig against the symbols of an old glibc.
-build_wheel() {
-    say "building etcd-py's wheel for glibc $GLIBC (some minutes the first time)"
-    printf '#!/bin/sh\nexec %s/bin/cargo-zigbuild zig cc -- -target %s-linux-gnu.%s "$@"\n' \
-        "$tools" "$machine" "$GLIBC" >"$OUTPUT/linker"
-    chmod 755 "$OUTPUT/linker"
-    linker=CARGO_TARGET_$(printf '%s' "$machine" | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER
-    rm -rf "$OUTPUT/own"
-    env PATH="$tools/bin:$PATH" "$linker=$OUTPUT/linker" CARGO_TARGET_DIR="$OUTPUT/target" \
-        CARGO_BUILD_TARGET="$machine-unknown-linux-gnu" \
-        "$tools/bin/python" -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation \
-        --wheel-dir "$OUTPUT/own" "$OUTPUT/source"
-}
-
-build_packages() {
+# All that a source RPM contains: three archives, and a spec that needs no other file or definition.
+make_sources() {
     version=$(version_as version)
     RELEASE=${RELEASE:-$(version_as release)}
     time=$(version_as time)
-    day=$(date -u -d "@${time:-$(date +%s)}" '+%a %b %d %Y')
-    top=$OUTPUT/top
     rm -rf "$top"
-    mkdir -p "$top/SOURCES" "$top/wheels"
-    (cd "$OUTPUT/source" && tar --exclude=./build --exclude='*.egg-info' --exclude='./*/target' --exclude=node_modules \
-        --transform "s,^\.,etcd-py-$version," -I 'gzip -1' -cf "$top/SOURCES/etcd-py-$version.tar.gz" .)
-    cp "$OUTPUT"/vendored/*.whl "$OUTPUT"/own/*.whl "$top/wheels"
-    tar -C "$top" -cf "$top/SOURCES/wheels.tar" wheels
-    # rpmbuild needs the files that the preamble includes before it unpacks the source.
-    cp -r "$here/../retention" "$top/SOURCES"
-    "$tools/bin/python" "$here/layout.py" --bundled "$top/SOURCES" "$top/wheels"
-    say "building packages $version-$RELEASE"
-    rpmbuild -bb --nodeps --quiet --define "_topdir $top" --define "ver $version" --define "rel $RELEASE" \
-        --define "pythons $PYTHONS" --define "day $day" \
-        --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" \
-        --define "_binary_payload w6.zstdio" "$here/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 ||
-        { tail -n 40 "$OUTPUT/rpmbuild.log" >&2; exit 1; }
+    mkdir -p "$top/SOURCES" "$top/includes"
+    pack() { tar --owner=0 --group=0 "$@"; }
+    pack -C "$OUTPUT/source" --transform "s,^\.,etcd-py-$version,S" -I 'gzip -1' -cf "$top/SOURCES/etcd-py-$version.tar.gz" .
+    pack -C "$OUTPUT" -cf "$top/SOURCES/etcd-py-$version-wheels.tar" wheels
+    cp "$crates/crates.tar.gz" "$top/SOURCES/etcd-py-$version-crates.tar.gz"
+    cp -r "$here/../retention" "$top/includes"
+    "$tools/bin/python" "$here/layout.py" --bundled "$top/includes" "$wheels/bundled"
+    (cd "$OUTPUT/source" && "$tools/bin/python" "$here/notices.py" provides) >"$top/includes/bundled-crates.inc"
+    {
+        printf '%%global %s %s\n' ver "$version" rel "$RELEASE" machine "$machine" pythons "$PYTHONS" \
+            rust_version "$RUST_VERSION" day "$(date -u -d "@${time:-$(date +%s)}" '+%a %b %d %Y')"
+        (cd "$top/includes" && sed 's,^%include %{_sourcedir}/\(.*\),cat \1,e' "$here/etcd-py.spec")
+    } >"$top/etcd-py.spec"
+}
+
+# --nodeps: the tools of this machine need not come from RPMs.
+run_rpmbuild() {
+    rpmbuild --nodeps --define "_topdir $top" "$@" "$top/etcd-py.spec" >"$OUTPUT/rpmbuild.log" 2>&1 && return
+    tail -n 40 "$OUTPUT/rpmbuild.log" >&2
+    say "rpmbuild has failed; its whole output is in $OUTPUT/rpmbuild.log"
+    exit 1
+}
+
+build_source_package() {
+    rm -rf "$OUTPUT/srpm"
+    run_rpmbuild -bs --define "_srcrpmdir $OUTPUT/srpm" --define "_source_payload w1.gzdio"
+    ls -l "$OUTPUT"/srpm/*.src.rpm >&2
+}
+
+# Unlike a rebuild of the source RPM, which is for the distribution that does it, these packages are for all: zig links
+# the Rust libraries against the symbols of an old glibc.
+build_packages() {
+    say "building packages $version-$RELEASE for glibc $GLIBC (some minutes the first time)"
+    printf '#!/bin/sh\nPATH="%s/bin:$PATH" exec cargo-zigbuild zig cc -- -target %s-linux-gnu.%s "$@"\n' \
+        "$tools" "$machine" "$WHEEL_GLIBC" >"$OUTPUT/linker"
+    chmod 755 "$OUTPUT/linker"
+    rm -rf "$OUTPUT/own"
+    mkdir "$OUTPUT/own"
+    export "CARGO_TARGET_$(printf '%s' "$machine" | tr '[:lower:]' '[:upper:]')_UNKNOWN_LINUX_GNU_LINKER=$OUTPUT/linker"
+    export CARGO_TARGET_DIR="$OUTPUT/target" CARGO_BUILD_TARGET="$machine-unknown-linux-gnu"
+    run_rpmbuild -bb --define "max_glibc $GLIBC" --define "wheel_folder $OUTPUT/own" \
+        --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" --define "_binary_payload w6.zstdio"
     grep '^check_glibc' "$OUTPUT/rpmbuild.log" >&2 || true
 }
 
 # The repository, signed for dnf and yum; and the wheel, for pip.
 make_repository() {
-    mkdir -p "$repository"
-    rm -f "$repository"/*.rpm "$repository"/*.whl
-    mv "$top"/RPMS/*.rpm "$OUTPUT"/own/*.whl "$repository"
-    if [ -z "${SIGN_AS:-}" ]; then
-        SIGN_AS=tests@etcd-py.invalid
-        GNUPGHOME=$OUTPUT/test-key
-        export GNUPGHOME
-        if [ ! -d "$GNUPGHOME" ]; then
-            mkdir -m 700 "$GNUPGHOME"
-            gpg --batch --quiet --passphrase '' --quick-generate-key "etcd-py tests <$SIGN_AS>" rsa3072 sign 30d \
-                2>/dev/null
-        fi
-    fi
-    gpg --armor --export "$SIGN_AS" >"$repository/RPM-GPG-KEY-etcd-py"
-    rpmsign --define "__gpg $(command -v gpg)" --define "_gpg_name $SIGN_AS" \
-        --addsign "$repository"/*.rpm >/dev/null 2>&1
-    gpgconf --kill gpg-agent
-    createrepo_c --quiet "$repository"
-    sed "s,@BASEURL@,$BASEURL,g" "$here/etcd-py.repo" >"$repository/etcd-py.repo"
+    repository=${REPOSITORY:-$OUTPUT/repository}
+    [ -n "${REPOSITORY:-}" ] || rm -rf "$repository"
+    TEST_KEY=$OUTPUT/test-key "$here/repository.sh" "$repository" "$top"/RPMS/*.rpm
+    mv "$OUTPUT"/own/*.whl "$repository"
+    ls -l "$repository"/*.rpm >&2
 }
 
 require rpmbuild rpm rpm-build
-require rpmsign rpm rpm-sign
-require createrepo_c createrepo-c createrepo_c
-require gpg gnupg gnupg2
-require objdump binutils binutils
+if [ "${1:-}" != source ]; then
+    require rpmsign rpm rpm-sign
+    require createrepo_c createrepo-c createrepo_c
+    require gpg gnupg gnupg2
+    require objdump binutils binutils
+fi
 cd "$here/../.." && . scripts/toolchains.sh && cd "$OLDPWD"
 if ! has_rust || ! has_node; then
     say "expected Rust $RUST_VERSION and Node.js 20.19, or newer; run: scripts/setup.sh packages"
@@ -159,8 +190,12 @@ export LC_ALL=C.UTF-8
 mkdir -p "$OUTPUT"
 make_tools
 get_wheels
+get_crates
 copy_source
-build_wheel
-build_packages
-make_repository
-ls -l "$repository"/*.rpm >&2
+make_sources
+if [ "${1:-}" = source ]; then
+    build_source_package
+else
+    build_packages
+    make_repository
+fi

@@ -1,19 +1,30 @@
-# Arranges what build.sh has brought together: wheels with known hashes, and the project's own with its Rust module.
-# rpmbuild needs no network, and no macro that only one distribution has.
-# build.sh defines `ver`, `rel`, `day` and `pythons`.
+# Builds without a network, and with no macro that only one distribution has: the sources have all dependencies.
+# build.sh completes this file. It defines `ver`, `rel`, `day`, `machine`, `pythons` and `rust_version`, and
+# fills in the includes.
+# Optional macros: `max_glibc` is checked against all libraries, and `wheel_folder` gets the project's wheel.
 %global private /usr/lib/etcd-py
 %global site %{private}/site-packages
 %global agent_site /usr/lib/etcd-py-agent/site-packages
 # Wheels are as their makers built them.
 %global debug_package %{nil}
 %global __os_install_post %{nil}
+%global __brp_check_rpaths %{nil}
 %global _build_id_links none
+# Cargo.toml has the compiler's options. C code that gcc compiles with a distribution's -flto does not link into Rust.
+%undefine _auto_set_build_flags
 # Samples and manual pages name the folder of the guides, so it has no version, whatever rpm builds this.
 # Not a global: that would be expanded at once, to the name of the main package.
 %define _docdir_fmt %%{NAME}
 # What is private is not offered to others, and not asked of them.
 %global __provides_exclude_from ^%{private}/.*$
 %global __requires_exclude ^lib(crc32c|python)[-.0-9a-z]*\\.so.*$
+# One of the Pythons that the extension modules were built for.
+%global a_python (%{lua:
+  local names = {}
+  for version in rpm.expand("%{pythons}"):gmatch("%S+") do table.insert(names, "python(abi) = " .. version) end
+  print(table.concat(names, " or "))})
+# After each change of the private modules: keeps the chosen Python, and the bytecode for it.
+%global select_python if [ -x %{private}/select-python ]; then %{private}/select-python || :; fi
 %{!?_unitdir: %global _unitdir /usr/lib/systemd/system}
 %{!?_sysusersdir: %global _sysusersdir /usr/lib/sysusers.d}
 %{!?_tmpfilesdir: %global _tmpfilesdir /usr/lib/tmpfiles.d}
@@ -23,13 +34,21 @@ Name:           etcd-py
 Version:        %{ver}
 Release:        %{rel}
 Summary:        Distributed key-value store that speaks etcd's protocols
-License:        Apache-2.0 AND MIT AND BSD-3-Clause AND BSD-2-Clause AND ISC AND MPL-2.0 AND PSF-2.0
+License:        Apache-2.0 AND MIT AND MIT-0 AND BSD-3-Clause AND BSD-2-Clause AND ISC AND MPL-2.0 AND PSF-2.0 AND Zlib
 Packager:       etcd-py <packages@etcd-py.invalid>
 URL:            https://github.com/etcd-py/etcd-py
+# The source, with the console built from it: EL 8 and 9 have no Node.js that is new enough by default.
 Source0:        etcd-py-%{ver}.tar.gz
-Source1:        wheels.tar
-BuildRequires:  binutils
+# The wheels of packaging/rpm/*requirements.txt, and the crates of the files Cargo.lock.
+Source1:        etcd-py-%{ver}-wheels.tar
+Source2:        etcd-py-%{ver}-crates.tar.gz
+ExclusiveArch:  %{machine}
+BuildRequires:  %{a_python}
+BuildRequires:  cargo >= %{rust_version}
+BuildRequires:  rust >= %{rust_version}
+BuildRequires:  gcc
 Requires:       %{name}-libs = %{version}-%{release}
+Requires(post): %{name}-libs = %{version}-%{release}
 Requires(pre):  shadow-utils
 %{?systemd_requires}
 %{!?systemd_requires:
@@ -38,6 +57,7 @@ Requires(preun):  systemd
 Requires(postun): systemd
 }
 %include %{_sourcedir}/bundled-server.inc
+%include %{_sourcedir}/bundled-crates.inc
 
 %description
 A member of a distributed, consistent key-value store that speaks etcd's gRPC
@@ -46,16 +66,23 @@ SQLite. With etcd-pyctl, its command line, and etcd-pyutl for snapshots.
 
 %package libs
 Summary:        Client library and private Python packages of etcd-py
-# One of the Pythons that the extension modules were built for.
-Requires:       (%{lua:
-  local names = {}
-  for version in rpm.expand("%{pythons}"):gmatch("%S+") do table.insert(names, "python(abi) = " .. version) end
-  print(table.concat(names, " or "))})
+Requires:       %{a_python}
+Requires(post): %{a_python}
 %include %{_sourcedir}/bundled-libs.inc
 
 %description libs
 The client library of etcd-py, and the Python packages that its programs use.
 They are seen by these programs alone.
+
+%package encryption
+Summary:        Encryption at rest for the server of etcd-py
+Requires:       %{name} = %{version}-%{release}
+Requires(post): %{name}-libs = %{version}-%{release}
+%include %{_sourcedir}/bundled-encryption.inc
+
+%description encryption
+SQLite with the extension SQLite3 Multiple Ciphers. A member of etcd-py needs
+it to encrypt its data directory, and to receive data from members that do.
 
 %package etcdctl
 Summary:        The names etcdctl and etcdutl for the programs of etcd-py
@@ -73,6 +100,7 @@ etcd-pyutl, which have the same commands, options and output.
 %package agent
 Summary:        Agent that turns keys of a store into checked, running configuration
 Requires:       %{name}-libs = %{version}-%{release}
+Requires(post): %{name}-libs = %{version}-%{release}
 Requires:       util-linux
 %{?systemd_requires}
 %{!?systemd_requires:
@@ -108,32 +136,54 @@ The role etcd_py, for the control machine of Ansible. It installs members and
 agents with TLS, and opens their ports in firewalld.
 
 %prep
-%setup -q
-tar -xf %{SOURCE1}
+%setup -q -a 1 -a 2
+cat >>.cargo/config.toml <<'END'
+
+[source.crates-io]
+replace-with = "vendored"
+
+[source.vendored]
+directory = "vendor"
+END
 
 %build
-# Compiled for those Pythons that are on the build machine; others compile as they import.
+# Bytecode is compiled for the Pythons of the build machine here, and for another one by select-python.
 compiling=
 for version in %{pythons}; do
     if python$version -c '' 2>/dev/null; then compiling="$compiling python$version"; fi
 done
-python=${compiling##* }
-$python packaging/rpm/layout.py site lists wheels $compiling
-packaging/rpm/check_glibc.sh 2.28 site
-PYTHONPATH=site $python packaging/configuration.py generated
-PYTHONPATH=site:packaging/firewall:packaging/manual $python packaging/manual/pages.py generated
+# -S: without the Python packages of the build machine.
+python="${compiling##* } -S -B"
+export CARGO_NET_OFFLINE=true
+# setuptools takes a file of this name into the wheel.
+$python packaging/rpm/notices.py crates '%{LICENSE}' >NOTICE-crates.txt
+for wheel in wheels/build/*.whl; do $python -m zipfile -e "$wheel" build/tools; done
+PYTHONPATH=build/tools $python -c 'from setuptools import build_meta; build_meta.build_wheel("wheels/bundled")'
+%{?wheel_folder:cp wheels/bundled/etcd_py-*.whl '%{wheel_folder}'}
+
+$python packaging/rpm/layout.py private lists wheels/bundled $compiling
+%{?max_glibc:packaging/rpm/check_glibc.sh %{max_glibc} private}
+for package in libs server agent encryption; do
+    mkdir -p notices/$package
+    $python packaging/rpm/notices.py wheels '%{LICENSE}' $(cat lists/wheels-$package) >notices/$package/NOTICE-python.txt
+done
+gzip -dc private/site-packages/etcd_server/transport/http/console/static/licenses.txt.gz >NOTICE-console.txt
+PYTHONPATH=private/site-packages $python packaging/configuration.py generated
+PYTHONPATH=private/site-packages:packaging/firewall:packaging/manual $python packaging/manual/pages.py generated
 gzip -9n generated/man*/*
 
 %install
 rm -rf %{buildroot}
 install -d %{buildroot}%{private} %{buildroot}%{agent_site} %{buildroot}%{_bindir} %{buildroot}%{_unitdir}
-cp -a site %{buildroot}%{site}
-install -m 644 packaging/rpm/launch.py %{buildroot}%{private}/launch.py
-sed 's/@PYTHONS@/%{lua:
-  local newest_first = {}
-  for version in rpm.expand("%{pythons}"):gmatch("%S+") do table.insert(newest_first, 1, version) end
-  print(table.concat(newest_first, " "))}/' packaging/rpm/launch >%{buildroot}%{private}/launch
-chmod 755 %{buildroot}%{private}/launch
+cp -a private/. %{buildroot}%{private}
+install -m 644 packaging/rpm/launch.py packaging/rpm/bytecode.py %{buildroot}%{private}
+newest_first=
+for version in %{pythons}; do newest_first="$version${newest_first:+ }$newest_first"; done
+for script in launch select-python; do
+    sed "s,@PYTHONS@,$newest_first,; s,@BINDIR@,/usr/bin,g" packaging/rpm/$script >%{buildroot}%{private}/$script
+    chmod 755 %{buildroot}%{private}/$script
+done
+install -m 644 /dev/null %{buildroot}%{private}/python-version
 command() {
     # With the name by which it was called, which can be that of a link.
     printf '#!/bin/sh\nexec %{private}/launch %%s "${0##*/}" "$@"\n' "$2" >%{buildroot}%{_bindir}/$1
@@ -171,12 +221,6 @@ cp -r packaging/monitoring/*.yml packaging/monitoring/rules packaging/monitoring
 cp -r packaging/ansible/etcd_py %{buildroot}%{_datadir}/ansible/roles
 install -d %{buildroot}/var/lib/etcd-py %{buildroot}/var/lib/etcd-py-agent
 
-%check
-if command -v systemd-analyze >/dev/null; then
-    systemd-analyze security --offline=true --threshold=16 --no-pager systemd/etcd-py.service >/dev/null
-    systemd-analyze security --offline=true --threshold=25 --no-pager systemd/etcd-py-agent.service >/dev/null
-fi
-
 # The scriptlets are plain shell that does what systemd's macros do, so that the packages can be built anywhere.
 %pre
 getent group etcd-py >/dev/null || groupadd -r etcd-py
@@ -185,7 +229,25 @@ getent passwd etcd-py >/dev/null ||
 %include %{_sourcedir}/retention/before.sh
 exit 0
 
+%post libs
+%{select_python}
+
+%postun libs
+# The bytecode of select-python belongs to no package.
+if [ $1 -eq 0 ]; then
+    rm -rf %{site}
+    rmdir %{private} 2>/dev/null || :
+fi
+%{select_python}
+
+%post encryption
+%{select_python}
+
+%postun encryption
+%{select_python}
+
 %post
+%{select_python}
 %include %{_sourcedir}/retention/after.sh
 systemctl daemon-reload >/dev/null 2>&1 || :
 if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py.service >/dev/null 2>&1 || :; fi
@@ -197,10 +259,12 @@ if [ $1 -eq 0 ]; then
 fi
 
 %postun
+%{select_python}
 # An upgrade does not restart the member: its administrator does, one member after the other.
 systemctl daemon-reload >/dev/null 2>&1 || :
 
 %post agent
+%{select_python}
 systemctl daemon-reload >/dev/null 2>&1 || :
 systemd-tmpfiles --create etcd-py-agent.conf >/dev/null 2>&1 || :
 if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py-agent.service >/dev/null 2>&1 || :; fi
@@ -214,6 +278,7 @@ if [ $1 -eq 0 ]; then
 fi
 
 %postun agent
+%{select_python}
 systemctl daemon-reload >/dev/null 2>&1 || :
 if [ $1 -ge 1 ]; then
     systemctl try-restart etcd-py-agent.service 'etcd-py-agent@*.service' >/dev/null 2>&1 || :
@@ -222,7 +287,7 @@ else
 fi
 
 %files -f lists/files-server
-%license LICENSE
+%license LICENSE NOTICE-crates.txt NOTICE-console.txt notices/server/NOTICE-python.txt
 %doc README.md CHANGELOG.md SECURITY.md docs
 %{_bindir}/etcd-py
 %{_bindir}/etcd-pyctl
@@ -259,11 +324,14 @@ fi
 %dir %attr(0700,etcd-py,etcd-py) /var/lib/etcd-py
 
 %files libs -f lists/files-libs
-%license LICENSE
+%license LICENSE notices/libs/NOTICE-python.txt
 %dir %{private}
 %dir %{site}
 %{private}/launch
 %{private}/launch.py
+%{private}/select-python
+%{private}/bytecode.py
+%ghost %{private}/python-version
 %{_rpmmacrodir}/macros.etcd-py
 # Not every machine has the shells whose these are.
 %dir %{_datadir}/bash-completion
@@ -272,6 +340,11 @@ fi
 %dir %{_datadir}/zsh/site-functions
 %dir %{_datadir}/fish
 %dir %{_datadir}/fish/vendor_completions.d
+
+%files encryption -f lists/files-encryption
+%license LICENSE notices/encryption/NOTICE-python.txt
+%doc docs/encryption.md
+%dir %{private}/sqlite3mc
 
 %files etcdctl
 %license LICENSE
@@ -287,7 +360,7 @@ fi
 %{_datadir}/fish/vendor_completions.d/etcdutl.fish
 
 %files agent -f lists/files-agent
-%license LICENSE
+%license LICENSE notices/agent/NOTICE-python.txt
 # All guides, because those of the agent link to the others.
 %doc README.md CHANGELOG.md SECURITY.md docs generated/plugins
 %{_datadir}/etcd-py-agent

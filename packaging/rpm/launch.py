@@ -2,25 +2,30 @@
 
 It is started as `python -I -S -B`. So it does not import other packages of the machine, no variable or
 folder of the user changes the program, and other Pythons do not import the modules in this folder.
-Plugins of the agent have their own folder. No files are written beside the modules, so that removing the
-packages leaves none.
+Plugins of the agent have their own folder. No files are written beside the modules: bytecode.py
+compiles them.
 """
 
 import importlib
 import site
 import sys
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 PLUGINS = "/usr/lib/etcd-py-agent/site-packages"
-ENCRYPTION = "encryption"
-"""The folder beside this file where an administrator can install apsw-sqlite3mc."""
+ENCRYPTION = "sqlite3mc"
+"""The folder of the package etcd-py-encryption, whose `apsw` comes before the usual one."""
+ENCRYPTION_BY_PIP = "encryption"
+"""Where pip puts the same module. That one is for one version of Python, and would not load in another."""
 
 
 def main() -> object:
     target, *sys.argv = sys.argv[1:]
     module, _, function = target.partition(":")
     folder = Path(__file__).resolve().parent
-    sys.path[:0] = [str(folder / ENCRYPTION), str(folder / "site-packages")]
+    module_file = f"apsw/__init__{EXTENSION_SUFFIXES[0]}"
+    encrypting = [name for name in (ENCRYPTION, ENCRYPTION_BY_PIP) if (folder / name / module_file).exists()]
+    sys.path[:0] = [str(folder / name) for name in (*encrypting, "site-packages")]
     if module.startswith("etcd_agent"):
         site.addsitedir(PLUGINS)
     return getattr(importlib.import_module(module), function)()

@@ -1,9 +1,9 @@
-"""Lays out the private packages of the RPMs: layout.py SITE LISTS WHEELS PYTHON...
+"""Lays out the private packages of the RPMs: layout.py PRIVATE LISTS WHEELS PYTHON...
 
-Unpacks all wheels of WHEELS into SITE. Wheels of one version for several Pythons share their files: their
-extension modules have names that include the Python version, and all other files must be equal. Compiles the
-modules for each PYTHON, and writes the input of the spec to LISTS: files-libs, files-server and files-agent
-for its %files.
+Unpacks all wheels of WHEELS into the folders of PRIVATE. Wheels of one version for several Pythons share
+their files: their extension modules have names that include the Python version, and all other files must be
+equal. Compiles the modules for each PYTHON, and writes the input of the spec to LISTS: files-libs,
+files-server and so on for its %files, and wheels-libs and so on with the wheels that each package bundles.
 
 `layout.py --bundled FOLDER WHEELS` writes bundled-libs.inc and so on: a Provides for each bundled package.
 """
@@ -18,13 +18,16 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = "/usr/lib/etcd-py/site-packages"
+ROOT = "/usr/lib/etcd-py"
+PACKAGES = ("libs", "server", "agent", "encryption")
+FOLDER_OF = {"encryption": "sqlite3mc"}
+"""The folder below ROOT of a package whose modules have the names of others; the rest is in site-packages."""
 
 PACKAGE_OF = {
     "apsw": "server", "protobuf": "server", "google-crc32c": "server", "javaproperties": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
-    "attrs": "agent", "google-re2": "agent",
+    "attrs": "agent", "google-re2": "agent", "apsw-sqlite3mc": "encryption",
 }  # fmt: skip
 """Who needs a distribution alone; the others are for both."""
 PART_OF = {
@@ -60,24 +63,31 @@ def members(archive: zipfile.ZipFile) -> Iterator[str]:
             yield name
 
 
-def unpack(wheel: Path, site: Path, owners: dict[str, str]) -> None:
+def bundled_in(package: str, wheels: Path) -> list[Path]:
+    """The third-party wheels of one of PACKAGES."""
+    names = {wheel: distribution(wheel)[0] for wheel in sorted(wheels.glob("*.whl"))}
+    return [w for w, name in names.items() if name != "etcd-py" and PACKAGE_OF.get(name, "libs") == package]
+
+
+def unpack(wheel: Path, private: Path, owners: dict[str, str]) -> None:
     package = PACKAGE_OF.get(distribution(wheel)[0], "libs")
+    folder = FOLDER_OF.get(package, "site-packages")
     with zipfile.ZipFile(wheel) as archive:
         for name in members(archive):
             content = archive.read(name)
-            target = site / name
+            target = private / folder / name
             if target.exists() and target.read_bytes() != content:
                 raise SystemExit(f"layout: {wheel.name}: {name} differs from that of another wheel")
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(content)
             target.chmod(0o755 if ".so" in target.suffixes else 0o644)
-            owners[name] = PART_OF.get(name.split("/")[0], package)
+            owners[f"{folder}/{name}"] = PART_OF.get(name.split("/")[0], package)
 
 
-def compile_for(python: str, site: Path) -> None:
+def compile_for(python: str, private: Path) -> None:
     # The compiled modules do not check the time of their sources, because the files of a package do
     # not change.
-    how = ["-q", "-j1", "--invalidation-mode", "unchecked-hash", "-d", ROOT, str(site)]
+    how = ["-q", "-j1", "--invalidation-mode", "unchecked-hash", "-d", ROOT, str(private)]
     subprocess.run([python, "-I", "-S", "-m", "compileall", *how], check=True)
 
 
@@ -89,15 +99,15 @@ def source_of(path: str) -> str:
     return f"{folder}{name.split('.')[0]}.py"
 
 
-def lists(site: Path, owners: dict[str, str]) -> dict[str, list[str]]:
+def lists(private: Path, owners: dict[str, str]) -> dict[str, list[str]]:
     """{package: lines for %files}, including the directories."""
-    found: dict[str, set[str]] = {"libs": set(), "server": set(), "agent": set()}
-    for path in site.rglob("*"):
+    found: dict[str, set[str]] = {package: set() for package in PACKAGES}
+    for path in private.rglob("*"):
         if path.is_file():
-            name = str(path.relative_to(site))
+            name = str(path.relative_to(private))
             lines = found[owners[source_of(name)]]
             lines.add(f"{ROOT}/{name}")
-            folders = list(Path(name).parents)[:-1]
+            folders = list(Path(name).parents)[:-2]  # The spec names the two at the top.
             lines.update(f"%dir {ROOT}/{folder}" for folder in folders)
     return {package: sorted(lines) for package, lines in found.items()}
 
@@ -116,13 +126,9 @@ def write_bundled(to: Path, wheels: Path) -> None:
     for wheel in wheels.glob("*.whl"):
         if distribution(wheel)[0] != "etcd-py" and (names := misplaced(wheel)):
             raise SystemExit(f"layout: {wheel.name} requires {', '.join(names)}; correct PACKAGE_OF")
-    found = {distribution(wheel) for wheel in wheels.glob("*.whl")}
-    for package in ("libs", "server", "agent"):
-        provides = [
-            f"Provides: bundled(python3dist({name})) = {version}\n"
-            for name, version in sorted(found)
-            if name != "etcd-py" and PACKAGE_OF.get(name, "libs") == package
-        ]
+    for package in PACKAGES:
+        found = sorted(set(map(distribution, bundled_in(package, wheels))))
+        provides = [f"Provides: bundled(python3dist({name})) = {version}\n" for name, version in found]
         (to / f"bundled-{package}.inc").write_text("".join(provides))
 
 
@@ -130,16 +136,17 @@ def main() -> None:
     if sys.argv[1] == "--bundled":
         write_bundled(*map(Path, sys.argv[2:]))
         return
-    site, to, wheels = (Path(each) for each in sys.argv[1:4])
-    shutil.rmtree(site, ignore_errors=True)
+    private, to, wheels = (Path(each) for each in sys.argv[1:4])
+    shutil.rmtree(private, ignore_errors=True)
     to.mkdir(parents=True, exist_ok=True)
     owners: dict[str, str] = {}
     for wheel in sorted(wheels.glob("*.whl")):
-        unpack(wheel, site, owners)
+        unpack(wheel, private, owners)
     for python in sys.argv[4:]:
-        compile_for(python, site)
-    for package, lines in lists(site, owners).items():
+        compile_for(python, private)
+    for package, lines in lists(private, owners).items():
         (to / f"files-{package}").write_text("\n".join(lines) + "\n")
+        (to / f"wheels-{package}").write_text("".join(f"{wheel}\n" for wheel in bundled_in(package, wheels)))
 
 
 if __name__ == "__main__":

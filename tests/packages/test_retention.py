@@ -91,9 +91,10 @@ def test_changed_settings_are_not_touched(tmp_path: Path, line: str) -> None:
 @pytest.mark.skipif(shutil.which("rpmspec") is None, reason="there is no rpmspec")
 def test_the_rpm_runs_the_same_scripts(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "packaging/retention", tmp_path / "retention")
-    for package in ("libs", "server", "agent"):
+    for package in ("libs", "server", "agent", "encryption", "crates"):
         (tmp_path / f"bundled-{package}.inc").touch()
     macros = (f"_sourcedir {tmp_path}", "ver 1", "rel 1", "day Fri Jan 01 2100", "pythons 3.11")
+    macros += ("machine x86_64", "rust_version 1")
     command = ["rpmspec", "--parse", *(f"--define={each}" for each in macros), "packaging/rpm/etcd-py.spec"]
     spec = subprocess.run(command, cwd=ROOT, check=True, timeout=60, capture_output=True, text=True).stdout
     for section, name in (("pre", "before.sh"), ("post", "after.sh")):

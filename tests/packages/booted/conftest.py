@@ -1,7 +1,7 @@
 """Booted machines for tests; only with TEST_PACKAGES=1 in the environment, as `make test-packages` sets it.
 
-They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY names another repository of
-RPMs, ETCD_PY_MACHINES the directory for the machines' disks.
+They need root, systemd-nspawn, and the packages of `make deb`. ETCD_PY_REPOSITORY and ETCD_PY_DEB_REPOSITORY
+name other repositories, ETCD_PY_MACHINES the directory for the machines' disks.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def make(disks: Path, base: Path, repository: Path, offered: Path) -> Iterator[M
 
 @pytest.fixture(scope="session")
 def debian_repository() -> Path:
-    found = ROOT / "build/deb/repository"
+    found = Path(os.environ.get("ETCD_PY_DEB_REPOSITORY", ROOT / "build/deb/repository"))
     assert (found / "InRelease").exists(), f"{found}: no repository; `make deb` makes one"
     return found
 

@@ -245,8 +245,39 @@ echo "${COMPREPLY[@]}"
     assert computer.shell("bash /srv/complete").strip() == "member"
 
 
+def test_the_notices_of_third_party_code(computer: Computer) -> None:
+    crates = computer.read("/usr/share/licenses/etcd-py/NOTICE-crates.txt")
+    assert "Tokio Contributors" in crates and "Microsoft Corporation" in crates
+    assert "preact" in computer.read("/usr/share/licenses/etcd-py/NOTICE-console.txt")
+    for package in PACKAGES.split():
+        index = "".join(map(computer.read, computer.shell(f"rpm -qL {package} | grep NOTICE").split()))
+        bundled = re.findall(r"bundled\(\w+\((.+)\)\) = (.+)", computer.shell(f"rpm -q --provides {package}"))
+        assert bundled
+        for name, version in bundled:
+            assert f"{name} {version}:".replace("_", "-") in index.lower().replace("_", "-")
+
+
+def test_an_encrypted_member_after_another_python(computer: Computer) -> None:
+    key = "/etc/etcd-py/data.key"
+    computer.write(key, "17" * 32, 0o600)
+    computer.shell(f"chown etcd-py {key} && systemctl stop etcd-py")
+    rekey = f"runuser -u etcd-py -- etcd-py rekey /var/lib/etcd-py --new-data-key-file {key}"
+    assert "install etcd-py-encryption" in computer.refuses(rekey)
+    computer.shell(f"yum -y install etcd-py-encryption && {rekey}")
+
+    computer.write("/usr/bin/python3.14", "#!/bin/sh\nexit 99\n", 0o755)
+    computer.shell("yum -y reinstall etcd-py-libs")
+    computer.shell(f"systemctl set-environment ETCD_DATA_KEY_FILE={key} && systemctl start etcd-py")
+    assert computer.shell("etcdctl get --print-value-only /message").strip() == "hello"
+    computer.refuses("grep -r hello /var/lib/etcd-py")
+    computer.shell(f"rm /usr/bin/python3.14 {key}")
+
+
 def test_remove(computer: Computer) -> None:
     assert computer.shell(f"rpm -V --nomtime {PACKAGES}") == ""
+    # As select-python writes them for a Python that the build machine did not have.
+    for module in ("site-packages/etcd_agent", "site-packages/click", "sqlite3mc/apsw"):
+        computer.write(f"/usr/lib/etcd-py/{module}/__pycache__/__init__.cpython-314.pyc", "")
     computer.shell(f"yum -y remove {PACKAGES} etcd-py-etcdctl")
     assert "could not be found" in computer.refuses("systemctl status etcd-py")
     assert "etcd_server" not in computer.shell("ps -eo args")

@@ -42,8 +42,6 @@ DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from
 """Their commands run in `test_first_cluster.py`."""
 ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
-ENCRYPTION = "Encrypting the data"
-"""It needs a package that these machines cannot download; tests/encryption runs `rekey`."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -125,6 +123,12 @@ def test_watching(packaged: Computer) -> None:
     assert "RAFT INDEX" in status
     assert '"level":"warn"' in log
     assert "no problem was found" in verified
+
+
+def test_encrypting(packaged: Computer) -> None:
+    follow(packaged, "Encrypting the data")
+    assert packaged.shell("etcdctl get --print-value-only /motd") == "hello\n"
+    packaged.refuses("grep -r hello /var/lib/etcd-py")
 
 
 # --- a cluster ----------------------------------------------------------------------------------------------
@@ -309,7 +313,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, ENCRYPTION, DISCOVERY, DNS)
+        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere

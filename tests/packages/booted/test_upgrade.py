@@ -51,7 +51,7 @@ json.dump({"written": written, "failed": failed, "longest_s": longest_s}, open("
 
 @pytest.fixture(scope="module")
 def newer(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A repository with a newer version."""
+    """The repository after a newer version was added to it."""
     folder = tmp_path_factory.mktemp("newer")
     source = folder / "source"
     listed = subprocess.run(
@@ -65,7 +65,8 @@ def newer(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     flags, said = source / "etcd_server/config/flags.py", "Name of this member, for people"
     assert said in flags.read_text()
     flags.write_text(flags.read_text().replace(said, "Name of this member, as people say"))
-    environment = {"SOURCE": source, "OUTPUT": repository.parent, "REPOSITORY": folder / "repository"}
+    shutil.copytree(repository, folder / "repository")
+    environment = {"SOURCE": source, "OUTPUT": ROOT / "build/rpm", "REPOSITORY": folder / "repository"}
     done = subprocess.run(
         ["env", *(f"{name}={value}" for name, value in environment.items()), ROOT / "packaging/rpm/build.sh"],
         capture_output=True, text=True, timeout=500, check=False,
@@ -172,10 +173,9 @@ def test_settings_are_kept(members: list[Computer]) -> None:
         assert computer.run("test", "-e", "/etc/etcd-py/etcd-py.toml.rpmnew").returncode == 1
 
 
-def test_back(members: list[Computer], repository: Path, newer: Path) -> None:
-    """The older version can use the data, because their format is the same."""
+def test_back(members: list[Computer]) -> None:
+    """The repository still has the older version. It can use the data, because their format is the same."""
     computer = members[0]
-    offer(computer, repository)
     computer.shell("yum -y downgrade etcd-py etcd-py-agent etcd-py-libs")
     computer.shell("systemctl restart etcd-py")
     assert f"etcd-py Version: {OLDER}" in computer.shell("etcd-py --version")

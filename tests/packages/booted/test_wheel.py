@@ -30,7 +30,7 @@ def programs(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> Path
     venv.create(folder, symlinks=True)
     [wheel] = repository.glob("etcd_py-*.whl")
     pip = [sys.executable, "-m", "pip", "--python", folder / "bin/python"]
-    run(folder, *pip, "install", "--no-index", "--find-links", repository.parent / "vendored", wheel)
+    run(folder, *pip, "install", "--no-index", "--find-links", ROOT / "build/rpm/wheels/bundled", wheel)
     return folder / "bin"
 
 

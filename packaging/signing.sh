@@ -1,0 +1,67 @@
+# shellcheck shell=sh
+# Sourced by the scripts that make repositories: the signing key, and the rule that a published file never changes.
+#   SIGN_AS   a secret key of the user's GnuPG, by fingerprint or address
+#   TEST_KEY  without SIGN_AS: the folder of a key without a passphrase, which is made if it is missing
+
+fail() { printf 'repository: %s\n' "$*" >&2 && exit 1; }
+
+# first_key FIELD: that field of the first key in gpg's listing on the standard input; `fpr` is the fingerprint.
+first_key() { awk -F: -v field="$1" 'field == "fpr" && $1 == "fpr" {print $10; exit} field != "fpr" {print $field; exit}'; }
+
+secret_keys() { gpg --quiet --with-colons --list-secret-keys "$SIGN_AS" 2>/dev/null | grep -E '^(sec|fpr):' || true; }
+
+use_test_key() {
+    SIGN_AS=tests@etcd-py.invalid
+    GNUPGHOME=$(realpath -m "$TEST_KEY")
+    export GNUPGHOME
+    trap 'gpgconf --kill gpg-agent; rm -rf "${staged:-}"' EXIT
+    mkdir -p "$GNUPGHOME" && chmod 700 "$GNUPGHOME"
+    if [ -z "$(secret_keys)" ]; then
+        gpg --batch --quiet --passphrase '' --quick-generate-key "etcd-py tests <$SIGN_AS>" rsa3072 sign never
+    elif [ -n "$(secret_keys | first_key 7)" ]; then
+        # 0.2.0 made keys that expire. Machines may trust this one, so it is extended instead of replaced.
+        gpg --batch --quiet --quick-set-expire "$(secret_keys | first_key fpr)" never
+    fi
+}
+
+# begin_signing REPOSITORY PUBLIC_KEY: sets `fingerprint` to a key that can sign, and `staged` to an empty folder.
+# PUBLIC_KEY is the file in which the repository has its key, if it exists already.
+begin_signing() {
+    command -v gpg >/dev/null || fail "gpg is missing: apt-get install gnupg, or dnf install gnupg2"
+    trap 'rm -rf "${staged:-}"' EXIT
+    trap 'exit 1' HUP INT TERM
+    [ -n "${SIGN_AS:-}" ] || use_test_key
+    case $(secret_keys | grep -c ^sec) in
+        0) fail "SIGN_AS: gpg has no secret key $SIGN_AS; see gpg --list-secret-keys" ;;
+        1) fingerprint=$(secret_keys | first_key fpr) ;;
+        *) fail "SIGN_AS: gpg has several secret keys for $SIGN_AS; give the fingerprint of one" ;;
+    esac
+    [ "$(secret_keys | first_key 2)" != e ] ||
+        fail "the key $SIGN_AS has expired; extend it: gpg --quick-set-expire $fingerprint never"
+    said=$(echo | gpg --quiet --local-user "$fingerprint" --detach-sign 2>&1 >/dev/null) ||
+        fail "the key $SIGN_AS cannot sign: $said"
+    if [ -e "$2" ]; then
+        earlier=$(gpg --quiet --with-colons --show-keys "$2" | first_key fpr)
+        [ "$earlier" = "$fingerprint" ] ||
+            fail "$1 is signed with the key $earlier, which its clients trust; expected that key as SIGN_AS, or a new folder"
+    fi
+    # A web server must be able to read the files.
+    umask 022
+    mkdir -p "$1"
+    staged=$(mktemp -d "$1.new-XXXXXX")
+}
+
+# stage_new REPOSITORY PACKAGE...: copies to `staged` the packages that the repository does not have. Clients and
+# caches know the checksums of the others.
+stage_new() {
+    folder=$1
+    shift
+    for package; do
+        [ -f "$package" ] || fail "$package: no such package; run make rpm or make deb first"
+        if [ -e "$folder/${package##*/}" ]; then
+            printf 'repository: %s has %s already, and keeps that file\n' "$folder" "${package##*/}" >&2
+        else
+            install -m 644 "$package" "$staged"
+        fi
+    done
+}
