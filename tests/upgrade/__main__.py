@@ -2,6 +2,7 @@
 
 Builds each earlier commit of this repository in build/releases/, once, and runs the tests of this folder
 against it. A folder names a checkout that has been built already, with its programs in .venv/bin.
+`latest` is the latest release; the default is all releases.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ def checkout_of(name: str) -> Path:
     """The built checkout of a commit, or the folder itself. Ends the program if it cannot be had."""
     if (Path(name) / PROGRAM).exists():
         return Path(name).resolve()
+    if name == "latest":
+        name = RELEASES[-1]
     asked = ["git", "rev-parse", "--verify", "--quiet", "--short=7", f"{name}^{{commit}}"]
     commit = subprocess.run(asked, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
@@ -38,22 +41,35 @@ def checkout_of(name: str) -> Path:
     return folder
 
 
+def shared_crates() -> Path:
+    """cargo's folder for all earlier commits. It begins as a copy of the one that `make test` has filled."""
+    shared, own = ROOT / "build/releases/target", ROOT / "build/crates/debug"
+    if own.exists() and not shared.exists():
+        shutil.copytree(own, shared / "debug", ignore=shutil.ignore_patterns("incremental"))
+    return shared
+
+
 def build(commit: str, folder: Path) -> None:
     """Install the commit in a virtual environment of its own, without optimisation and without a console."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     files = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", folder], input=files, check=True)
-    subprocess.run([sys.executable, "-m", "venv", folder / ".venv"], check=True)
+    # With the times of the commit, cargo would take the library of another commit for up to date.
+    subprocess.run(["tar", "-x", "--touch", "-C", folder], input=files, check=True)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
     environment = {
         **os.environ,
         "PATH": f"{os.environ['PATH']}:{Path.home()}/.cargo/bin",
         "SETUPTOOLS_RUST_CARGO_PROFILE": "dev",
         "CARGO_PROFILE_DEV_DEBUG": "false",
+        "CARGO_TARGET_DIR": str(shared_crates()),
     }
-    environment.setdefault("CARGO_TARGET_DIR", str(folder.parent / "target"))  # The commits share crates.
-    install = [".venv/bin/pip", "install", "--quiet", "--disable-pip-version-check", "--editable", "."]
-    subprocess.run(install, cwd=folder, env=environment, check=True)
+    if (folder / "scripts/build_crates.sh").exists():
+        # As in that commit's `make test`, so most of the crates are compiled already.
+        subprocess.run([folder / "scripts/build_crates.sh", "dev"], env=environment, check=True)
+        environment["ETCD_PY_IN_PLACE"] = "1"
+    pip = [sys.executable, "-m", "pip", "--python", ".venv/bin/python", "--disable-pip-version-check"]
+    subprocess.run([*pip, "install", "--quiet", "--editable", "."], cwd=folder, env=environment, check=True)
     (folder / "built").touch()
 
 

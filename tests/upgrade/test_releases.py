@@ -273,22 +273,31 @@ def test_an_old_member_joins_a_cluster_that_has_users(earlier: list[str], tmp_pa
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_going_back_is_refused_and_changes_nothing(earlier: list[str], tmp_path: Path, end: str) -> None:
+def test_going_back(earlier: list[str], tmp_path: Path, end: str) -> None:
+    """A release with today's formats serves all data. An older one refuses them, and changes nothing."""
     server = LiveServer(tmp_path)
 
     def files() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in server.data_dir.rglob("*") if path.is_file()}
 
+    def assert_all_keys() -> None:
+        with server, server.calls() as calls:
+            assert [kv.key for kv in calls.everything().kvs] == [b"new", b"old"]
+
+    formats = set()
     for program, key in ((earlier, b"old"), (THIS, b"new")):
         run_as(server, program)
         with server, server.calls() as calls:
             calls.put(key, b"v")
             getattr(server, end)()
-    before = files()
+        formats.add((server.data_dir / "format").read_text())
     run_as(server, earlier)
-    refused = server.run_to_the_end()
-    assert refused.returncode == 1 and "format" in refused.stderr.splitlines()[-1]
-    assert files() == before
+    if len(formats) == 1:
+        assert_all_keys()
+    else:
+        before = files()
+        refused = server.run_to_the_end()
+        assert refused.returncode == 1 and "format" in refused.stderr.splitlines()[-1]
+        assert files() == before
     run_as(server, THIS)
-    with server, server.calls() as calls:
-        assert [kv.key for kv in calls.everything().kvs] == [b"new", b"old"]
+    assert_all_keys()
