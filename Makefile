@@ -2,10 +2,12 @@
 PYTHON := .venv/bin/python
 LIBRARIES := etcd_server/transport/_wire.abi3.so etcd_server/storage/extensions/_rows.abi3.so
 CONSOLE := console/node_modules etcd_server/transport/http/console/static
+PACKAGE_TESTS := TEST_PACKAGES=1 $(PYTHON) -m pytest -n 3 --dist loadfile --durations 10 tests/packages
+REBUILT := $(CURDIR)/build/rebuilt
 .DEFAULT_GOAL := help
 
 help:  ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## install and build what runs, into .venv (runs again at no cost); the others install what they need
 	@scripts/setup.sh
@@ -31,9 +33,19 @@ test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent'
 test-upgrade: setup-test ## rolling upgrades from earlier commits, and going back: FROM="commit ...", default the releases
 	@$(PYTHON) -m tests.upgrade $(FROM)
 
-check: setup-test ## style, types and imports
+test-upgrade-short: setup-test ## one rolling upgrade under writes from the latest release
+	@$(PYTHON) -m tests.upgrade latest -- -k rolling_upgrade
+
+test-lowest: setup-demo ## the demo with the lowest allowed version of each dependency
+	@scripts/test_lowest.sh
+
+check: setup-test ## style, types and imports, of shell scripts too
 	@$(PYTHON) -m ruff check . && $(PYTHON) -m ruff format --check . && $(PYTHON) -m mypy && .venv/bin/lint-imports
 	@. scripts/toolchains.sh && cd console && npm run --silent check
+	@scripts/check_shell.sh
+
+check-workflow: ## check the workflow for GitHub Actions with actionlint, from PATH or from conda-forge
+	@scripts/check_workflow.sh
 
 sim: setup-test ## simulate whole clusters: SEED=n, or SEEDS=a..b
 	@$(PYTHON) -m tests.sim.run $(or $(SEED),$(SEEDS),1..40) $(ARGS)
@@ -62,14 +74,34 @@ wheels: setup ## build the client library's own wheel, etcd-py-client: build/whe
 rpm: ## build the RPMs, and a signed repository of them: build/rpm/repository
 	@packaging/rpm/build.sh
 
+srpm: ## build the source RPM, which can be rebuilt without a network: build/rpm/srpm
+	@packaging/rpm/build.sh source
+
 deb: rpm ## build the Debian packages from the RPMs, and a signed repository of them: build/deb/repository
 	@packaging/deb/build.sh
+
+publish: ## add the built packages to repositories that keep earlier builds: TO=folder BASEURL=url SIGN_AS=key
+	@packaging/publish.sh
 
 machines: setup-packages ## build the root file system of the machines that test-packages boots (root)
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
 
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
-	@TEST_PACKAGES=1 $(PYTHON) -m pytest -n 3 --dist loadfile --durations 10 tests/packages
+	@$(PACKAGE_TESTS)
+
+test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
+	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm
+	@rm -rf $(REBUILT)/deb && RPMS=$(REBUILT)/rpm/repository REPOSITORY=$(REBUILT)/deb packaging/deb/build.sh
+	@ETCD_PY_REPOSITORY=$(REBUILT)/rpm/repository ETCD_PY_DEB_REPOSITORY=$(REBUILT)/deb $(PACKAGE_TESTS)
+
+test-glibc: setup-packages setup-demo rpm ## run the files of the RPMs on EL 8's glibc with each Python; needs micromamba
+	@TEST_GLIBC=1 $(PYTHON) -m pytest tests/packages/test_glibc.py
+
+test-install: ## install the built RPMs on this EL system, use them and remove them; for a container (root)
+	@tests/packages/install.sh build/rpm/repository
+
+test-selinux: setup-packages setup-selinux deb ## boot a guest with SELinux enforcing, and run the demo's story from the packages (root)
+	@TEST_SELINUX=1 $(PYTHON) -m pytest tests/selinux
 
 proto: setup-test ## generate the message classes and the console's client from etcd_server/api/proto/*.proto
 	@$(PYTHON) -m tools.generate_messages && $(PYTHON) -m tools.generate_gateway
@@ -77,5 +109,4 @@ proto: setup-test ## generate the message classes and the console's client from 
 clean: ## remove what was built
 	rm -rf .venv build wire/target rows/target benchmarks/loadgen/target $(LIBRARIES) $(CONSOLE)
 
-.PHONY: help setup demo test test-quick test-all test-long test-upgrade check sim fuzz bench bench-agent bench-fleet bench-growth
-.PHONY: screenshots wheels rpm deb machines test-packages proto clean
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))

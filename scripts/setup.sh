@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [setup|demo|test|test-all|bench|packages]: installs and builds the requirements of that task in .venv; a
+# setup.sh [setup|demo|test|test-all|bench|packages|selinux]: installs and builds the requirements of that task in .venv; a
 # second run does nothing. Python packages have the versions and hashes of packaging/rpm/*requirements.txt, those of the
 # RPMs. Root gets missing system packages from apt-get or dnf; another user gets the command that installs them.
 set -eu
@@ -12,6 +12,7 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 needs='cc gcc gcc *
 curl curl curl setup,test
 git git git test
+shellcheck shellcheck ShellCheck test
 cargo-clippy rust-web-clippy clippy test-all
 cargo-fmt rustfmt-web rustfmt test-all
 etcdctl etcd-client etcd setup,test-all,bench
@@ -49,17 +50,20 @@ chromium chromium chromium test-all,packages
 certutil libnss3-tools nss-tools test-all,packages
 apt-ftparchive apt-utils apt-utils packages
 rpmbuild rpm rpm-build packages
+rpmsign rpm rpm-sign packages
 createrepo_c createrepo-c createrepo_c packages
 gpg gnupg gnupg2 packages
 rpmlint rpmlint rpmlint packages
 systemd-nspawn systemd-container systemd-container packages
-mmdebstrap mmdebstrap mmdebstrap packages'
+mmdebstrap mmdebstrap mmdebstrap packages
+qemu-system-x86_64 qemu-system-x86 qemu-kvm selinux
+mke2fs e2fsprogs e2fsprogs selinux'
 
 purpose=${1:-setup}
 case $purpose in
     setup | bench) profile=release ;;
-    demo | test | test-all | packages) profile=dev ;;
-    *) say "expected setup, demo, test, test-all, bench or packages, not $purpose"; exit 2 ;;
+    demo | test | test-all | packages | selinux) profile=dev ;;
+    *) say "expected setup, demo, test, test-all, bench, packages or selinux, not $purpose"; exit 2 ;;
 esac
 
 has() {
@@ -147,12 +151,12 @@ install_missing() {
         command=$(installer)
     fi
     # An empty list of packages is no proof that the distribution has no cargo-web.
-    if lacks cargo && [ -n "$(apt-cache show gcc 2>/dev/null | grep ^Filename)" ] && ! apt-cache show cargo-web >/dev/null 2>&1; then
+    if lacks cargo && apt-cache show gcc 2>/dev/null | grep -q ^Filename && ! apt-cache show cargo-web >/dev/null 2>&1; then
         need_rust 'sudo apt-get install rustup && rustup default stable'
     fi
     say "missing: $(column 1 | sed "s/cargo\( \|$\)/cargo (Rust $RUST_VERSION or newer)\1/")${command:+; run: sudo $command}"
     # The tour, the benchmarks and the other tests do what they can without the other tools.
-    case $purpose in demo | test | packages) exit 1 ;; esac
+    case $purpose in demo | test | packages | selinux) exit 1 ;; esac
     if lacks 'cc|stdio.h|cargo|python3.11'; then exit 1; fi
 }
 

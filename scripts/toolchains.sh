@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Sourced by the scripts that build, in the project's root: puts a Rust and a Node.js that are new enough on PATH.
 RUST_VERSION=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' wire/Cargo.toml)
 

@@ -1,0 +1,44 @@
+# Runs make targets on a new Debian 12 system. They install what they need.
+name: make
+
+on:
+  workflow_call:
+    inputs:
+      targets:
+        type: string
+        required: true
+      keep:
+        description: a folder that later jobs get as the artifact `kept`
+        type: string
+        default: ""
+
+jobs:
+  make:
+    name: make ${{ inputs.targets }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: debian:12
+      # The tests make namespaces, mount file systems and boot machines. An overlay cannot be the upper layer of another.
+      options: --privileged --init --volume /var/tmp
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
+      - uses: actions/checkout@v5
+        with:
+          # The versions of builds and the tests of upgrades need the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - if: contains(inputs.targets, 'check-workflow') || contains(inputs.targets, 'test-glibc')
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: echo "$TARGETS" | xargs make
+        env:
+          TARGETS: ${{ inputs.targets }}
+      - if: inputs.keep != ''
+        uses: actions/upload-artifact@v4
+        with:
+          name: kept
+          path: ${{ inputs.keep }}
+          retention-days: 7
