@@ -124,7 +124,7 @@ def source_of(rule: str) -> str:
 
 
 def sources_of(zone: Zone, port: int) -> set[str]:
-    """The sources that rules of `spellings` allow, now or for good."""
+    """The sources that rules of `spellings` allow, now or permanently."""
     rules = {rule for permanent in (True, False) for rule in zone.rules(permanent=permanent)}
     sources = {source_of(rule) for rule in rules if re.search(r' source address="[\da-f.:/]+" ', rule)}
     return {source for source in sources if rules & {each.value for each in spellings(port, source)}}
@@ -217,12 +217,12 @@ def switch(zone: Zone, verb: str, opening: Opening) -> None:
     restart."""
     wanted = verb == "add"
     changed = [
-        "for good" if permanent else "now"
+        "permanently" if permanent else "now"
         for permanent in (True, False)
         if zone.has(opening, permanent=permanent) != wanted
     ]
     for permanent in (True, False):
-        if ("for good" if permanent else "now") in changed:
+        if ("permanently" if permanent else "now") in changed:
             zone.change(verb, opening, permanent=permanent)
     word = "open" if wanted else "closed"
     done = f"{word} {' and '.join(reversed(changed))}" if changed else f"{word} already"
@@ -269,7 +269,7 @@ def only_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def cli() -> None:
-    """Opens, closes and shows the ports of etcd-py in firewalld, now and for good.
+    """Opens, closes and shows the ports of etcd-py in firewalld, now and permanently.
 
     The usual ports are firewalld's services etcd-client (2379/tcp) and etcd-server (2380/tcp); others are
     opened as ports. No package opens a port by itself.
@@ -338,11 +338,11 @@ def close_ports(
 @cli.command()
 @options
 def status(zone: str | None, client_port: int, peer_port: int) -> None:
-    """Show what is open, now and for good."""
+    """Show what is open, now and permanently."""
     where = zone_of(zone)
     for port in (client_port, peer_port):
         states = [_state(where, port, permanent=permanent) for permanent in (False, True)]
-        shown = states[0] if states[0] == states[1] else f"{states[0]} now, {states[1]} for good"
+        shown = states[0] if states[0] == states[1] else f"{states[0]} now, {states[1]} permanently"
         click.echo(f"zone {where.name}: {spellings(port)[0].text}: {shown}")
 
 

@@ -87,7 +87,7 @@ def test_ports_that_were_opened_by_hand_are_closed(monkeypatch):
 )
 def test_a_wider_setting_is_named_and_kept(monkeypatch, setting):
     firewalld = Firewalld(setting)
-    assert "(2380/tcp): open now, closed for good" in run(firewalld, monkeypatch, "status").output
+    assert "(2380/tcp): open now, closed permanently" in run(firewalld, monkeypatch, "status").output
     for words in (["close"], ["close", "--source", "10.0.0.2"], ["open", "--source", "10.0.0.2"]):
         result = run(firewalld, monkeypatch, *words)
         assert result.exit_code == 1

@@ -103,7 +103,7 @@ def test_ports(packaged: Computer) -> None:
     (block,) = markdown.blocks(markdown.section(DOCUMENT, "Opening the ports"))
     opened, shown, closed = follow(packaged, "Opening the ports")
     assert opened in block.text and shown in block.text
-    assert closed.count("closed now and for good") == 2
+    assert closed.count("closed now and permanently") == 2
 
 
 def test_upgrading(packaged: Computer) -> None:

@@ -100,8 +100,8 @@ def test_open(computers: list[Computer]) -> None:
     for computer in computers:
         said = computer.shell("etcd-py-firewall open --source 10.0.0.0/24")
         assert said == (
-            "zone public: service etcd-client (2379/tcp): open now and for good\n"
-            "zone public: service etcd-server (2380/tcp) from 10.0.0.0/24: open now and for good\n"
+            "zone public: service etcd-client (2379/tcp): open now and permanently\n"
+            "zone public: service etcd-server (2380/tcp) from 10.0.0.0/24: open now and permanently\n"
         )
         assert computer.shell("etcd-py-firewall open --source 10.0.0.0/24").count("open already") == 2
         shown = computer.shell("etcd-py-firewall status")
@@ -162,13 +162,13 @@ def test_close(computers: list[Computer]) -> None:
     """The command closes what it opened, and can open another port, address and zone."""
     computer = computers[2]
     said = computer.shell("etcd-py-firewall close")
-    assert said.count("closed now and for good") == 2
+    assert said.count("closed now and permanently") == 2
     assert "closed already" in said
     assert computer.shell("etcd-py-firewall status").count(": closed\n") == 2
     said = computer.shell(
         "etcd-py-firewall open --zone internal --no-client --peer-port 7001 --source fd00::1"
     )
-    assert said == "zone internal: port 7001/tcp from fd00::1: open now and for good\n"
+    assert said == "zone internal: port 7001/tcp from fd00::1: open now and permanently\n"
     assert computers[1].refuses(f"curl -fs --max-time 2 http://{ADDRESSES[2]}:2379/health") is not None
 
 
@@ -179,7 +179,7 @@ def test_close_ports_that_were_opened_by_hand(computers: list[Computer]) -> None
     assert computer.shell("firewall-cmd --list-ports; firewall-cmd --permanent --list-ports").split() == []
     computer.shell("firewall-cmd --add-rich-rule='rule port port=2000-3000 protocol=tcp accept'")
     assert "2379/tcp is still open to everybody by rule" in computer.refuses("etcd-py-firewall close")
-    assert "open now, closed for good" in computer.shell("etcd-py-firewall status")
+    assert "open now, closed permanently" in computer.shell("etcd-py-firewall status")
 
 
 def test_errors_have_a_message(computers: list[Computer]) -> None:
