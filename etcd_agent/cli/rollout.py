@@ -39,6 +39,7 @@ from etcd_common.display.streams import Styled, joined, styled
 
 _POLL_S = 0.5
 _COLOURS = {Phase.DONE: "green", Phase.BLOCKED: "red", Phase.HALTED: "red", Phase.PAUSED: "yellow"}
+_HISTORY_COLUMNS = "RESOURCE NUMBER START END RESULT HOSTS REVISION KEYS AUTHOR NOTE EXPOSED"
 _SHOWN_KEYS = 20
 _SHOWN_DOUBTS = 3
 
@@ -337,21 +338,7 @@ def rollout_history(config: AgentConfig, group: str | None, resource: str | None
     if as_json:
         click.echo(json.dumps({"rollouts": [_document(each) for each in found]}, indent=1))
         return
-    cells = [
-        (
-            "RESOURCE",
-            "NUMBER",
-            "START",
-            "END",
-            "RESULT",
-            "HOSTS",
-            "REVISION",
-            "KEYS",
-            "AUTHOR",
-            "NOTE",
-            "EXPOSED",
-        )
-    ]
+    cells = [tuple(_HISTORY_COLUMNS.split())]
     cells += [
         (
             each.resource,

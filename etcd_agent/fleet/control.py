@@ -12,9 +12,9 @@ from functools import partial
 
 from etcd_agent.errors import ConfigError, GuardError
 from etcd_agent.fleet.acceptance import UNDO_DEPTH
-from etcd_agent.fleet.census import Census
 from etcd_agent.fleet.group import Group
 from etcd_agent.fleet.last_good import LastGoodStore, read_all
+from etcd_agent.fleet.observed import ObservedState
 from etcd_agent.fleet.records import (
     MOST_NAMES,
     Halt,
@@ -24,6 +24,7 @@ from etcd_agent.fleet.records import (
     Request,
     Result,
     Version,
+    batches,
     dump,
     load,
 )
@@ -151,7 +152,8 @@ def request_undo(client: Client, group: Group, targets: Mapping[str, int], *, by
         keys = _keys_of(_after(client, group, name, to)) or ()
         request = Request(group.resources[name].progress.number, by=by, to=to, keys=keys)
         writes.append(ops.put(group.paths.key("undo", name), dump(request)))
-    read_all(client, writes)
+    for batch in batches(writes):
+        client.txn(success=batch)
 
 
 def _after(client: Client, group: Group, resource: str, number: int) -> list[Progress]:
@@ -167,10 +169,8 @@ def _keys_of(rollouts: list[Progress]) -> tuple[str, ...] | None:
 
 def undone_subtrees(group: Group, resource: str, to: int) -> dict[str, Version]:
     """By top, the versions after rollout ``to`` that are not the latest ones."""
-    latest = Census(group, resource).latest.items()
-    known = group.resources[resource].last_good
-    found = {}
-    for key, each in latest:
+    known, found = group.resources[resource].last_good, {}
+    for key, each in ObservedState(group, resource).latest.items():
         if (top := subtree_of(key).top) in known:
             good = versions_after_undo(known[top], to)[0]
             if (good.name, good.urgent) != (each.name, each.urgent):
@@ -207,9 +207,8 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     elif undone and not undone[-1].is_open and (tested := read(undone[-1].ended_revision or revision)):
         keys = sorted({*keys} & {*differing(values_of(good), values_of(tested))})
     # A rollout that has not ended is of what its hosts have seen.
-    seen = (
-        each.revision for key, each in Census(group, resource).latest.items() if subtree_of(key).top in goods
-    )
+    latest = ObservedState(group, resource).latest.items()
+    seen = (each.revision for key, each in latest if subtree_of(key).top in goods)
     last = (undone[-1].ended_revision if undone else 0) or max(seen, default=revision)
     _refuse_newer(keys, present, last, read)
     # Without a put of its trigger the hosts would not follow.

@@ -16,7 +16,7 @@ from contextlib import suppress
 from etcd_agent.fleet import grants, rules
 from etcd_agent.fleet.decision import Context, Write
 from etcd_agent.fleet.group import Group
-from etcd_agent.fleet.records import PROTOCOL, Assignment, Member, Paths, Progress, dump, load
+from etcd_agent.fleet.records import PROTOCOL, Assignment, Member, Paths, Progress, batches, dump, load
 from etcd_agent.fleet.report import host_key, parse
 from etcd_agent.fleet.stages import AbsentCanary
 from etcd_agent.model.keys import subtree_range
@@ -41,7 +41,6 @@ from etcd_client.types import to_bytes
 logger = logging.getLogger(__name__)
 
 TTL_S = 10
-_OPERATIONS = 100
 _REPORTS_S = 1.0
 _LAST_STEPS_S = 2.0
 
@@ -169,9 +168,8 @@ class Coordinator:
         """Each transaction also puts the own key, so that the watch shows when it has been seen."""
         key = self._paths.coordinator
         mark = ops.put(key, ignore_value=True, ignore_lease=True)
-        for first in range(0, len(operations), _OPERATIONS):
-            some = operations[first : first + _OPERATIONS]
-            done = self._client.txn([compare.create_revision(key) == self._term], [*some, mark])
+        for batch in batches(operations):
+            done = self._client.txn([compare.create_revision(key) == self._term], [*batch, mark])
             if not done.succeeded:
                 raise Deposed("its lease has expired")
             self._written = done.revision

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import Any
 
-from etcd_agent.fleet.census import Census
 from etcd_agent.fleet.group import Group
+from etcd_agent.fleet.observed import ObservedState
 from etcd_agent.fleet.records import MOST_NAMES, Failure, Grant, Phase, Result, dump
 from etcd_agent.fleet.stages import AbsentCanary, slots_of
 
@@ -45,8 +45,8 @@ class Decision:
 
     def __init__(self, group: Group, resource: str, context: Context) -> None:
         self.group, self.resource, self.context = group, resource, context
-        self.census = Census(group, resource)
-        self.state, self.policy = self.census.state, self.census.policy
+        self.observed = ObservedState(group, resource)
+        self.state, self.policy = self.observed.state, self.observed.policy
         self.progress, self.halt = self.state.progress, group.halt
         self.failures: dict[str, Failure] = {}
         self.writes: dict[str, Write] = {}
@@ -54,7 +54,7 @@ class Decision:
         self.reason = ""  # why the other hosts wait
         self.sent_back: set[str] = set()
         self.canaries: tuple[str, ...] = ()  # whose reports the next decision needs
-        self.slots = slots_of(self.policy, len(self.census.statuses))
+        self.slots = slots_of(self.policy, len(self.observed.statuses))
         self.grants: dict[str, Grant] = {}  # those that need a slot have yet to get it, in this order
 
     def write(self, kind: str, *names: object, document: object = None, is_guarded: bool = False) -> None:

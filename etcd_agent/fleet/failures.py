@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from etcd_agent.fleet.census import Tally
 from etcd_agent.fleet.decision import Decision
 from etcd_agent.fleet.definitions import may_differ, text_of
+from etcd_agent.fleet.observed import Tally
 from etcd_agent.fleet.records import By, Halt, Phase, Request, Result, rolled_back
 
 
 def review(out: Decision) -> None:
     """Delete the failures of earlier versions, and set or end the group's halt by the others."""
-    census, progress = out.census, out.progress
-    if not census.statuses or not (
-        out.state.failures or out.halt
-    ):  # or only agents of 0.1.0 have the resource
+    observed, progress = out.observed, out.progress
+    # Without statuses, only agents of 0.1.0 may have the resource.
+    if not observed.statuses or not (out.state.failures or out.halt):
         out.failures = dict(out.state.failures)
         return
-    current = {census.members[each].host: census.statuses[each] for each in census.current}
+    current = {observed.members[each].host: observed.statuses[each] for each in observed.current}
     wanted = {(each.change, text) for each in current.values() for text in ("", text_of(each.template))}
-    newest = max((version.revision for version in census.latest.values()), default=0)
+    newest = max((version.revision for version in observed.latest.values()), default=0)
     number = progress.number if progress.result in ("", Result.COMPLETED) else 0
     for host, failure in out.state.failures.items():
         if status := current.get(host):
@@ -35,8 +34,8 @@ def review(out: Decision) -> None:
     is_too_many = len(out.failures) > out.policy.max_failures
     if out.halt is None and is_too_many:
         last = max(out.failures.values(), key=lambda each: each.at)
-        members = [name for name in census.statuses if census.members[name].host == last.host]
-        tops = tuple(sorted(census.tops(members or list(census.statuses)[:1])))
+        members = [name for name in observed.statuses if observed.members[name].host == last.host]
+        tops = tuple(sorted(observed.tops(members or list(observed.statuses)[:1])))
         out.halt = Halt(
             By.AGENT, last.host, out.resource, last.revision, last.change, tops, last.error, last.at
         )
@@ -51,7 +50,7 @@ def _has_halted_group(out: Decision) -> bool:
 
 def hold(out: Decision, tally: Tally) -> bool:
     """Whether failures or a halt keep all hosts from taking the change. If so, it says why."""
-    census, progress, halt = out.census, out.progress, out.halt
+    observed, progress, halt = out.observed, out.progress, out.halt
     is_trial = progress.stage < progress.stages - 1 and (progress.stage == 0 or not tally.tested)
     has_failed = _has_halted_group(out) or (out.failures and (is_trial or not (tally.left or tally.tested)))
     if has_failed and not (halt and halt.by != By.AGENT):
@@ -60,7 +59,7 @@ def hold(out: Decision, tally: Tally) -> bool:
         if out.policy.on_failure == "undo" and out.state.last_good:
             out.write("undo", document=Request(progress.number, by="on_failure"), is_guarded=True)
         # A host that has restarted during this change would otherwise stay with its untested files.
-        baking = {name for name, each in census.exposures.items() if each.is_baking}
+        baking = {name for name, each in observed.exposures.items() if each.is_baking}
         out.sent_back = baking.intersection([*tally.ready, *tally.pending, *tally.refusing])
         out.report(Phase.HALTED, f"{rolled_back(last)}: {last.error}", out.command("undo"))
         out.reason = rolled_back(last)

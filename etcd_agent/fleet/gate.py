@@ -158,8 +158,8 @@ class FleetGate:
     def bake(self, resource: Resource, baked_s: float) -> float | None:
         return self._member.bake(resource.name, baked_s)
 
-    def awaits_stage(self, name: str) -> bool:
-        return self._member.awaits_stage(name)
+    def awaits_group(self, name: str) -> bool:
+        return self._member.awaits_group(name)
 
     def notice(self, resource: Resource) -> None:
         """A key of the resource has changed. It never waits."""

@@ -15,15 +15,15 @@ from etcd_agent.model.gate import ApplyKind
 
 def answer(out: Decision) -> None:
     """Also tell each member that must return to the last good state."""
-    census, admitted = out.census, {*out.admitted}
-    for member in dict.fromkeys([*out.admitted, *census.statuses]):
-        status, is_undo = census.statuses[member], member in out.sent_back
-        is_away = is_undo or (member not in census.exposures and out.state.is_away(member))
-        is_asking = status.state == HostState.READY and not census.is_changing(member)
+    observed, admitted = out.observed, {*out.admitted}
+    for member in dict.fromkeys([*out.admitted, *observed.statuses]):
+        status, is_undo = observed.statuses[member], member in out.sent_back
+        is_away = is_undo or (member not in observed.exposures and out.state.is_off_last_good(member))
+        is_asking = status.state == HostState.READY and not observed.is_changing(member)
         if not is_away and not is_asking:
             continue
         grant = Grant(ticket=status.ticket, last_good=is_away * out.state.last_good_revision, is_undo=is_undo)
-        is_restore = is_undo if member in census.old else is_asking and status.request == ApplyKind.RESTORE
+        is_restore = is_undo if member in observed.old else is_asking and status.request == ApplyKind.RESTORE
         if is_restore and out.progress.is_open and status.state != HostState.STARTING:
             grant = replace(grant, verdict=Verdict.BACK, rollout=out.progress.number)
         elif is_asking:
@@ -32,21 +32,21 @@ def answer(out: Decision) -> None:
 
 
 def _go_or_wait(out: Decision, member: str, wait: Grant, *, is_admitted: bool) -> Grant:
-    census, progress, halt = out.census, out.progress, out.halt
-    failure = out.failures.get(census.members[member].host)
-    is_change = census.statuses[member].request == ApplyKind.CHANGE
+    observed, progress, halt = out.observed, out.progress, out.halt
+    failure = out.failures.get(observed.members[member].host)
+    is_change = observed.statuses[member].request == ApplyKind.CHANGE
     go = replace(wait, verdict=Verdict.GO, bake_s=out.policy.bake_s)
     if is_change and progress.is_open:
         bake_s = stages_of(out.policy)[progress.stage].bake_s
         go = replace(go, rollout=progress.number, bake_s=go.bake_s if bake_s is None else bake_s)
-    if member not in census.current:
+    if member not in observed.current:
         return replace(wait, reason="newer keys have not arrived yet")
     if failure is not None and not (halt and halt.by != By.AGENT):
         # Only its next attempt can show that the change was not the cause.
         may_retry = failure.retries and not (progress.is_open and progress.is_undone)
         if (
             may_retry
-            and (not is_change or member in census.exposures)
+            and (not is_change or member in observed.exposures)
             and (not halt or halt.resource == out.resource)
         ):
             return replace(go, halt=out.group.revisions.get(out.group.paths.halt, 0))

@@ -54,7 +54,7 @@ class ResourceState:
     def good_template(self, member: str) -> str:
         return self.good_name(templates_top(member))
 
-    def is_away(self, member: str) -> bool:
+    def is_off_last_good(self, member: str) -> bool:
         """Whether the host runs something other than the last good state."""
         applied = self.statuses[member].applied.items()
         return any(self.good_name(top) not in ("", name) for top, name in applied)

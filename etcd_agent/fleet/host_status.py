@@ -58,11 +58,8 @@ class HostRecords:
     def move(self, state: HostState, request: str = "", *, anew: bool = False) -> None:
         """A new request, its end, and ``anew`` make all earlier grants invalid."""
         status = self.status
-        is_other = (state, request) != (status.state, status.request) and HostState.READY in (
-            state,
-            status.state,
-        )
-        is_new = anew or (is_other and self.active is None)
+        is_other = (state, request) != (status.state, status.request)
+        is_new = anew or (is_other and HostState.READY in (state, status.state) and self.active is None)
         self.update(state=state, request=request, ticket=status.ticket + is_new)
 
     def want(self, present: HostVersion, *, is_v2: bool) -> None:
@@ -103,8 +100,10 @@ class HostRecords:
         """Note for each subtree the last write that changed a file. "": it cannot be rendered."""
         before, before_hash = self._rendered or (None, "")
         self._rendered = present, files_hash
+        if files_hash and files_hash == before_hash:
+            return
         subtrees = dict(self.status.subtrees)
-        for key, version in subtrees.items() if not files_hash or files_hash != before_hash else ():
+        for key, version in subtrees.items():
             select = subtree_of(key).select
             old, new = select(before.staged if before else {}), select(present.staged)
             if values_of(old) != values_of(new) or not version.since or present.resource.trigger:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from etcd_agent.fleet.group import Group, ResourceState
-from etcd_agent.fleet.records import Paths, Version
+from etcd_agent.fleet.records import Paths, Version, batches
 from etcd_agent.fleet.subtrees import KeySubtree, split, subtree_of
 from etcd_agent.fleet.versions import Entries, HostVersion, from_rows, revisions_of, rows_of
 from etcd_agent.model.keys import key_part
@@ -24,7 +24,6 @@ from etcd_client import Client, KeyValue, OutOfRange, PermissionDenied, RangeRes
 
 _PART_BYTES = 512 << 10
 _MOST_BYTES = 256 << 20
-_OPERATIONS = 100
 _UNDECIDED_COPIES = 2
 
 
@@ -34,11 +33,8 @@ def folder_of(prefix: str, group: str, resource: str, top: str) -> str:
 
 def read_all(client: Client, reads: Sequence[ops.Operation]) -> list[Sequence[KeyValue]]:
     """The keys of several reads. Raises EtcdError."""
-    found: list[Sequence[KeyValue]] = []
-    for first in range(0, len(reads), _OPERATIONS):
-        done = client.txn(success=reads[first : first + _OPERATIONS])
-        found += [each.kvs for each in done.responses if isinstance(each, RangeResult)]
-    return found
+    responses = (each for batch in batches(reads) for each in client.txn(success=batch).responses)
+    return [each.kvs for each in responses if isinstance(each, RangeResult)]
 
 
 def reads_of(top: str, revision: int = 0, *, keys_only: bool = False) -> list[ops.Operation]:

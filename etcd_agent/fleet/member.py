@@ -30,6 +30,7 @@ from etcd_agent.fleet.records import (
     Paths,
     Slot,
     Verdict,
+    batches,
     dump,
     load,
 )
@@ -47,7 +48,6 @@ CLAIM_S = 15.0
 REPEAT_S = 30.0
 STALE_S = 0.2
 """A change of a key is reported by itself if no pass has looked at it in this time."""
-_OPERATIONS = 100
 _NEVER = float("inf")
 
 
@@ -103,7 +103,7 @@ class Membership:
         self._state_file = state_file
         self._about = Member(config.host_id, config.labels.get(rollout.spread, ""), session, PROTOCOL)
         self._assignment_revision = 0
-        self._life: _Leased | None = None
+        self._membership: _Leased | None = None
         self._slot: _Leased | None = None
         self._is_listed = False
         self._may_copy = True
@@ -130,23 +130,17 @@ class Membership:
         self._assignment_revision = kv.mod_revision if kv else 0
         for name, one in self.tracked.items():
             reconciler = one.reconciler
-            grant, before = (
-                self.assignment.grants.get(name) if self.assignment else None,
-                reconciler.grant or Grant(),
-            )
-            reconciler.grant = grant
+            before = reconciler.grant or Grant()
+            reconciler.grant = grant = self.assignment.grants.get(name) if self.assignment else None
             if grant is None or grant == before:
                 continue
-            must_look = grant.last_good and (grant.last_good, grant.is_undo) != (
-                before.last_good,
-                before.is_undo,
-            )
+            has_other_base = grant.last_good != before.last_good or grant.is_undo != before.is_undo
             if active := reconciler.records.active:
                 reconciler.is_interrupted |= grant.is_undo and active.kind is not ApplyKind.RESTORE
-            elif reconciler.answer and not one.is_asking and grant.verdict != Verdict.WAIT:
+            elif reconciler.has_slot and not one.is_asking:
                 one.claim_by = self._clock() + CLAIM_S
             is_answer = reconciler.answer and reconciler.records.status.state == HostState.READY
-            if must_look or (is_answer and not active and not one.is_asking):
+            if (grant.last_good and has_other_base) or (is_answer and not active and not one.is_asking):
                 self._wake(name)
 
     def write_again(self) -> None:
@@ -166,19 +160,24 @@ class Membership:
     def begin_pass(self, resource: Resource, *, has_keys: bool) -> Reconciler:
         one = self.tracked[resource.name]
         one.resource = resource
-        one.reconciler.unmet = [name for name in resource.requires if self._lacks_version(name)]
+        one.reconciler.unmet = self._unmet(resource)
         if one.claim_by < _NEVER:
             one.claim_by = self._clock() + CLAIM_S + resource.check.timeout_s
         if has_keys:
             one.stale_at = _NEVER
         return one.reconciler
 
-    def _lacks_version(self, name: str) -> bool:
-        return name in self.tracked and self.tracked[name].reconciler.records.status.state != HostState.DONE
+    def _unmet(self, resource: Resource) -> dict[str, bool]:
+        required = {name: self.tracked[name].reconciler for name in resource.requires if name in self.tracked}
+        return {
+            name: each.is_at_base
+            for name, each in required.items()
+            if each.records.status.state != HostState.DONE
+        }
 
-    def awaits_stage(self, name: str) -> bool:
-        """Whether the resource has nothing to do but a change that the group holds. From any thread."""
-        return name in self.tracked and self.tracked[name].reconciler.awaits_stage
+    def awaits_group(self, name: str) -> bool:
+        """Whether the resource has files, and nothing to do until its group lets it. From any thread."""
+        return name in self.tracked and self.tracked[name].reconciler.awaits_group
 
     def end_pass(self, name: str, *, has_keys: bool) -> None:
         """Raises EtcdError; ``tick`` then repeats the writes."""
@@ -188,7 +187,7 @@ class Membership:
         if one.reconciler.answer is None:
             one.claim_by = _NEVER
         for dependant, each in self.tracked.items():
-            if name in each.reconciler.unmet and not self._lacks_version(name):
+            if name in each.reconciler.unmet and each.reconciler.unmet != self._unmet(each.resource):
                 self._wake(dependant)
         self.flush()
 
@@ -270,7 +269,7 @@ class Membership:
         try:
             self._write()
         except NotFound:  # the lease has expired
-            self._life = None
+            self._membership = None
             self._write()
         if self._slot is not None and not self.is_changing:
             slot, self._slot = self._slot, None
@@ -296,21 +295,19 @@ class Membership:
                     self._wake(one.resource.name)
             else:
                 self._revoke(self._client.existing_lease(kv.lease))
-        self._life, self._is_listed = (
-            self._leased(min(config.rollout.lease_ttl_s, config.report.ttl_s)),
-            False,
-        )
+        self._membership = self._leased(min(config.rollout.lease_ttl_s, config.report.ttl_s))
+        self._is_listed = False
 
     def _write(self) -> None:
-        if self._life is None and not self.is_closed:
+        if self._membership is None and not self.is_closed:
             self._join()
-        lease = self._life.lease.lease_id if self._life else 0
+        lease = self._membership.lease.lease_id if self._membership else 0
         writes = [each for one in self.tracked.values() for each in self._writes(one, lease)]
         if lease and not self._is_listed:
             # Last, because a member without a status counts as one that lacks the resource.
             writes.append(ops.put(self.paths.key("member", self.id), dump(self._about), lease=lease))
-        for first in range(0, len(writes), _OPERATIONS):
-            self.written_revision = self._client.txn(success=writes[first : first + _OPERATIONS]).revision
+        for batch in batches(writes):
+            self.written_revision = self._client.txn(success=batch).revision
         for one in self.tracked.values():
             records = one.reconciler.records
             if one.status != records.status or not self._is_listed:
@@ -375,11 +372,12 @@ class Membership:
                 self.paths.group,
             )
             self._slot = None
-        if self._life is not None and not self._renew(self._life):
-            self._life = None
+        if self._membership is not None and not self._renew(self._membership):
+            self._membership = None
         times = [time for one in self.tracked.values() for time in self._tick(one)]
         self.flush()
-        return min([*times, *(each.renew_at for each in (self._slot, self._life) if each)], default=_NEVER)
+        times += [each.renew_at for each in (self._slot, self._membership) if each]
+        return min(times, default=_NEVER)
 
     def _tick(self, one: Tracked) -> Iterable[float]:
         now, reconciler, records = self._clock(), one.reconciler, one.reconciler.records
@@ -387,7 +385,7 @@ class Membership:
             records.update(is_stale=True)
         if now >= one.claim_by:
             one.claim_by = _NEVER
-            if reconciler.answer and reconciler.answer.verdict != Verdict.WAIT and not records.active:
+            if reconciler.has_slot and not records.active:
                 records.move(HostState.PENDING)
             self._wake(one.resource.name)
         if 0 < reconciler.restore_at <= now:
@@ -413,6 +411,6 @@ class Membership:
     def leave(self) -> None:
         """The agent stops. Passes that still run keep their slot, and record their results."""
         self.is_closed = True
-        life, self._life = self._life, None
+        life, self._membership = self._membership, None
         if life is not None:
             self._revoke(life.lease)

@@ -46,8 +46,10 @@ class Reconciler:
         self.is_interrupted = False
         self.read_for: tuple[str, ...] = ()  # the version for which it has read the records
         self.restore_at = 0.0
-        self.unmet: list[str] = []  # the required resources that lack their present version
-        self.awaits_stage = False  # the last pass has left nothing to do but a change that has to wait
+        # The required resources that lack their present version, and whether each is at its base.
+        self.unmet: dict[str, bool] = {}
+        self.is_at_base = False  # the last pass has left only a change, which waits or is refused
+        self.awaits_group = False  # that, or it waits for a slot
         self._load, self._clock = load, clock
         self._versions: HostVersions | None = None
         self._applying: HostVersion | None = None
@@ -68,7 +70,8 @@ class Reconciler:
         self, resource: Resource, snapshot: Snapshot | None, observe: Callable[[], HostFiles], force: bool
     ) -> Steps:
         """A pass. Each step is answered with its result."""
-        self.is_interrupted, self.awaits_stage, self._observe = False, False, observe
+        self.is_interrupted = self.is_at_base = self.awaits_group = False
+        self._observe = observe
         error: AgentError | None = None
         try:
             if snapshot is not None:
@@ -76,7 +79,11 @@ class Reconciler:
                 self.versions.see_files(observe())
                 self.versions.see_keys(resource, snapshot)
                 self.records.want(self.versions.present, is_v2=is_of_v2(snapshot))
-                return (yield from self._pass(force))
+                result = yield from self._pass(force)
+                self.awaits_group = bool(self.versions.files.hash) and (
+                    self.is_at_base or _is(result, WAITING)
+                )
+                return result
         except EtcdError as raised:
             error = StoreError(f"rollout: {with_remedy(raised)}")
         except AgentError as raised:
@@ -103,26 +110,22 @@ class Reconciler:
         records.update(is_change=not is_allowed or self._must_bake)
         if self._is_held(force or is_undo) and not versions.files.is_held_by_hand:
             return (yield from self._hold(ApplyKind.RESTORE if is_allowed else ApplyKind.CHANGE))
-        is_granted = self._has_slot and records.status.request == ApplyKind.CHANGE and not self.unmet
-        has_grant = records.active or is_granted
+        if self.has_slot and self._awaits_required(records.status.request):
+            records.move(HostState.PENDING)
+        has_grant = records.active or (self.has_slot and records.status.request == ApplyKind.CHANGE)
+        may_restore = may_restore and not self._awaits_required(ApplyKind.RESTORE)
         if not (force or has_grant or versions.files.is_held_by_hand):
             for kind, version in self._steps_to(base, may_restore, is_present=is_allowed):
                 earlier.append((yield from self._apply(kind, version)))
                 if _is(earlier[-1], WAITING, WRITTEN):
                     return earlier[-1]
-        kind = (
-            records.active.kind
-            if records.active
-            else versions.kind_of(present)
-            if is_allowed
-            else ApplyKind.CHANGE
-        )
+        kind = versions.kind_of(present) if is_allowed else ApplyKind.CHANGE
+        kind = records.active.kind if records.active else kind
         kind = ApplyKind.REPAIR if force and kind is ApplyKind.URGENT else kind
-        if kind is ApplyKind.CHANGE and self.unmet and not records.active:
+        if self._awaits_required(kind):
             records.move(HostState.PENDING)
-            result: PassResult = PassOutcome(
-                WAITING, present.revision, detail=f"requires {', '.join(self.unmet)}"
-            )
+            reason = f"requires {', '.join(self.unmet)}"
+            result: PassResult = PassOutcome(WAITING, present.revision, detail=reason)
         else:
             result = yield from self._apply(kind, present, force=force)
         if self._must_bake and is_running(result) and not _is(result, WAITING, WRITTEN):
@@ -132,9 +135,14 @@ class Reconciler:
                 yield from self._apply(*step)
         if not _is(result, WRITTEN) and not records.active:
             records.conclude(present, kind, result)
-            is_waiting = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
-            self.awaits_stage = is_waiting and bool(versions.files.hash)
+            self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
         return _combined(earlier, result)
+
+    def _awaits_required(self, kind: str) -> bool:
+        """A change follows that of the required resources, and so does a return to the last good state."""
+        if self.records.active or kind not in (ApplyKind.CHANGE, ApplyKind.RESTORE):
+            return False
+        return bool(self.unmet) if kind == ApplyKind.CHANGE else not all(self.unmet.values())
 
     def _is_held(self, is_overruled: bool) -> bool:
         """A rollback by hand holds until a staged key or a template changes."""
@@ -157,7 +165,7 @@ class Reconciler:
         return _combined(earlier, held)
 
     @property
-    def _has_slot(self) -> bool:
+    def has_slot(self) -> bool:
         return self.answer is not None and self.answer.verdict != Verdict.WAIT
 
     @property
@@ -206,7 +214,7 @@ class Reconciler:
     ) -> Iterator[tuple[ApplyKind, HostVersion]]:
         """What must not wait with the present version."""
         kind = self.versions.kind_of(base) if base else ApplyKind.RESTORE
-        if kind is ApplyKind.RESTORE and not self._has_slot:
+        if kind is ApplyKind.RESTORE and not self.has_slot:
             yield from self._urgent_step()
         is_due = kind is not ApplyKind.RESTORE or (may_restore and self._clock() >= self.restore_at)
         if base and is_due and not is_present:
@@ -253,12 +261,9 @@ class Reconciler:
         is_accepted = kind is not ApplyKind.CHANGE or records.active or runs_change or not saved.current
         records.end_attempt(result, version.resource)
         if not error and is_accepted:
-            if (
-                version.resource.trigger
-                and saved.current
-                and revisions_of(version.entries) != versions.files.keys
-            ):
-                version = replace(version, entries=saved.current.entries)  # it awaits its trigger
+            awaits_trigger = version.resource.trigger and revisions_of(version.entries) != versions.files.keys
+            if awaits_trigger and saved.current:
+                version = replace(version, entries=saved.current.entries)
             saved.current = version
         is_good = versions.is_good(saved.current)
         if is_good and records.exposure and not error:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import Field, dataclass, field, fields, is_dataclass
 from enum import StrEnum
 from functools import cache, lru_cache
@@ -22,9 +22,13 @@ PROTOCOL = 3
 MAX_ERROR = 500
 MOST_NAMES = 10
 """Of hosts or keys in one list of a document."""
-
-
+MOST_OPERATIONS = 100
+"""In one transaction; etcd allows 128."""
 _key_part = lru_cache(maxsize=1 << 14)(key_part)
+
+
+def batches(operations: Sequence[T]) -> list[Sequence[T]]:
+    return [operations[at : at + MOST_OPERATIONS] for at in range(0, len(operations), MOST_OPERATIONS)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ from importlib import metadata
 from typing import Any
 
 from etcd_agent.errors import ConfigError
-from etcd_agent.fleet.records import MAX_ERROR
+from etcd_agent.fleet.records import MAX_ERROR, MOST_OPERATIONS, batches
 from etcd_agent.fleet.subtrees import overlap
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.results import ResourceStatus
@@ -40,7 +40,6 @@ logger = logging.getLogger(__name__)
 SETTLE_S = 0.2
 REVISION_S = 60.0
 SENSITIVE = "see the agent's log on the host: this resource is sensitive"
-_OPERATIONS = 100
 _MOST_WARNINGS = 5
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 
@@ -215,8 +214,8 @@ class StoreReporter:
         puts = [self._put(self._resource_key(name), document) for name, document in due.items()]
         if about is not self._written_about:
             puts.append(self._put(host_key(self._prefix, self._host), about, lease.lease_id))
-        for first in range(0, len(puts), _OPERATIONS):
-            self._client.txn(success=puts[first : first + _OPERATIONS])
+        for batch in batches(puts):
+            self._client.txn(success=batch)
         with self._news:
             self._written.update(due)
             self._written_about = about
@@ -236,7 +235,7 @@ class StoreReporter:
         lease = self._client.lease(max(1, round(self._ttl_s)))
         about = self._about
         try:
-            self._client.txn(success=[self._put(top, about, lease.lease_id), *stale[: _OPERATIONS - 1]])
+            self._client.txn(success=[self._put(top, about, lease.lease_id), *stale[: MOST_OPERATIONS - 1]])
         except RequestError:
             lease.revoke()  # otherwise each attempt would leave a lease
             raise

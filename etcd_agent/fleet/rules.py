@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_agent.fleet import acceptance, failures, grants, undo
-from etcd_agent.fleet.census import Tally
 from etcd_agent.fleet.decision import Context, Decision
 from etcd_agent.fleet.definitions import may_differ, text_of
 from etcd_agent.fleet.group import RESTORED, Group
+from etcd_agent.fleet.observed import Tally
 from etcd_agent.fleet.records import MOST_NAMES, HostState, Phase, Progress, Result, Version
 from etcd_agent.fleet.stages import NAMED, AbsentCanary, Stage, size_of, stages_of
 from etcd_agent.fleet.subtrees import subtree_of
@@ -23,9 +23,9 @@ DEPLOYMENT_S = 60.0
 
 def decide(group: Group, resource: str, context: Context) -> Decision:
     out = Decision(group, resource, context)
-    if out.progress.is_open and out.progress.inherited is None and out.census.statuses:
+    if out.progress.is_open and out.progress.inherited is None and out.observed.statuses:
         _inherit(out)
-    for member, exposure in out.census.exposures.items() - out.state.exposures.items():
+    for member, exposure in out.observed.exposures.items() - out.state.exposures.items():
         out.write("exposed", member, document=exposure)
     # Both change the last good state or the exposed set, which the next decision must see first.
     if not undo.begin(out) and not undo.end(out):
@@ -36,7 +36,7 @@ def decide(group: Group, resource: str, context: Context) -> Decision:
         if out.progress.is_open or not out.state.progress.is_open:
             acceptance.accept_without_rollout(out)
         grants.answer(out)
-        _list_stragglers(out)
+        _list_lagging_hosts(out)
     _tidy(out)
     if out.progress != out.state.progress:
         out.write("state", document=out.progress)
@@ -56,33 +56,34 @@ def _inherit(out: Decision) -> None:
 
 def _follow_changes(out: Decision) -> None:
     """Begin a rollout when a host needs one, and anew when an exposed host needs a further change."""
-    census, before = out.census, out.progress
-    asking = [member for member in census.statuses if census.wants_change(member)]
-    exposed = census.exposures.keys() & census.statuses.keys()
-    templates = tuple(sorted({*map(text_of, census.new_templates.values())})[:MOST_NAMES])
+    observed, before = out.observed, out.progress
+    asking = [member for member in observed.statuses if observed.wants_change(member)]
+    exposed = observed.exposures.keys() & observed.statuses.keys()
+    templates = tuple(sorted({*map(text_of, observed.new_templates.values())})[:MOST_NAMES])
     # One that has not seen the end of the rollout yet asks for what is now the last good state.
-    is_needed = exposed or any(not census.is_catching_up(member) for member in asking)
+    is_renamed = observed.exposures and not before.number
+    is_needed = exposed or is_renamed or any(not observed.is_catching_up(member) for member in asking)
     if before.is_undone if before.is_open else not is_needed:
         return
     if not before.is_open or _is_replaced(out, asking, templates):
         _begin(out, asking)
-    elif not exposed <= census.current:
+    elif not exposed <= observed.current:
         return  # they will show whether the newer keys change a file
-    keys = {*out.progress.keys, *(key for member in asking for key in census.statuses[member].keys)}
-    out.update(keys=tuple(sorted(keys)[:MOST_NAMES]), targets=census.targets)
-    out.update(has_all_keys=out.progress.has_all_keys and len(keys) < MOST_NAMES and not census.old)
+    keys = {*out.progress.keys, *(key for member in asking for key in observed.statuses[member].keys)}
+    out.update(keys=tuple(sorted(keys)[:MOST_NAMES]), targets=observed.targets)
+    out.update(has_all_keys=out.progress.has_all_keys and len(keys) < MOST_NAMES and not observed.old)
     out.update(templates=templates or out.progress.templates)
 
 
 def _is_replaced(out: Decision, asking: list[str], templates: tuple[str, ...]) -> bool:
-    census, progress = out.census, out.progress
-    if census.exposures.keys().isdisjoint(census.statuses):
+    observed, progress, exposures = out.observed, out.progress, out.observed.exposures
+    if exposures.keys().isdisjoint(observed.statuses):
         names = (
-            (progress.targets.get(key, Version()).name, each.name) for key, each in census.targets.items()
+            (progress.targets.get(key, Version()).name, each.name) for key, each in observed.targets.items()
         )
         has_new_templates = progress.stage > 0 and not {*templates} <= {*progress.templates}
         return bool(asking) and (has_new_templates or any(old != new for old, new in names))
-    pairs = ((census.exposures[each], census.statuses[each]) for each in asking if each in census.exposures)
+    pairs = ((exposures[each], observed.statuses[each]) for each in exposures.keys() & asking)
     return any(
         had.rollout == progress.number
         and (had.change != now.change or may_differ(had.template, now.template))
@@ -91,11 +92,11 @@ def _is_replaced(out: Decision, asking: list[str], templates: tuple[str, ...]) -
 
 
 def _begin(out: Decision, asking: list[str]) -> None:
-    census, before = out.census, out.progress
-    subtrees = (pair for member in asking for pair in census.statuses[member].subtrees.items())
+    observed, before = out.observed, out.progress
+    subtrees = (pair for member in asking for pair in observed.statuses[member].subtrees.items())
     accepted = {each[0].subtree: each[0].revision for each in out.state.last_good.values()}
     writes = ((each.since, key) for key, each in subtrees if each.since > accepted.get(key, 0))
-    since, key = max((write for write in writes if write[1] in census.targets), default=(0, ""))
+    since, key = max((write for write in writes if write[1] in observed.targets), default=(0, ""))
     author, note = out.context.author(subtree_of(key).top, since) if since else ("", "")
     revision, known_hosts = since or out.group.revision, before.known_hosts
     if not before.number:  # the new resource file may still be on its way to the other hosts
@@ -115,7 +116,7 @@ def _begin(out: Decision, asking: list[str]) -> None:
 
 def _advance(out: Decision) -> None:
     """Set the state of an open rollout, and admit hosts to its stage."""
-    census, policy = out.census, out.policy
+    observed, policy = out.observed, out.policy
     stalled_s = out.context.stalled_s if out.progress.number == out.state.progress.number else 0.0
     if _abandon(out, stalled_s) or undo.hold(out):
         return
@@ -123,9 +124,9 @@ def _advance(out: Decision) -> None:
     if failures.hold(out, tally) or _promote(out, tally):
         return
     pauses = out.progress.keys or not out.progress.templates or policy.pause_templates
-    has_more = tally.left or len(census.statuses) < out.progress.known_hosts
+    has_more = tally.left or len(observed.statuses) < out.progress.known_hosts
     while (stage := _stage(out, tally)).is_over and has_more and not (stage.wave.pause and pauses):
-        out.update(stage=out.progress.stage + 1, stage_hosts=len(census.statuses))
+        out.update(stage=out.progress.stage + 1, stage_hosts=len(observed.statuses))
     obstacle, at_fault = stage.obstacle()
     if not (tally.left or obstacle or (has_more and stage.is_over)):
         if acceptance.finish(out, tally):
@@ -134,7 +135,7 @@ def _advance(out: Decision) -> None:
     # A host that has restarted during its change goes on with it.
     baking = {
         name
-        for name, each in census.exposures.items()
+        for name, each in observed.exposures.items()
         if each.is_baking and each.rollout == out.progress.number
     }
     out.admitted = [each for each in tally.ready if each in baking]
@@ -158,10 +159,10 @@ def _advance(out: Decision) -> None:
 
 def _abandon(out: Decision, stalled_s: float) -> bool:
     """End the rollout of a resource that no host has any longer, unless an exposed host is dead."""
-    census = out.census
-    if census.statuses or not census.exposures.keys() <= census.members.keys():
+    observed = out.observed
+    if observed.statuses or not observed.exposures.keys() <= observed.members.keys():
         return False
-    if census.exposures:
+    if observed.exposures:
         is_over = stalled_s > DEPLOYMENT_S
     else:
         is_over = stalled_s > out.policy.deadline_s and not out.failures
@@ -171,21 +172,21 @@ def _abandon(out: Decision, stalled_s: float) -> bool:
 
 
 def _count(out: Decision, stalled_s: float) -> Tally:
-    census, policy, progress, stages = out.census, out.policy, out.progress, len(stages_of(out.policy))
+    observed, policy, progress, stages = out.observed, out.policy, out.progress, len(stages_of(out.policy))
     deployment_s = min(DEPLOYMENT_S, policy.deadline_s / 2) + policy.longest_bake_s
     is_deploying = progress.state == Phase.PAUSED or stalled_s < deployment_s
-    tally = census.tally(out.failures, census.awaits_template() if is_deploying else (), progress.number)
+    tally = observed.tally(out.failures, observed.awaits_template() if is_deploying else (), progress.number)
     out.update(
         stage=min(progress.stage, stages - 1),
         stages=stages,
-        stage_hosts=progress.stage_hosts or len(census.statuses),
+        stage_hosts=progress.stage_hosts or len(observed.statuses),
         hosts=tally.hosts,
         done=len(tally.tested),
         followers=max(progress.followers, tally.followers),
-        known_hosts=max(progress.known_hosts, len(census.statuses)),
-        exposed=census.hosts(census.exposures),
-        dead=census.hosts(census.exposures.keys() - census.statuses.keys()),
-        failed=tuple(sorted([*tally.failed, *census.hosts(tally.refusing)])[:MOST_NAMES]),
+        known_hosts=max(progress.known_hosts, len(observed.statuses)),
+        exposed=observed.hosts(observed.exposures),
+        dead=observed.hosts(observed.exposures.keys() - observed.statuses.keys()),
+        failed=tuple(sorted([*tally.failed, *observed.hosts(tally.refusing)])[:MOST_NAMES]),
     )
     return tally
 
@@ -196,56 +197,50 @@ def _stage(out: Decision, tally: Tally) -> Stage:
         hosts = {member.host for member in out.group.members.values()}
         out.canaries = tuple(host for host in out.policy.canary if host not in hosts)
         for host in out.canaries:
-            if state := out.context.absent.get(host, AbsentCanary()).state(out.resource, out.census.targets):
+            canary = out.context.absent.get(host, AbsentCanary())
+            if state := canary.state(out.resource, out.observed.targets):
                 absent[host] = state
-    return Stage(out.census, tally, out.progress, out.context.granted, absent, out.context.exposed)
+    return Stage(out.observed, tally, out.progress, out.context.granted, absent, out.context.exposed)
 
 
 def _promote(out: Decision, tally: Tally) -> bool:
     """Carry out a promotion. Returns whether that has ended the rollout."""
     request, progress, last = out.state.promotion, out.progress, out.progress.stages - 1
-    if (
-        not request
-        or request.rollout != progress.number
-        or not (request.to_all or request.stage == progress.stage)
-    ):
+    is_for_stage = request and (request.to_all or request.stage == progress.stage)
+    if not request or request.rollout != progress.number or not is_for_stage:
         return False
     for member in tally.lost:
-        out.write("exposed", member, document=replace(out.census.exposures[member], is_baking=False))
+        out.write("exposed", member, document=replace(out.observed.exposures[member], is_baking=False))
     tally.lost = []
-    out.update(stage_hosts=len(out.census.statuses))
-    out.update(
-        followers=tally.followers,
-        known_hosts=0,
-        stage=last if request.to_all else min(progress.stage + 1, last),
-    )
+    stage = last if request.to_all else min(progress.stage + 1, last)
+    out.update(stage=stage, stage_hosts=len(out.observed.statuses), followers=tally.followers, known_hosts=0)
     is_stuck = progress.state == Phase.BLOCKED and not tally.ready and not tally.changing
     return is_stuck and (progress.stage == last or not tally.left) and acceptance.finish(out, tally)
 
 
-def _list_stragglers(out: Decision) -> None:
+def _list_lagging_hosts(out: Decision) -> None:
     """An ended rollout names the hosts that lack its version, until they have it."""
-    census, progress = out.census, out.progress
+    observed, progress = out.observed, out.progress
     if progress.is_open or not progress.number:
         return
-    statuses = census.statuses.items()
+    statuses = observed.statuses.items()
     left = {
-        name: each for name, each in statuses if each.state != HostState.DONE or name not in census.current
+        name: each for name, each in statuses if each.state != HostState.DONE or name not in observed.current
     }
-    hosts = {census.members[member].host for member in left}
+    hosts = {observed.members[member].host for member in left}
     refusing = [
         name for name, each in left.items() if each.state == HostState.REFUSED or each.error == RESTORED
     ]
     failed = {host for host in progress.failed if host in hosts or host in out.failures}
-    failed.update(census.hosts(refusing))
+    failed.update(observed.hosts(refusing))
     reason = progress.reason if failed or not progress.failed else ""
     if refusing and not progress.failed:
         reason = f"not all hosts have the keys: {left[min(refusing)].error}"
     ready = (name for name, each in left.items() if each.state == HostState.READY)
-    waiting = census.hosts(each for each in ready if census.members[each].host not in out.failures)
+    waiting = observed.hosts(each for each in ready if observed.members[each].host not in out.failures)
     out.update(reason=reason, failed=tuple(sorted(failed)[:MOST_NAMES]), waiting=waiting)
     if progress.dead:
-        living = {census.members[member].host for member in census.statuses}
+        living = {observed.members[member].host for member in observed.statuses}
         out.update(dead=tuple(host for host in progress.dead if host not in living))
 
 
@@ -257,7 +252,7 @@ def _tidy(out: Decision) -> None:
     is_renewed = out.group.paths.key("undo", out.resource) in out.writes
     if state.undo is not None and not (progress.is_open and progress.is_undone) and not is_renewed:
         out.write("undo", is_guarded=True)
-    for member in state.attempts.keys() - out.census.old:
+    for member in state.attempts.keys() - out.observed.old:
         out.write("attempt", member, is_guarded=True)
     if not progress.is_open:
         out.clear_exposures(state.exposures.keys() - state.statuses.keys())

@@ -46,8 +46,8 @@ class Services:
         return [(self._group, each) for each in self.gate.rollouts] if self.gate else []
 
     def awaits_stage(self, name: str) -> bool:
-        """Whether the resource has nothing to do but a change that its group holds."""
-        return self.gate is not None and self.gate.awaits_stage(name)
+        """Whether the resource has nothing to do until its group gives it a stage or a slot."""
+        return self.gate is not None and self.gate.awaits_group(name)
 
     def differ(self, config: AgentConfig) -> bool:
         """Whether another configuration needs new objects. (The list of services may change without.)"""

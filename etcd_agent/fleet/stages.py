@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
-from etcd_agent.fleet.census import Census, Tally
+from etcd_agent.fleet.observed import ObservedState, Tally
 from etcd_agent.fleet.records import Grant, Progress, Verdict, Version
 from etcd_agent.fleet.subtrees import overlap, subtree_of
 from etcd_agent.model.results import State
@@ -40,6 +40,12 @@ def slots_of(policy: Rollout, hosts: int) -> int:
     )
 
 
+def has_applied(report: Mapping[str, Any], revision: int) -> bool:
+    """Judges a host that is no member of the group by its report."""
+    is_applied = report.get("state") == State.APPLIED and not report.get("reload_pending")
+    return is_applied and isinstance(report.get("revision"), int) and report["revision"] >= revision
+
+
 @dataclass(frozen=True, slots=True)
 class AbsentCanary:
     """A named canary that is no member: dead, not started yet, or of version 0.1.0.
@@ -55,7 +61,7 @@ class AbsentCanary:
         report = next((each for name, each in self.reports.items() if unquote(name) == resource), None)
         if report is None:
             return "" if self.reports else UNKNOWN
-        keys, revision = report.get("keys"), report.get("revision")
+        keys = report.get("keys")
         followed = [
             version.since
             for subtree, version in targets.items()
@@ -63,8 +69,7 @@ class AbsentCanary:
         ]
         if not followed:
             return ""
-        is_applied = report.get("state") == State.APPLIED and not report.get("reload_pending")
-        if is_applied and isinstance(revision, int) and revision >= max(followed):
+        if has_applied(report, max(followed)):
             return State.APPLIED
         if self.is_alive is False:
             return DEAD
@@ -79,16 +84,16 @@ class Stage:
 
     def __init__(
         self,
-        census: Census,
+        observed: ObservedState,
         tally: Tally,
         progress: Progress,
         granted: Mapping[str, Grant],
         absent: Mapping[str, str],
         preferred: Set[str],
     ) -> None:
-        self._census, self._tally, self._progress, self._absent = census, tally, progress, absent
+        self._observed, self._tally, self._progress, self._absent = observed, tally, progress, absent
         self._preferred = preferred
-        policy, stages = census.policy, stages_of(census.policy)
+        policy, stages = observed.policy, stages_of(observed.policy)
         self.wave, self.is_last = stages[progress.stage], progress.stage == len(stages) - 1
         self.is_canary = progress.stage == 0 and bool(policy.canary or policy.canaries)
         hosts = tally.hosts if self.is_last else min(tally.hosts, progress.stage_hosts)
@@ -99,7 +104,7 @@ class Stage:
         }
         # One other host stands in if the change does not concern the canaries, or has others exposed already.
         has_canaries = absent or self._named([*tally.tested, *tally.left, *tally.refusing])
-        others = {*census.exposures, *self._granted} - {*self._named({*census.exposures, *self._granted})}
+        others = {*observed.exposures, *self._granted} - {*self._named({*observed.exposures, *self._granted})}
         self._is_named = self.wave is NAMED and bool(has_canaries) and not others
         self.admitted = self._named(tally.ready) if self._is_named else self._admit()
 
@@ -107,7 +112,7 @@ class Stage:
     def title(self) -> str:
         if self.is_canary:
             return "the stage of the canaries"
-        has_canaries = bool(self._census.policy.canary or self._census.policy.canaries)
+        has_canaries = bool(self._observed.policy.canary or self._observed.policy.canaries)
         waves = self._progress.stages - has_canaries
         return (
             f"wave {self._progress.stage + 1 - has_canaries} of {waves}"
@@ -116,54 +121,54 @@ class Stage:
         )
 
     def _named(self, members: Iterable[str]) -> list[str]:
-        census = self._census
-        about = ((each, census.members.get(each) or census.exposures.get(each)) for each in members)
-        return [each for each, one in about if one and one.host in census.policy.canary]
+        observed = self._observed
+        about = ((each, observed.members.get(each) or observed.exposures.get(each)) for each in members)
+        return [each for each, one in about if one and one.host in observed.policy.canary]
 
     @property
-    def _seats(self) -> int:
+    def _vacancies(self) -> int:
         """How many further hosts may be exposed."""
-        exposed = self._census.exposures
+        exposed = self._observed.exposures
         taken = max(len(exposed), self._progress.inherited or 0) + len(self._granted.keys() - exposed.keys())
         return self.quota if self.is_last else max(0, self.quota - taken)
 
     def _admit(self) -> list[str]:
         """The ready members that fit into the quota: first those that are exposed already."""
-        census, tally, exposed = self._census, self._tally, self._census.exposures
+        observed, tally, exposed = self._observed, self._tally, self._observed.exposures
         valid = {
             (name, each.ticket)
             for name, each in self._granted.items()
             if each.rollout == self._progress.number
         }
-        kept = [each for each in tally.ready if (each, census.statuses[each].ticket) in valid]
+        kept = [each for each in tally.ready if (each, observed.statuses[each].ticket) in valid]
         room = self.quota - tally.reached - len(self._granted.keys() - {*tally.tested, *tally.changing})
         if room <= 0:
             return kept
         others = self._in_order(each for each in tally.ready if each not in self._granted)
         is_on_it = (
-            census.is_changing(each) and exposed[each].change == census.statuses[each].change
+            observed.is_changing(each) and exposed[each].change == observed.statuses[each].change
             for each in self._busy
         )
         new = [each for each in others if each not in exposed] if tally.tested or all(is_on_it) else []
         expected = set() if self.is_last else self._preferred & {*tally.pending} - exposed.keys()
         chosen = [each for each in new if each in self._preferred]
         rest = [each for each in new if each not in self._preferred]
-        new = [*chosen, *rest[: max(0, self._seats - len(chosen) - len(expected))]][: self._seats]
+        new = [*chosen, *rest[: max(0, self._vacancies - len(chosen) - len(expected))]][: self._vacancies]
         return [*kept, *[*(each for each in others if each in exposed), *new][:room]]
 
     @property
     def _busy(self) -> list[str]:
         """The exposed members that have yet to finish with the present version."""
         return [
-            each for each in (*self._tally.changing, *self._tally.pending) if each in self._census.exposures
+            each for each in (*self._tally.changing, *self._tally.pending) if each in self._observed.exposures
         ]
 
     def _in_order(self, members: Iterable[str]) -> list[str]:
         """The same order in each rollout, with the zones in turn. A host whose service is down comes last."""
-        census, seen, ranks = self._census, Counter[str](), {}
+        observed, seen, ranks = self._observed, Counter[str](), {}
         for member in sorted(members, key=lambda each: zlib.crc32(each.encode())):
-            about, is_down = census.members[member], census.statuses[member].is_down
-            ranks[member] = is_down, about.host not in census.policy.canary, seen[about.zone], about.zone
+            about, is_down = observed.members[member], observed.statuses[member].is_down
+            ranks[member] = is_down, about.host not in observed.policy.canary, seen[about.zone], about.zone
             seen[about.zone] += 1
         return sorted(ranks, key=ranks.__getitem__)
 
@@ -173,16 +178,16 @@ class Stage:
         tally = self._tally
         if self._is_named:
             absent = (host for host, state in self._absent.items() if state not in (State.APPLIED, DEAD))
-            return tuple(sorted([*self._census.hosts(self._named(tally.left)), *absent]))
+            return tuple(sorted([*self._observed.hosts(self._named(tally.left)), *absent]))
         active = [*tally.changing, *(each for each in self.admitted if each in self._granted)]
-        return self._census.hosts(active or self.admitted or self._busy or tally.pending)
+        return self._observed.hosts(active or self.admitted or self._busy or tally.pending)
 
     @property
     def _is_full(self) -> bool:
         """Whether no further host can take the present version in this stage."""
         tally = self._tally
         is_busy = self.admitted or tally.changing or not self._granted.keys().isdisjoint(tally.left)
-        return not is_busy and (tally.reached >= self.quota or not (self._seats or self._busy))
+        return not is_busy and (tally.reached >= self.quota or not (self._vacancies or self._busy))
 
     @property
     def is_over(self) -> bool:
@@ -196,15 +201,16 @@ class Stage:
 
     def obstacle(self) -> tuple[str, tuple[str, ...]]:
         """What keeps the stage from ending until a person acts, and the hosts at fault."""
-        census, tally, progress, policy = self._census, self._tally, self._progress, self._census.policy
+        observed, tally, progress, policy = self._observed, self._tally, self._progress, self._observed.policy
 
         def refusal(members: list[str], role: str = "") -> tuple[str, tuple[str, ...]]:
-            error = census.statuses[min(members)].error
-            return f"{role}{census.members[min(members)].host} refuses it: {error}", census.hosts(members)
+            error = observed.statuses[min(members)].error
+            return f"{role}{observed.members[min(members)].host} refuses it: {error}", observed.hosts(members)
 
         tolerated = policy.max_failures if progress.stage and tally.tested else 0
         if (not self.is_last or not (tally.tested or tally.left)) and len(tally.lost) > tolerated:
-            return f"{census.hosts(tally.lost)[0]} died while it took the change", census.hosts(tally.lost)
+            hosts = observed.hosts(tally.lost)
+            return f"{hosts[0]} died while it took the change", hosts
         if self.wave is NAMED and (refusing := self._named(tally.refusing)):
             return refusal(refusing, "canary ")
         is_tried = State.APPLIED in self._absent.values() or self._named([*tally.tested, *tally.left])
@@ -219,7 +225,7 @@ class Stage:
         ):
             return refusal(tally.refusing)
         if is_stuck:
-            hosts = census.hosts(census.exposures)
+            hosts = observed.hosts(observed.exposures)
             names = ", ".join(hosts) or "none is alive"
             return f"the stage is full, and no exposed host can test the change: {names}", hosts
-        return ("", ()) if census.statuses else ("no living host follows these keys", ())
+        return ("", ()) if observed.statuses else ("no living host follows these keys", ())

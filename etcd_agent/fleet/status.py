@@ -7,11 +7,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from etcd_agent.fleet.census import Census
 from etcd_agent.fleet.definitions import is_rolling_out, text_of
 from etcd_agent.fleet.group import RESTORED, Group
 from etcd_agent.fleet.last_good import entries_of, read_all, reads_of
+from etcd_agent.fleet.observed import ObservedState
 from etcd_agent.fleet.records import HostState, HostStatus, Phase, Progress, Version
+from etcd_agent.fleet.stages import has_applied
 from etcd_agent.fleet.subtrees import subtree_of, templates_top
 from etcd_agent.fleet.versions import revisions_of
 from etcd_agent.model.results import State
@@ -89,7 +90,7 @@ def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress
     """
     found = []
     for resource, state in sorted(group.resources.items()):
-        progress, latest = state.progress, Census(group, resource).latest.items()
+        progress, latest = state.progress, ObservedState(group, resource).latest.items()
         is_reported = (
             stored is None
             or not group.living(resource)
@@ -130,18 +131,11 @@ def doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt
                 yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")
         members = {group.members[member].host for member in living}
         without = {each.host for each in group.members.values() if each.protocol} - members
-        since = max((each.since for each in Census(group, resource).latest.values()), default=0)
-        for host, report in (
-            (host, each[resource])
-            for host, each in reports.items()
-            if resource in each and host not in without
-        ):
-            is_applied = (
-                report.get("state") == State.APPLIED
-                and isinstance(report.get("revision"), int)
-                and report["revision"] >= since
-            )
-            if not (report.get("state") in _NOT_FAILED if host in members else is_applied):
+        since = max((each.since for each in ObservedState(group, resource).latest.values()), default=0)
+        for host, by_resource in reports.items():
+            if host in without or (report := by_resource.get(resource)) is None:
+                continue
+            if not (report.get("state") in _NOT_FAILED if host in members else has_applied(report, since)):
                 yield Doubt(f"{host}: {resource} is {report.get('state')}", 0.0 if is_stopped else MOMENT_S)
 
 
@@ -170,7 +164,7 @@ def versions_of(group: Group, resource: str) -> dict[str, list[str]]:
         is_changing = member in state.exposures and state.exposures[member].is_baking
         if is_changing or not status.applied:
             name = "changing" if is_changing else "no files yet"
-        elif state.is_away(member) or state.last_good.keys().isdisjoint(status.applied):
+        elif state.is_off_last_good(member) or state.last_good.keys().isdisjoint(status.applied):
             name = f"revision {status.applied_revision}" + (
                 f", templates {text_of(template)}" if template else ""
             )

@@ -56,76 +56,73 @@ def begin(out: Decision) -> bool:
 
 def hold(out: Decision) -> bool:
     """Whether the rollout is undone. If so, it sends the hosts back, and says how far they are."""
-    census, progress = out.census, out.progress
+    observed, progress = out.observed, out.progress
     if not progress.is_undone or out.state.undo is None:
         return False
-    if not _is_revised(out) and all(
-        _is_done(out, each) or census.wants_change(each) for each in census.statuses
-    ):
-        out.update(
-            targets={key: census.latest[key] for key in progress.targets}
-        )  # later writes changed no file
+    have_looked = all(_is_done(out, each) or observed.wants_change(each) for each in observed.statuses)
+    if have_looked and not _is_revised(out):  # later writes changed no file
+        out.update(targets={key: observed.latest[key] for key in progress.targets})
     reason = f"undone by {out.state.undo.by}"
     out.sent_back, out.reason = _away(out), f"halted: {reason}"
-    for failure in list(out.failures.values())[:1]:
+    if failure := next(iter(out.failures.values()), None):
         reason += f", because {failure.host} rolled it back: {failure.error}"
-    stuck = sorted(member for member, status in census.statuses.items() if status.restore_error)
+    stuck = sorted(member for member, status in observed.statuses.items() if status.restore_error)
     out.update(done=len(out.sent_back), hosts=max(progress.hosts, len(out.sent_back)), failed=())
-    out.update(dead=census.hosts(census.exposures.keys() - census.statuses.keys()))
+    out.update(dead=observed.hosts(observed.exposures.keys() - observed.statuses.keys()))
     if returning := out.sent_back.difference(stuck):
         reason += f"; hosts on their way back: {len(returning)}"
         is_late = out.context.stalled_s > out.policy.deadline_s and out.progress.done == progress.done
-        out.report(Phase.BLOCKED if is_late else Phase.IN_PROGRESS, reason, waiting=census.hosts(returning))
+        out.report(Phase.BLOCKED if is_late else Phase.IN_PROGRESS, reason, waiting=observed.hosts(returning))
         return True
     end = "all hosts are in the last good state"
     if stuck:
-        end = f"{census.members[stuck[0]].host} cannot go back: {census.statuses[stuck[0]].restore_error}"
+        end = f"{observed.members[stuck[0]].host} cannot go back: {observed.statuses[stuck[0]].restore_error}"
     command = f"{out.command('undo')} --keys" if progress.targets else "deploy the old or corrected templates"
-    out.report(Phase.HALTED, f"{reason}; {end}", command, census.hosts(stuck))
+    out.report(Phase.HALTED, f"{reason}; {end}", command, observed.hosts(stuck))
     return True
 
 
 def end(out: Decision) -> bool:
     """End an undo that is resumed or over. Returns whether it has."""
-    census, statuses = out.census, out.census.statuses
+    observed, statuses = out.observed, out.observed.statuses
     if not (out.progress.is_open and out.progress.is_undone):
         return False
     away = _away(out)
     if out.state.undo is None:
-        out.clear_exposures(census.exposures.keys() - away)
+        out.clear_exposures(observed.exposures.keys() - away)
         out.update(is_undone=False, stage=0)
         return True
     is_back = statuses and all(statuses[each].restore_error for each in away)
     if not is_back or not (all(_is_put_back(out, each) for each in statuses) or _is_revised(out)):
         return False
-    out.clear_exposures(census.exposures)
-    out.update(done=len(away), dead=census.hosts(census.exposures.keys() - statuses.keys()))
+    out.clear_exposures(observed.exposures)
+    out.update(done=len(away), dead=observed.hosts(observed.exposures.keys() - statuses.keys()))
     out.end(Result.UNDONE, f"undone by {out.state.undo.by}")
     return True
 
 
 def _is_put_back(out: Decision, member: str) -> bool:
     """Whether nothing of what was undone is left in the host's present version."""
-    census, status = out.census, out.census.statuses[member]
-    if census.wants_change(member) and member not in census.new_templates and out.progress.has_all_keys:
+    observed, status = out.observed, out.observed.statuses[member]
+    if observed.wants_change(member) and member not in observed.new_templates and out.progress.has_all_keys:
         return len(status.keys) < MOST_NAMES and {*status.keys}.isdisjoint(out.progress.keys)
-    return _is_done(out, member) or (member in census.current and not status.is_change)
+    return _is_done(out, member) or (member in observed.current and not status.is_change)
 
 
 def _is_done(out: Decision, member: str) -> bool:
-    return member in out.census.current and out.census.statuses[member].state == HostState.DONE
+    return member in out.observed.current and out.observed.statuses[member].state == HostState.DONE
 
 
 def _away(out: Decision) -> set[str]:
     """The living members that have a last good state, and are not in it yet."""
-    census, state = out.census, out.state
+    observed, state = out.observed, out.state
     changed = {
-        name for name, each in census.exposures.items() if each.is_baking or each.has_baked
-    } - census.old
+        name for name, each in observed.exposures.items() if each.is_baking or each.has_baked
+    } - observed.old
     return {
         member
-        for member, status in census.statuses.items()
-        if (state.is_away(member) or member in changed or member in state.attempts)
+        for member, status in observed.statuses.items()
+        if (state.is_off_last_good(member) or member in changed or member in state.attempts)
         and not state.last_good.keys().isdisjoint(status.applied)
         and status.returned != out.progress.number
     }
@@ -133,11 +130,11 @@ def _away(out: Decision) -> set[str]:
 
 def _is_revised(out: Decision) -> bool:
     """Whether the undone subtrees or templates have changed since, with an effect on a file."""
-    census, progress = out.census, out.progress
-    for member in census.current:
-        status, exposure = census.statuses[member], census.exposures.get(member)
+    observed, progress = out.observed, out.progress
+    for member in observed.current:
+        status, exposure = observed.statuses[member], observed.exposures.get(member)
         # Keys that are put back do not release the templates that were undone with them.
-        keys = {*status.keys} & {*progress.keys} if member in census.new_templates else status.keys
+        keys = {*status.keys} & {*progress.keys} if member in observed.new_templates else status.keys
         for key, version in status.subtrees.items():
             undone = progress.targets.get(key, version)
             if keys and undone.name != version.name and version.since > progress.undo_revision:

@@ -122,9 +122,8 @@ def with_urgent(
         newest = put if now_staged.keys() >= {*changed} else last
         if changed and last <= first + 1:
             keys = []
-        elif (
-            changed and rollout and _lists_keys(rollout, changed, after)
-        ):  # the history is gone, but hosts have seen it
+        elif changed and rollout and _lists_keys(rollout, changed, after):
+            # The history is gone, but hosts have seen it.
             keys = [key for key in keys if key not in rollout.keys]
         elif changed:  # only a lease or a later revision shows that a key has changed by itself
             keys = [key for key in keys if is_leased(key, after, entries) or now_urgent.get(key, 0) > newest]

@@ -185,7 +185,7 @@ class Host:
         return any(
             name in self.passes
             or self.due_at[name] < math.inf
-            or not (name in self.in_force or self.member.awaits_stage(name))
+            or not (name in self.in_force or self.member.awaits_group(name))
             for name in resource.requires
         )
 
@@ -198,7 +198,7 @@ class Host:
             self.name in self.world.policy.canary
             and host_key(prefix, self.name).encode() not in self.world.store.keys
         ):
-            self.client.put(host_key(prefix, self.name), "{}", self.member._life.lease.lease_id)
+            self.client.put(host_key(prefix, self.name), "{}", self.member._membership.lease.lease_id)
             for name in self.disks:
                 self.client.put(resource_key(prefix, self.name, name), '{"state": "PENDING"}')
 

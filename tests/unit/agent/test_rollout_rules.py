@@ -111,6 +111,7 @@ def test_each_wave_has_its_bake_time():
     world.put("/app/a", "new")
     world.run(48)
     assert len(having(world, "new")) == 1 and world.operator.rollout().state == Phase.IN_PROGRESS
+    assert changing(world)[0].holds_slot, "its lease is renewed"
     world.run(20)
     assert world.operator.rollout().state == Phase.DONE
 
@@ -491,15 +492,19 @@ def test_two_resources_on_one_key_expose_the_same_host(late):
     assert len(having(world, "new")) == 1 and having(world, "new") == having(world, "new", resource="second")
 
 
-@pytest.mark.parametrize("exposed_is_first", [False, True])
-def test_a_renamed_resource_does_not_release_a_paused_change(exposed_is_first):
+@pytest.mark.parametrize("first", ["exposed", "waiting", "unaffected"])
+def test_a_renamed_resource_does_not_release_a_paused_change(first):
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
     world.run(10)
     world.oracles = {"second": Oracle("second", world.policy)}
     world.converge = lambda: None
     exposed = having(world, "new")
-    for host in sorted(world.hosts, key=lambda each: (each.name in exposed) != exposed_is_first):
+    hosts = sorted(world.hosts, key=lambda each: (each.name in exposed) != (first == "exposed"))
+    if first == "unaffected":
+        hosts[0].disks["app"].files["a"] = world.keys["/app/a"]
+        exposed = sorted([*exposed, hosts[0].name])
+    for host in hosts:
         host.disks = {"second": Disk({"template": host.template, "a": host.disks["app"].files["a"]})}
         host.configure(URGENT)
         world.run(10)
@@ -549,6 +554,20 @@ def test_a_resource_does_not_wait_for_the_paused_change_of_one_that_it_requires(
     assert len(having(world, "good")) == len(having(world, "good", resource="second")) == 4
     world.put("/app/a", "newer")
     world.roll_out()
+
+
+def test_urgent_keys_do_not_wait_for_the_slot_of_a_required_resource():
+    world = group(hosts=2, resources=("app", "second"), max_concurrent=1, requires=("second",))
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.client.put(PATHS.slot(0), "{}")
+    world.undo(keys=False)
+    world.run(5)
+    world.change_urgent()
+    world.client.delete_prefix(PATHS.slots)
+    until(world, lambda: having(world, "good"))
+    assert {*having(world, "good")} <= {*having(world, "good", resource="second")}
+    until(world, lambda: len(having(world, "good")) == 2)
 
 
 def test_an_exposed_host_that_has_died_still_counts():

@@ -50,7 +50,7 @@ class Tally:
         return self.reached + len(self.ready) + len(self.pending) + len(self.refusing) + len(self.dead)
 
 
-class Census:
+class ObservedState:
     """``latest``: the newest version of each subtree. ``current``: the members that have read those.
     ``targets``: those that are not the last good ones. ``new_templates``: by member, likewise."""
 
@@ -110,33 +110,25 @@ class Census:
         """A new resource may have taken over the files of one that its hosts have lost during a rollout."""
         if self.state.progress.number or self.state.last_good:
             return {}
-        return {
-            member: replace(exposure, ticket=0, rollout=0)
-            for other in group.resources.values()
-            if any(
-                each in other.exposures or other.good_template(each)
-                for each in self.statuses.keys() - other.statuses.keys()
-            )
-            for member, exposure in other.exposures.items()
-        }
+        found = {}
+        for other in group.resources.values():
+            without = self.statuses.keys() - other.statuses.keys()
+            if any(member in other.exposures or other.good_template(member) for member in without):
+                found.update(other.exposures)
+        return {member: replace(each, ticket=0, rollout=0) for member, each in found.items()}
 
     def _exposures_of_old(self) -> dict[str, Exposure]:
         """Nor does it record its exposure, only that it is changing, and afterwards that it has."""
         state, found = self.state, {}
-        for member in self.old if state.progress.is_open and not state.progress.is_undone else ():
-            status, attempt, known = (
-                self.statuses[member],
-                state.attempts.get(member),
-                state.exposures.get(member),
-            )
+        if not state.progress.is_open or state.progress.is_undone:
+            return {}
+        for member in self.old:
+            status, attempt = self.statuses[member], state.attempts.get(member)
+            known = state.exposures.get(member)
             host, number = self.members[member].host, state.progress.number
             if attempt is not None and attempt.rollout == number:
-                is_known = known is not None and known.ticket == attempt.ticket
-                found[member] = (
-                    known
-                    if known and is_known
-                    else Exposure(host, attempt.ticket, number, status.change, is_baking=True)
-                )
+                if known is None or known.ticket != attempt.ticket:
+                    found[member] = Exposure(host, attempt.ticket, number, status.change, is_baking=True)
             elif known is not None or status.took == number:
                 known = known or Exposure(host, 0, number, status.change)
                 has_baked = (known.has_baked or status.took > 0) and status.returned != number
@@ -163,7 +155,7 @@ class Census:
             self.targets.keys().isdisjoint(self.statuses[member].subtrees)
             and member not in self.new_templates
         )
-        return is_good and self.state.is_away(member)
+        return is_good and self.state.is_off_last_good(member)
 
     def is_changing(self, member: str) -> bool:
         exposure = self.exposures.get(member)
