@@ -9,16 +9,21 @@ end to a common file, and fails if the resource's file contains BAD.
 
 from __future__ import annotations
 
+import importlib
+import io
 import os
 import select
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import redirect_stderr, redirect_stdout, suppress
 from pathlib import Path
 from types import TracebackType
+from unittest.mock import patch
 
-from tests.waiting import WAIT_S
+from etcd_agent.cli.main import main
+from etcd_agent.disk.locks import is_locked
+from tests.waiting import WAIT_S, wait_until
 
 # So many agents get a lower priority: on one machine they would starve the members of the store.
 _CROWD = 20
@@ -74,6 +79,25 @@ cmd = ["RELOAD", "NAME"]
 [health]
 retries = 0
 """
+
+
+def run_agent(*arguments: object, **environment: str) -> subprocess.CompletedProcess[str]:
+    """One command of etcd-py-agent in this process, because starting Python would take most of the time."""
+    words, printed, err = [str(each) for each in arguments], io.BytesIO(), io.StringIO()
+    out = io.TextIOWrapper(printed, write_through=True)
+    status: object = 0
+    with (
+        redirect_stdout(out),
+        redirect_stderr(err),
+        patch.object(sys, "stdin", io.StringIO()),
+        patch.dict(os.environ, {"COLUMNS": "200", **environment}),
+    ):
+        try:
+            main(words)
+        except SystemExit as end:
+            status = end.code or 0
+    assert isinstance(status, int)
+    return subprocess.CompletedProcess(words, status, printed.getvalue().decode(), err.getvalue())
 
 
 class AgentFleet:
@@ -136,6 +160,15 @@ class AgentFleet:
     def kill(self, name: str) -> None:
         os.kill(self.pids.pop(name), signal.SIGKILL)
 
+    def restart(self, name: str, number: signal.Signals = signal.SIGKILL) -> None:
+        os.kill(self.pids.pop(name), number)
+        wait_until(lambda: not is_locked(str(self.folder / name / "state")), "the end of its agent")
+        self.start(name)
+
+    def run(self, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """A command on this host."""
+        return run_agent("--config", self.config(name), *arguments)
+
     def signal(self, name: str, number: signal.Signals) -> None:
         os.kill(self.pids[name], number)
 
@@ -192,14 +225,14 @@ def _filled(text: str, values: dict[str, str]) -> str:
 
 def _serve() -> None:
     """The process that forks. It starts no threads, so its children have no inconsistent locks."""
-    from etcd_agent.cli import main as cli
-
+    for module in ("etcd_agent.daemon.agent", "etcd_agent.daemon.metrics"):  # `run` imports them late
+        importlib.import_module(module)
     children: set[int] = set()
     for line in sys.stdin:
         config, _, log = line.strip().partition(" ")
         pid = os.fork()
         if pid == 0:
-            _become(cli.main, config, log)
+            _become(config, log)
         children.add(pid)
         print(pid, flush=True)
         children -= _ended()
@@ -209,7 +242,7 @@ def _serve() -> None:
         _wait(pid)
 
 
-def _become(main: object, config: str, log: str) -> None:
+def _become(config: str, log: str) -> None:
     """Run the agent of one host in the child process, until it ends."""
     status = 1
     try:
@@ -217,7 +250,6 @@ def _become(main: object, config: str, log: str) -> None:
         nothing = os.open(os.devnull, os.O_RDONLY)
         for source, target in ((nothing, 0), (output, 1), (output, 2)):
             os.dup2(source, target)
-        assert callable(main)
         main(["--config", config, "run"])
     except SystemExit as end:
         status = end.code if isinstance(end.code, int) else 1

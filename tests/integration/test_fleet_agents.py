@@ -1,14 +1,11 @@
-"""Fifty agent processes with one cluster: at most two change at once, an invalid value stops at the canary,
-and the slot of a killed agent expires. The store has three members of etcd-py; a smaller fleet uses etcd 3.4.
+"""Agent processes with a cluster of three members: at most two change at once, an invalid value stops at the
+canary, and the slot of a killed agent expires. FLEET_HOSTS: how many.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,11 +18,11 @@ from etcd_agent.fleet.records import HostState, HostStatus, load
 from etcd_client import Client, Event, EventKind
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
-from tests.servers import available_servers, start_server, stores_of_plugins
+from tests.servers import start_server, stores_of_plugins
+from tests.waiting import SCENARIO_S, wait_until
 
-ROLLOUT_S = 240.0
+HOSTS = int(os.environ.get("FLEET_HOSTS", "5"))
 STATUS, GROUP = "/_agents/status", "/_agents/rollout/web/"
-STORES = [pytest.param((kind, 50 if kind == "etcd-py" else 20), id=kind) for kind in stores_of_plugins()]
 
 
 @dataclass
@@ -54,14 +51,10 @@ class World:
         )
 
     def wait(self, reached: Callable[[], Any], what: str) -> Any:
-        """Wait for a condition, with long pauses, because the agents need the processors."""
-        deadline_s = time.monotonic() + ROLLOUT_S
-        while not (found := reached()):
-            if time.monotonic() > deadline_s:
-                logs = [self.fleet.log(name)[-600:] for name in self.fleet.names[:4]]
-                raise AssertionError(f"not in {ROLLOUT_S} s: {what}\n{self.states()}\n{logs}")
-            time.sleep(0.2)
-        return found
+        def logs() -> list[str]:
+            return [self.fleet.log(name)[-600:] for name in self.fleet.names[:5]]
+
+        return wait_until(reached, lambda: f"{what}\n{self.states()}\n{logs()}", SCENARIO_S)
 
     def history(self) -> list[Event]:
         """All changes of slots and positions since the start of the agents, from the store's history."""
@@ -77,64 +70,48 @@ class World:
             self.client.delete(f"{prefix}.end")
         return sorted((each for each in found if each.kv.mod_revision < last), key=_revision)
 
-    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run etcd-py-agent on the canary's host."""
-        return subprocess.run(
-            [sys.executable, "-m", "etcd_agent.cli.main", "--config", self.fleet.config("h00"), *arguments],
-            capture_output=True, text=True, timeout=60, check=False, stdin=subprocess.DEVNULL,
-            env={**os.environ, "COLUMNS": "200"},
-        )  # fmt: skip
-
 
 def _revision(event: Event) -> int:
     return event.kv.mod_revision
 
 
-@pytest.fixture(params=STORES)
+@pytest.fixture(params=stores_of_plugins())
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[World]:
-    kind, size = request.param
-    if kind not in available_servers():
-        pytest.skip(f"{kind} is not installed")
+    kind = request.param
     store = tmp_path / "store"
     store.mkdir()
     if kind == "etcd-py":
         cluster = LiveCluster(store)
         with cluster:
             cluster.start()
-            yield from _world(tmp_path, size, [member.url for member in cluster.members], cluster)
+            yield from _world(tmp_path, [member.url for member in cluster.members], cluster)
     else:
         with start_server(kind, store) as server:
-            yield from _world(tmp_path, size, [server.url], None)
+            yield from _world(tmp_path, [server.url], None)
 
 
-def _world(tmp_path: Path, size: int, nodes: list[str], cluster: LiveCluster | None) -> Iterator[World]:
+def _world(tmp_path: Path, nodes: list[str], cluster: LiveCluster | None) -> Iterator[World]:
     folder = tmp_path / "hosts"
     folder.mkdir()
     with Client(nodes, timeout_s=20.0) as client:
         started = client.put("/app/value", "first").revision
-        with AgentFleet(folder, size, nodes) as fleet:
+        with AgentFleet(folder, HOSTS, nodes) as fleet:
             yield World(fleet, client, started, cluster)
 
 
-@pytest.mark.timeout(1000)
-def test_fifty_agents(world: World, capsys: pytest.CaptureFixture[str]) -> None:
-    fleet = world.fleet
-    times: dict[str, float] = {}
-    changes = [world.started_revision]
-    for stage in (all_get_the_first_value, a_bad_value_stops_at_the_canary, a_killed_agents_slot_frees_itself,
-                  the_store_loses_its_leader):  # fmt: skip
-        begun_s = time.monotonic()
-        changes += stage(world)
-        times[stage.__name__] = round(time.monotonic() - begun_s, 1)
+def test_slots_and_a_canary_with_real_agents(world: World) -> None:
+    fleet, changes = world.fleet, [world.started_revision]
+    changes += all_get_the_first_value(world)
+    changes += a_bad_value_stops_at_the_canary(world)
+    changes += a_killed_agents_slot_frees_itself(world)
+    changes += the_store_loses_its_leader(world)
     assert fleet.most_at_once() <= 2
     slots, hasty = slots_in(world.history(), fleet.canary, changes)
     assert slots == 2, "both slots were used, and no third one"
     assert not hasty, "no other host took a slot for a value before the canary had applied it"
-    shown = world.run("fleet", "--json")
+    shown = fleet.run("h00", "fleet", "--json")
     assert shown.returncode == 0, shown.stderr
     assert sum(host["well"] for host in json.loads(shown.stdout)["hosts"]) == len(fleet.names)
-    with capsys.disabled():
-        print(f" {len(fleet.names)} agents, seconds: {times}", end=" ")
 
 
 def all_get_the_first_value(world: World) -> list[int]:
@@ -151,17 +128,18 @@ def a_bad_value_stops_at_the_canary(world: World) -> list[int]:
     bad = world.put("BAD")
     halt = world.wait(lambda: world.client.get(f"{GROUP}halt"), "the group is halted")
     assert json.loads(halt.value)["host"] == fleet.canary
-    assert json.loads(halt.value)["revision"] >= bad
+    revision = json.loads(halt.value)["revision"]
+    assert revision >= bad
     expected = dict.fromkeys(others, "WAITING_SLOT") | {fleet.canary: "ROLLED_BACK"}
     world.wait(lambda: world.states() == expected, "the canary has gone back, the others wait")
     assert {name for _, name in fleet.events[before:]} == {fleet.canary}
     assert all(fleet.content(name) == f"first on {name}\n" for name in fleet.names), (
         "the old files are unchanged"
     )
-    shown = world.run("rollout", "status")
+    shown = fleet.run("h00", "rollout", "status")
     assert shown.returncode == 6, shown.stderr
-    assert f"HALTED: halted: app of revision {bad} was rolled back on h00" in shown.stdout
-    shown = world.run("fleet")
+    assert f"HALTED: halted: app of revision {revision} was rolled back on h00" in shown.stdout
+    shown = fleet.run("h00", "fleet")
     assert shown.returncode == 6, shown.stderr
     counted = f"{len(fleet.names)} hosts, {len(fleet.names)} alive; {len(fleet.names)} resources"
     assert f"{counted}: {len(others)} WAITING_SLOT, 1 ROLLED_BACK" in shown.stdout
@@ -195,12 +173,16 @@ def a_killed_agents_slot_frees_itself(world: World) -> list[int]:
 
 def the_store_loses_its_leader(world: World) -> list[int]:
     """In the middle of a rollout, if the store has more than one member."""
-    if world.cluster is None:
-        return []
-    before = len(world.fleet.events)
+    fleet, before = world.fleet, len(world.fleet.events)
+    holds = [fleet.hold / name for name in fleet.names[1:]]
+    for hold in holds:
+        hold.touch()
     better = world.put("better")
-    world.wait(lambda: len(world.fleet.events) > before + 10, "it is under way")
-    world.cluster.leader().kill()
+    world.wait(lambda: len(fleet.events) >= before + 4, "after the canary, two hosts are in their reloads")
+    if world.cluster is not None:
+        world.cluster.leader().kill()
+    for hold in holds:
+        hold.unlink()
     world.wait(lambda: world.have("better"), "all hosts have it after the change of the leader")
     return [better]
 

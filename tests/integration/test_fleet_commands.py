@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
 import pytest
 
-from etcd_agent.cli.main import main
 from etcd_agent.fleet.report import host_key, resource_key
 from etcd_client import Client
+from tests.integration.fleet_support import run_agent
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -55,16 +53,7 @@ def written(folder: Path, url: str) -> Path:
 
 
 def run(config: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run the command in this process, because starting Python for each would take most of the time."""
-    printed, complained = io.StringIO(), io.StringIO()
-    status: object = 0
-    with redirect_stdout(printed), redirect_stderr(complained):
-        try:
-            main(["--config", str(config), *arguments])
-        except SystemExit as end:
-            status = end.code or 0
-    assert isinstance(status, int)
-    return subprocess.CompletedProcess(arguments, status, printed.getvalue(), complained.getvalue())
+    return run_agent("--config", config, *arguments)
 
 
 def report(client: Client, host: str, state: str, *, alive: bool = True) -> None:

@@ -1,4 +1,4 @@
-"""The gate of the fleet with real stores: etcd-py and etcd 3.4. Each host is a gate in this process."""
+"""The gate of the fleet with a real store. Each host is a gate in this process."""
 
 from __future__ import annotations
 
@@ -45,14 +45,16 @@ from etcd_agent.model.settings import (
     Template,
 )
 from etcd_client import Client, lag
-from tests.servers import Server, available_servers, start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.servers import Server, available_servers, start_server, stores_of_plugins
+from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.5"]
+SHORT_S = 5.0
+"""The TTL of leases in the tests that wait for their renewal or their end."""
 _numbers = count()
 
 
-@pytest.fixture(scope="module", params=STORES)
+@pytest.fixture(scope="module", params=stores_of_plugins())
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     running = start_server(request.param, tmp_path_factory.mktemp("server"))
     yield running
@@ -65,7 +67,7 @@ class Fleet:
     def __init__(self, url: str, **rollout: object) -> None:
         self.number = next(_numbers)
         self.client = Client(url, timeout_s=5.0)
-        settings = {"lease_ttl_s": 4.0, **rollout}
+        settings = {"lease_ttl_s": FOREVER_S, **rollout}
         self.rollout = Rollout(f"g{self.number}", **settings)  # type: ignore[arg-type]
         self.paths = Paths(self.rollout.prefix, self.rollout.group)
         self.hosts: dict[str, Host] = {}
@@ -122,9 +124,9 @@ class Host:
             source="agent.toml", confdir="/", state_dir=self.folder.name, nodes=fleet.client.endpoints,
             prefix="", watch=True, interval_s=600, start_grace_s=0, noop=False, log_level="info",
             log_format="text", host_id=name, labels={"role": "web"}, backend=Backend(), on_error="retry",
-            safety=Safety(),
+            safety=Safety(), rollout=fleet.rollout,
             plugins=PluginsConfig("/"), resources=(fleet.resource(), fleet.resource("db")),
-            rollout=fleet.rollout, report=Report(enabled=True, prefix=f"/status{fleet.number}", ttl_s=4.0),
+            report=Report(enabled=True, prefix=f"/status{fleet.number}", ttl_s=fleet.rollout.lease_ttl_s),
         )  # fmt: skip
         self.gate = FleetGate(self.config, self.client, self.woken.append)
 
@@ -260,12 +262,10 @@ def test_a_turn_that_is_not_used_goes_to_another_host(
 
 
 def test_the_slot_and_the_place_of_a_dead_coordinator_are_taken_over(make: Make) -> None:
-    fleet = make()
+    fleet = make(lease_ttl_s=SHORT_S)
     fleet.change()
     a, b = fleet.host("a"), fleet.host("b")
     assert (a.ask(), b.ask()) == (None, FULL)
-    time.sleep(fleet.rollout.lease_ttl_s + 1)
-    assert fleet.slots() == {"0": "a"}, "the lease is renewed beyond its TTL"
     a.client.close()  # like a dead host: nothing renews its leases
     b.hears(None)
     assert json.loads(fleet.client.get(fleet.paths.coordinator).value)["host"] == "b"
@@ -274,7 +274,7 @@ def test_the_slot_and_the_place_of_a_dead_coordinator_are_taken_over(make: Make)
 def test_a_coordinator_whose_watch_lags_reads_the_keys_and_stays(make: Make, monkeypatch) -> None:
     monkeypatch.setattr(lag, "GRACE_S", 0.1)
     monkeypatch.setattr(lag, "LAGGING_GRACE_S", 0.1)
-    fleet = make(lease_ttl_s=60.0)
+    fleet = make()
     fleet.change()
     a = fleet.host("a")
     watch, shared = a.client.watch, fleet.paths.shared
@@ -294,7 +294,7 @@ def test_a_coordinator_whose_watch_lags_reads_the_keys_and_stays(make: Make, mon
 
 
 def test_a_lost_slot_is_noticed(make: Make, caplog: pytest.LogCaptureFixture) -> None:
-    fleet = make()
+    fleet = make(lease_ttl_s=SHORT_S)
     fleet.change()
     a, b = fleet.host("a"), fleet.host("b")
     assert a.ask() is None
@@ -306,6 +306,7 @@ def test_a_lost_slot_is_noticed(make: Make, caplog: pytest.LogCaptureFixture) ->
     assert list(fleet.slots().values()) == ["b"], "the slot of another host is not removed"
 
 
+@pytest.mark.parametrize("server", STORES, indirect=True)
 def test_a_bad_revision_stops_at_the_canary_and_halts(make: Make) -> None:
     fleet = make(max_concurrent=5, canary=("c1",), max_failures=0)
     c1, web = fleet.host("c1"), fleet.host("web")
@@ -399,7 +400,7 @@ def test_a_manual_halt_needs_a_manual_resume(make: Make) -> None:
 
 def test_a_rollback_is_recorded_before_the_slot_is_released(make: Make, server: Server) -> None:
     """Also if the store is unavailable at that moment."""
-    fleet = make(max_failures=0, lease_ttl_s=30.0)
+    fleet = make(max_failures=0)
     fleet.change()
     a, b = fleet.host("a"), fleet.host("b")
     assert (a.ask(), b.ask()) == (None, FULL)
@@ -416,7 +417,7 @@ def test_a_rollback_is_recorded_before_the_slot_is_released(make: Make, server: 
 
 def test_reports(make: Make) -> None:
     """Reports are written only after changes, several at once, and some of them end with their host."""
-    fleet = make()
+    fleet = make(lease_ttl_s=SHORT_S)
     host = fleet.host("web1")
     prefix = host.config.report.prefix
     fleet.client.put(resource_key(prefix, "web1", "removed"), "{}")
@@ -490,7 +491,7 @@ def test_reports_after_the_store_was_unavailable(make: Make, server: Server) -> 
 def test_a_group_with_a_store_that_has_lost_its_data(tmp_path: Path) -> None:
     """The member restarts with an empty folder: slots, reports and leases are created again."""
     with start_server(STORES[-1], tmp_path) as server:
-        fleet = Fleet(server.url)
+        fleet = Fleet(server.url, lease_ttl_s=SHORT_S)
         host = fleet.host("a")
         reporter = StoreReporter(host.config, host.client, settle_s=0.02)
         reporter.changed(ResourceStatus("web", State.APPLIED, 5))

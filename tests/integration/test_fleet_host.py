@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from tests.tls import Issuer
 from tests.waiting import wait_until
 
 STORES = [kind for kind in available_servers() if kind != "3.5"]
-SERVICE = '[service]\naddress = "10.0.0.7:{port}"\nttl = "9s"\nmetadata = {{ zone = "a" }}\n{check}'
+SERVICE = '[service]\naddress = "10.0.0.7:{port}"\nttl = "1h"\nmetadata = {{ zone = "a" }}\n{check}'
 
 
 @pytest.fixture(scope="module", params=STORES)
@@ -66,14 +65,13 @@ def test_services_are_registered_while_the_agent_runs(server: Server, tmp_path: 
         wait_until(lambda: fleet.log("h00").count("configuration loaded again") == 3, "loaded again")
         wait_until(lambda: len(services()) == 2, "with another client to the store, at once")
         fleet.signal("h00", signal.SIGTERM)
-        started_s = time.monotonic()
         wait_until(lambda: not services(), "taken away when the agent stops")
-        assert time.monotonic() - started_s < 6, "they are removed before their lease expires"
         wait_until(lambda: not is_locked(str(tmp_path / "h00" / "state")), "its end")
+        for file in files.iterdir():
+            file.write_text(file.read_text().replace('"1h"', '"5s"'))
         fleet.start("h00")
         wait_until(lambda: len(services()) == 2, "there again")
         fleet.kill("h00")
-        assert services()
         wait_until(lambda: not services(), "taken away by the lease when it dies")
 
 

@@ -7,19 +7,17 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
-import sys
-import time
 from contextlib import ExitStack
 
 import pytest
 import requests
 
-from etcd_agent.disk.locks import is_locked
 from etcd_client import Client, PermissionDenied, changelog, ops
 from tests.ctl import run_ctl
-from tests.integration.fleet_support import AgentFleet
+from tests.integration.fleet_support import AgentFleet, run_agent
 from tests.plugin_load import NGINX
 from tests.servers import free_ports, start_server, stores_of_plugins
 from tests.waiting import wait_until
@@ -41,7 +39,7 @@ enabled = true
 group = "web"
 pause_templates = true
 max_concurrent = "50%"
-waves = [{{ hosts = 1, bake = "4s", pause = true }}, "100%"]
+waves = [{{ hosts = 1, bake = "1s", pause = true }}, "100%"]
 """
 RESOURCE = """[resource]
 keys = ["/app", "/services"]
@@ -93,22 +91,13 @@ class Site:
             )
             stack.callback(nginx.terminate)
             script = self.run("--config", str(fleet.config(name)), "roles", user=None).stdout
-            path = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
-            environment = {"PATH": path, "ETCDCTL_ENDPOINTS": url}
-            subprocess.run(
-                ["sh", "-ec", script], env=environment, check=True, capture_output=True, timeout=120
-            )
+            for line in script.splitlines():
+                command, _, password_file = line.partition(" < ")
+                if words := shlex.split(command, comments=True)[1:]:
+                    assert run_ctl(url, *words, stdin=b"secret" if password_file else b"").returncode == 0
 
     def run(self, *arguments, user="root:secret"):
-        environment = {
-            **os.environ,
-            "ETCDCTL_ENDPOINTS": self.url,
-            **({"ETCDCTL_USER": user} if user else {}),
-        }
-        command = [sys.executable, "-m", "etcd_agent.cli.main", *arguments]
-        return subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=120, input="", check=False
-        )
+        return run_agent(*arguments, ETCDCTL_ENDPOINTS=self.url, **({"ETCDCTL_USER": user} if user else {}))
 
     def answers(self, path=""):
         urls = (f"http://127.0.0.1:{self.ports[name]}/{path}" for name in self.fleet.pids)
@@ -188,10 +177,8 @@ def test_a_bad_day(kind, tmp_path):
         # A backend ends while a change bakes; that change is then undone.
         client.put("/app/text", "two")
         site.serve("two: a b", *["one: a b"] * 3)
-        began_s = time.monotonic()
         backends["b"].revoke()
         site.serve("two: a", *["one: a"] * 3)
-        print(f"a dead backend has left all hosts after {time.monotonic() - began_s:.2f} s")
         assert site.result() == (6, "paused")
         assert "--keys puts them back" in site.run("rollout", "undo", "web").stdout
         site.serve(*["one: a"] * 4)
@@ -222,9 +209,7 @@ def from_blue_to_green(site, client):
     (first,) = rollout["exposed"]
     assert len(rollout["versions"]["last good"]) == 3
     assert rollout["author"] == "root" or not changelog.records_authors(client)
-    fleet.kill(first)
-    wait_until(lambda: not is_locked(str(fleet.folder / first / "state")), "the end of its agent")
-    fleet.start(first)
+    fleet.restart(first, signal.SIGTERM)
     wait_until(lambda: fleet.log(first).count("ready: ") == 2, "its first pass")
     assert site.result() == (6, "paused")
     assert site.answers("site") == [blue, blue, blue, green]

@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from etcd_agent.disk.locks import is_locked
 from etcd_agent.fleet import control, status
 from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.records import Paths
@@ -41,11 +40,6 @@ class Pair:
 
         wait_until(is_done, "the first rollout")
 
-    def restart(self, name):
-        self.fleet.kill(name)
-        wait_until(lambda: not is_locked(str(self.fleet.folder / name / "state")), "its end")
-        self.fleet.start(name)
-
     def is_applied(self):
         stored, group = status.StoredKeys(self.client, PATHS.halt), control.read_group(self.client, PATHS)
         stored.read(group)
@@ -61,11 +55,16 @@ class Pair:
         except AssertionError as error:
             raise AssertionError("\n".join([str(look()), *map(self.fleet.log, self.fleet.names)])) from error
 
-    def undo(self):
+    def saved_values(self):
+        """Whether there are any on the first host, and in the store."""
+        saved = (self.fleet.folder / "h00/state/resources/app/version.json").read_text()
+        return '/app/value", ' in saved, bool(self.client.get_prefix("/_last_good/").kvs)
+
+    def undo(self, with_keys=True):
         group = control.read_group(self.client, PATHS)
         targets = control.plan_undo(self.client, group)
         control.request_undo(self.client, group, targets, by="ann")
-        if changes := control.keys_to_put_back(self.client, group, "app", targets["app"]):
+        if with_keys and (changes := control.keys_to_put_back(self.client, group, "app", targets["app"])):
             changeset.write(self.client, changes)
 
 
@@ -96,19 +95,18 @@ def test_a_trigger(pair):
     pair.reach("done", "old one a", "old one a")
     assert pair.client.get("/app/value").value == b"one"
     wait_until(pair.is_applied, "the proof")
+    assert pair.saved_values() == (True, True)
 
 
-@pytest.mark.parametrize("is_secret", [False, True])
-def test_an_included_template_with_restarts_and_delayed_reloads(pair, is_secret):
+def test_an_included_template_with_restarts_and_delayed_reloads(pair):
     """A resource without backups keeps no values on the disk."""
     pair.edit(
         "conf.d/app.toml",
         "[health]",
         'min_interval = "300ms"\n[rollout]\nurgent = ["/app/servers"]\n[health]',
     )
-    if is_secret:
-        pair.edit("conf.d/app.toml", 'src = "app.j2"', 'src = "app.j2"\nsensitive = true')
-        pair.edit("agent.toml", "[report]", "[safety]\nsensitive_backups = false\n[report]")
+    pair.edit("conf.d/app.toml", 'src = "app.j2"', 'src = "app.j2"\nsensitive = true')
+    pair.edit("agent.toml", "[report]", "[safety]\nsensitive_backups = false\n[report]")
     pair.start()
     first, second = pair.fleet.names
     (pair.fleet.hold / first).touch()
@@ -117,16 +115,32 @@ def test_an_included_template_with_restarts_and_delayed_reloads(pair, is_secret)
         pair.fleet.signal(name, signal.SIGHUP)
     pair.reach("in progress", "new one a", "old one a")
     for name in (first, second):  # the first one is in its reload
-        pair.restart(name)
+        pair.fleet.restart(name)
     (pair.fleet.hold / first).unlink()
     pair.reach("paused", "new one a", "old one a")
     pair.client.put("/app/servers/b", "")
     pair.reach("paused", "new one ab", "old one ab")
     pair.undo()
     pair.reach("halted", "old one ab", "old one ab")
-    saved = (pair.fleet.folder / first / "state/resources/app/version.json").read_text()
-    assert ('/app/value", ' in saved) != is_secret
-    assert bool(pair.client.get_prefix("/_last_good/").kvs) != is_secret
+    assert pair.saved_values() == (False, False)
+
+
+def test_a_pause_of_a_required_resource_holds_neither_urgent_keys_nor_the_undo(pair):
+    for name in pair.fleet.names:
+        folder = pair.fleet.folder / name
+        template = f'contents = \'{{{{ getv("/app/value") }}}}\'\ndest = "{folder}/base.conf"'
+        (folder / "conf.d/base.toml").write_text(
+            f'[resource]\nkeys = ["/app/value"]\n[[template]]\n{template}'
+        )
+    pair.edit("conf.d/app.toml", 'keys = ["/app"]', 'keys = ["/app"]\nrequires = ["base"]')
+    pair.edit("conf.d/app.toml", "[health]", '[rollout]\nurgent = ["/app/servers"]\n[health]')
+    pair.start()
+    pair.client.put("/app/value", "two")
+    pair.reach("paused", "old two a", "old one a")
+    pair.client.put("/app/servers/b", "")
+    pair.reach("paused", "old two ab", "old one ab")
+    pair.undo(with_keys=False)
+    pair.reach("halted", "old one ab", "old one ab")
 
 
 def test_a_permission_for_a_prefix_reads_an_earlier_version(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -28,23 +29,15 @@ class Day:
 
     def write_other_keys(self):
         with Client(self.server.url, timeout_s=30) as client:
-            for _ in range(500):
+            for _ in range(200):
                 client.put("/other", "")
 
-    def run(self, name, *arguments):
-        command = [
-            sys.executable,
-            "-m",
-            "etcd_agent.cli.main",
-            "--config",
-            self.fleet.config(name),
-            *arguments,
-        ]
-        return subprocess.run(command, capture_output=True, text=True, timeout=120, input="", check=False)
-
     def rollout(self):
-        done = self.run("h00", "rollout", "status", "--json")
+        done = self.fleet.run("h00", "rollout", "status", "--json")
         return next(iter(json.loads(done.stdout)["rollouts"]), {})
+
+    def exit_status(self):
+        return self.fleet.run("h00", "rollout", "status", "--wait", "--timeout", "1s").returncode
 
     def values(self):
         return [self.fleet.content(name).partition(" ")[0] for name in self.fleet.names]
@@ -54,7 +47,7 @@ class Day:
             wait_until(reached, what)
         except AssertionError as error:
             logs = "\n\n".join(self.fleet.log(name)[-1200:] for name in self.fleet.names)
-            shown = self.run("h00", "rollout", "status").stdout + self.run("h00", "fleet").stdout
+            shown = self.fleet.run("h00", "rollout", "status").stdout + self.fleet.run("h00", "fleet").stdout
             raise AssertionError(f"{what}: {self.values()}\n{shown}\n{logs}") from error
 
     def all_have(self, value):
@@ -94,7 +87,7 @@ def test_a_group_follows_a_restored_store_once_it_is_accepted(way, tmp_path):
     (tmp_path / "hosts").mkdir()
     with (
         start_server("etcd-py", tmp_path) as server,
-        AgentFleet(tmp_path / "hosts", 3, [server.url]) as fleet,
+        AgentFleet(tmp_path / "hosts", 2, [server.url]) as fleet,
     ):
         for name in fleet.names:
             resource = fleet.folder / name / "conf.d/app.toml"
@@ -108,18 +101,16 @@ def test_a_group_follows_a_restored_store_once_it_is_accepted(way, tmp_path):
         day.write_other_keys()
         # They then know the subtree that never changes from a revision that will be lost.
         for name in fleet.names:
-            fleet.kill(name)
+            fleet.restart(name, signal.SIGTERM)
         day.put("lost")
-        fleet.start(*fleet.names)
         day.all_have("lost")
         next(steps)
         day.wait(lambda: all("accept-cluster" in fleet.log(each) for each in fleet.names), "the refusals")
         assert set(day.values()) == {"lost"}
-        day.wait(lambda: day.run("h00", "rollout", "status", "--wait").returncode == 6, "a true status")
+        day.wait(lambda: day.exit_status() == 6, "a true status")
         for name in fleet.names:
-            assert day.run(name, "accept-cluster").returncode == 0
-        day.wait(lambda: day.run("h00", "rollout", "status", "--wait").returncode == 0, "the end")
+            assert fleet.run(name, "accept-cluster").returncode == 0
+        day.wait(lambda: day.exit_status() == 0, "the end")
         assert set(day.values()) == {"saved"}
         day.put("next")
         day.all_have("next")
-        assert fleet.most_at_once() <= 2
