@@ -1,7 +1,4 @@
-"""The operations that an administrator waits for, on an idle member with half of the large store's keys.
-
-The server is measured with the load generator or its gateway, so that all servers have the same client.
-"""
+"""The operations that an administrator waits for, on an idle member with half of the large store's keys."""
 
 import subprocess
 import sys
@@ -15,33 +12,26 @@ from benchmarks.servers import BenchError, Server
 CTL = Path(sys.executable).with_name("etcd-pyctl")
 
 
-def save(server: Server, scale: Scale) -> Sample:
-    """From the request to the last byte of the snapshot."""
-    filled(server, scale.keys // 2)
-    report = load(server, "snapshot", total=1, seconds=600)
-    return Sample({"took_s": report["seconds"]}, report.get("first_error", ""))
+def measure(server: Server, scale: Scale) -> Sample:
+    """All servers get the same clients: the gateway for the hash, and the load generator for the snapshot.
 
-
-def restore(server: Server, scale: Scale) -> Sample:
-    """The whole command, on the server's own snapshot. Without figures for an etcd without etcdutl."""
-    program = server.binary.path
-    utility = program.with_name(f"{program.name}utl")
-    if not utility.exists():
-        return Sample({})
-    filled(server, scale.keys // 2)
-    saved = server.data_dir.with_name("saved.db")
-    _run([CTL, "--endpoints", server.url, "snapshot", "save", saved])
-    server.stop()
-    begun_s = time.monotonic()
-    _run([utility, "snapshot", "restore", saved, "--data-dir", saved.with_name("restored")])
-    return Sample({"took_s": time.monotonic() - begun_s})
-
-
-def hash_kv(server: Server, scale: Scale) -> Sample:
+    `restore_s`: the whole command, on the server's own snapshot. An etcd without etcdutl has no such figure.
+    """
     filled(server, scale.keys // 2)
     begun_s = time.monotonic()
     call(server, "maintenance/hashkv", {})
-    return Sample({"took_s": time.monotonic() - begun_s})
+    figures = {"hashkv_s": time.monotonic() - begun_s}
+    report = load(server, "snapshot", total=1)
+    figures["save_s"] = report["seconds"]
+    utility = server.binary.path.with_name(f"{server.binary.path.name}utl")
+    if utility.exists():
+        saved = server.data_dir.with_name("saved.db")
+        _run([CTL, "--endpoints", server.url, "snapshot", "save", saved])
+        server.stop()
+        begun_s = time.monotonic()
+        _run([utility, "snapshot", "restore", saved, "--data-dir", saved.with_name("restored")])
+        figures["restore_s"] = time.monotonic() - begun_s
+    return Sample(figures, report.get("first_error", ""))
 
 
 def _run(command: Sequence[str | Path]) -> None:

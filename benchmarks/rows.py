@@ -53,11 +53,6 @@ def faster(ratio: float) -> tuple[Target, ...]:
     return (Target("rate", ratio),)
 
 
-def at_most_times(ratio: float) -> tuple[Target, ...]:
-    """At most this many times etcd's duration."""
-    return (Target("took_s", ratio, at_most=True),)
-
-
 HALF_P99 = (Target("p99_us", 0.5, at_most=True),)
 HALF_MEMORY = Target("rss_mib", 0.5, at_most=True)
 KEPT = Target("kept", 0.9, absolute=True)
@@ -97,8 +92,8 @@ ROWS = (
     ),
     Row("get-linearizable", "linearizable get, 1,000 clients", GET, faster(1.0)),
     Row("get-serializable", "serializable get, 1,000 clients", loads.get("serializable"), faster(1.0)),
-    Row("txn", "compare-and-put, 1,000 clients", loads.txn, faster(1.0)),
-    Row("txn-16", "txn of 16 puts, 50 clients", loads.txn_16, faster(1.0)),
+    Row("txn", "compare-and-put, 1,000 clients", loads.txn, faster(1.5)),
+    Row("txn-16", "txn of 16 puts, 50 clients", loads.txn_16, faster(1.5)),
     Row("kubernetes", "Kubernetes: 5,000 objects of 4 KiB, 200 watchers", loads.kubernetes, faster(1.0)),
     Row("watch", "events to 1,000 watchers of a key", loads.watch, faster(2.0)),
     Row("event-1000", "from a put to the events of 1,000 watchers", loads.event_latency(1_000), HALF_P99),
@@ -127,9 +122,16 @@ ROWS = (
         loads.startup,
         (QUICK_START, HALF_MEMORY, Target("started_rss_mib", 0.5, at_most=True)),
     ),
-    Row("snapshot-save", "snapshot save, large store", maintenance.save, at_most_times(2.0)),
-    Row("snapshot-restore", "snapshot restore, large store", maintenance.restore, at_most_times(3.0)),
-    Row("hashkv", "endpoint hashkv, large store", maintenance.hash_kv, at_most_times(2.0)),
+    Row(
+        "maintenance",
+        "snapshot save, snapshot restore and endpoint hashkv, large store",
+        maintenance.measure,
+        (
+            Target("save_s", 2.0, at_most=True),
+            Target("restore_s", 3.0, at_most=True),
+            Target("hashkv_s", 2.0, at_most=True),
+        ),
+    ),
     *(
         Row(
             f"cores-{cores}", f"put, 1,000 clients, cores of the server: {cores}", loads.put_1000, cores=cores
