@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from etcd_server.api import errors
 from etcd_server.api.encoding import integer_field, message_field, varint
@@ -31,6 +31,8 @@ LeaseExists = Callable[[int], bool]
 MAX_NESTED = 200
 """The maximum depth of nested txns, whatever --max-txn-ops allows, because they are handled recursively."""
 
+_SUCCEEDED = integer_field(2, True)
+"""Of TxnResponse."""
 _SORT_ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
 _SORT_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
@@ -215,8 +217,8 @@ def compare_holds(store: Store, compare: rpc_pb2.Compare) -> bool:
     false. As in etcd, an unknown target is compared as 0 with 0, and an unknown result is true.
     """
     name, column = _COLUMNS.get(compare.target, ("", None))
-    if column is None or not (compare.range_end or column is Column.VALUE):
-        return _holds_for_row(compare, store.writer.current(compare.key))
+    if column is None or not (compare.range_end or name == "value"):
+        return _holds_for_row(compare, name, store.writer.current(compare.key))
     sign, holds = _SIGNS.get(compare.result, ("", _always))
     wanted = getattr(compare, name)
     low, high = interval(compare.key, compare.range_end)
@@ -226,18 +228,21 @@ def compare_holds(store: Store, compare: rpc_pb2.Compare) -> bool:
     return every or not sign
 
 
-def _holds_for_row(compare: rpc_pb2.Compare, row: CurrentRow | None) -> bool:
-    """`compare_holds` for one key, unless its value is compared: the hot path of compare-and-swap."""
+def _holds_for_row(compare: rpc_pb2.Compare, name: str, row: CurrentRow | None) -> bool:
+    """`compare_holds` for one key, unless its value is compared: the hot path of compare-and-swap.
+
+    name: of the compared field. Names are matched because reading a constant of a message class is slow.
+    """
     _, holds = _SIGNS.get(compare.result, ("", _always))
     packed, create, version, lease = row or (0, 0, 0, 0)
-    match compare.target:
-        case rpc_pb2.Compare.MOD:
+    match name:
+        case "mod_revision":
             return holds(main_revision(packed), compare.mod_revision)
-        case rpc_pb2.Compare.CREATE:
+        case "create_revision":
             return holds(create, compare.create_revision)
-        case rpc_pb2.Compare.VERSION:
+        case "version":
             return holds(version, compare.version)
-        case rpc_pb2.Compare.LEASE:
+        case "lease":
             return holds(lease, compare.lease)
         case _:
             return holds(0, 0)
@@ -326,11 +331,8 @@ Consecutive puts that do not need the previous value are one operation, "puts", 
 """
 
 
-class _Branch(NamedTuple):
-    """The result of a txn's compares, and the operations that they select."""
-
-    succeeded: bool
-    operations: _Operations
+_Branch = tuple[bool, _Operations]
+"""The result of a txn's compares, and the operations that they select. A plain tuple: each txn makes one."""
 
 
 def _choose(store: Store, request: rpc_pb2.TxnRequest, flat: _Operations) -> _Branch:
@@ -357,7 +359,7 @@ def _choose(store: Store, request: rpc_pb2.TxnRequest, flat: _Operations) -> _Br
             selected = kind, getattr(operation, kind)
             operations.append(selected)
             flat.append(selected)
-    return _Branch(succeeded, operations)
+    return succeeded, operations
 
 
 def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> None:
@@ -367,7 +369,8 @@ def _check(store: Store, operations: _Operations, lease_exists: LeaseExists) -> 
         match kind:
             case "puts":
                 for key, _, lease in request:
-                    _check_lease(lease, lease_exists)
+                    if lease:
+                        _check_lease(lease, lease_exists)
                     put_keys.append(key)
             case "request_put":
                 # In etcd up to 3.6 the order of these checks is the reverse of that for a plain put.
@@ -413,8 +416,9 @@ def read_txn(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
 
 def _execute(store: Store, branch: _Branch) -> bytes:
     """The response without its header. Each element of `responses` is a ResponseOp."""
-    writer, parts = store.writer, [integer_field(2, branch.succeeded)]
-    for kind, request in branch.operations:
+    succeeded, operations = branch
+    writer, parts = store.writer, [_SUCCEEDED if succeeded else b""]
+    for kind, request in operations:
         match kind:
             case "puts":
                 writer.put(request)

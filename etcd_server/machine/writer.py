@@ -127,7 +127,7 @@ class Writer:
                 previous, create, version = former.packed_revision, former.create_revision, former.version + 1
                 revisions = revision_fields(create, main, version)
                 rows.superseded.append((key, previous, packed, create, former.version))
-                rows.updated.append((packed, version, lease, key))
+                rows.updated.append((key, packed, create, version, lease))
             kv = serialize(key, revisions, lease, value)
             rows.revisions.append((packed, previous, len(value), kv))
             known[key] = _named(CurrentRow, (packed, create, version, lease))

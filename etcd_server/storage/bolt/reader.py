@@ -238,7 +238,8 @@ class BoltFile:
 
 def _next_step(pages: Iterator[bytes]) -> bytes:
     """The next pages, each after its size; empty at the end."""
-    parts, size_bytes = [], 0
+    parts: list[bytes] = []
+    size_bytes = 0
     for page in pages:
         parts += (_SIZE.pack(len(page)), page)
         size_bytes += len(page)

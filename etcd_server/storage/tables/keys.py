@@ -46,13 +46,13 @@ RevisionRow = tuple[int, int, int | None, bytes]
 class Rows:
     """The bindings of the statements that change keys, in the order of the changes.
 
-    created: as for `insert_current`. updated: (packed revision, version, lease, key). deleted: (key,).
+    created, updated: as for `insert_current`. deleted: (key,).
     superseded: as for `insert_history`.
     """
 
     revisions: list[RevisionRow] = field(default_factory=list)
     created: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
-    updated: list[tuple[int, int, int, bytes]] = field(default_factory=list)
+    updated: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
     deleted: list[tuple[bytes]] = field(default_factory=list)
     superseded: list[tuple[bytes, int, int, int, int]] = field(default_factory=list)
     authors: list[AuthorRow] = field(default_factory=list)
@@ -72,7 +72,7 @@ _LATEST = "SELECT kv FROM revisions WHERE revision = (SELECT revision FROM curre
 _AT = "SELECT kv FROM revisions WHERE revision = ?"
 _INSERT_REVISION = Insert("revisions (revision, previous, value_size, kv)", "?, ?, ?, ?")
 _INSERT_CURRENT = Insert("current", "?, ?, ?, ?, ?")
-_UPDATE_CURRENT = "UPDATE current SET revision = ?, version = ?, lease = ? WHERE key = ?"
+_REPLACE_CURRENT = Insert("current", "?, ?, ?, ?, ?", conflict="REPLACE")
 _DELETE_CURRENT = "DELETE FROM current WHERE key = ?"
 _INSERT_HISTORY = Insert("history", "?, ?, ?, ?, ?")
 
@@ -411,7 +411,7 @@ class KeyTables:
         if rows.created:
             self.insert_current(rows.created)
         if rows.updated:
-            self._executemany(_UPDATE_CURRENT, rows.updated)
+            _REPLACE_CURRENT.run(self._writer, rows.updated)
         if rows.deleted:
             self._executemany(_DELETE_CURRENT, rows.deleted)
         if rows.superseded:
