@@ -16,7 +16,7 @@ from tests.packages.booted.network import Network
 from tests.packages.booted.test_operations import SECURED, commands
 
 MEMBERS = {"m1": "10.0.0.1", "m2": "10.0.0.2", "m3": "10.0.0.3"}
-CERTIFICATES, CLUSTER = SECURED
+CERTIFICATES, START, USERS = SECURED
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def test_the_members_start(computers: list[Computer], admin: Computer) -> None:
         computer.shell("mkdir -m 0700 /etc/etcd-py/tls")
         for file in admin.shell(f"ls /srv/{name}").split():
             computer.write(f"/etc/etcd-py/tls/{file}", admin.read(f"/srv/{name}/{file}"), mode=0o600)
-    install = " && ".join(commands(CLUSTER)[:3])
+    install = " && ".join(commands(START))
     with ThreadPoolExecutor() as at_once:
         list(at_once.map(lambda computer: computer.shell(install), computers[:3]))
 
@@ -60,9 +60,9 @@ def test_users(admin: Computer) -> None:
     """All commands in one shell, because some of them set variables."""
     admin.write("/srv/root-password", "correct horse\n", mode=0o600)
     admin.write("/srv/app-password", "battery staple\n", mode=0o600)
-    said = admin.shell("cd /srv && " + " && ".join(commands(CLUSTER)[3:]))
+    said = admin.shell("cd /srv && " + " && ".join(commands(USERS)))
     assert said.splitlines()[-1].startswith("yes: role app grants")
-    admin.write("/srv/app.env", "\n".join(c for c in commands(CLUSTER)[3:] if c.startswith("export")))
+    admin.write("/srv/app.env", "\n".join(c for c in commands(USERS) if c.startswith("export")))
     app = ". /srv/app.env; export ETCDCTL_USER=app ETCDCTL_PASSWORD='battery staple'; cd /srv"
     admin.shell(f"{app}; etcd-pyctl put /app/db postgres://db1/app")
     assert admin.shell(f"{app}; etcd-pyctl get --print-value-only /app/db") == "postgres://db1/app\n"
