@@ -49,6 +49,8 @@ def test_the_commands(etcd: servers.Server, tmp_path: Path) -> None:
     for guide in ("confd", "consul-template", "etcd"):
         (tmp_path / guide).mkdir()
         text = read(f"docs/from-{guide}.md").replace("/etc/", f"{tmp_path}/{guide}/etc/")
+        if guide == "etcd":  # Its other sections need several machines.
+            text = section(text, "A rehearsal on one machine")
         ports = dict(zip(("2379", "12379", "12380"), (etcd.client_port, *servers.free_ports(2)), strict=True))
         for documented, port in ports.items():
             text = re.sub(rf"127\.0\.0\.1:{documented}\b", f"127.0.0.1:{port}", text)

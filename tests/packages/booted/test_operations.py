@@ -27,14 +27,14 @@ PAGES = (
     "queries",
     "recovery",
     "backups",
-    "moving",
+    "from-etcd",
 )
 UPGRADING = "Upgrading a cluster"
 """The rest of its page needs an earlier release."""
 DOCUMENT = "\n".join(markdown.read(f"docs/{page}.md") for page in PAGES)
 DOCUMENT += f"\n# {UPGRADING}\n" + markdown.section(markdown.read("docs/upgrading.md"), UPGRADING)
 ran: set[str] = set()
-SECURED = ("Certificates", "A cluster with TLS and users")
+SECURED = ("Certificates", "Starting a cluster with TLS", "Creating users")
 """Sections whose commands run in `test_secured.py`."""
 BACKUPS, QUERIES = "Backups", "Queries on the data"
 """Their commands run in `test_backups.py`."""
@@ -42,6 +42,8 @@ DISCOVERY, DNS = "Members from a discovery service", "Members and endpoints from
 """Their commands run in `test_first_cluster.py`."""
 ROTATION = "Replacing a CA"
 """Its commands run in `tests/certificates/test_rotation.py`."""
+REHEARSAL = "A rehearsal on one machine"
+"""Its commands run in `tests/convert/test_guides.py`."""
 ETCD_UNIT = """
 [Service]
 Type=notify
@@ -239,7 +241,7 @@ def test_the_quorum_is_lost(computers: list[Computer], processes: list[subproces
         computer.cut_power()
     computers[0].shell("kill $(cat /srv/pid)")
     processes[0].wait(LIMIT_S)
-    (command,) = commands("When the quorum is lost for good")
+    (command,) = commands("When the quorum is permanently lost")
     ran.add(command)
     usual = flags(1).partition(" ")[2].partition(" ")[2]
     processes.append(start(computers[0], command.replace("...", usual)))
@@ -293,7 +295,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
     shutil.copy(program, old.root / "usr/bin/etcd")
     old.write("/etc/systemd/system/etcd.service", ETCD_UNIT)
     old.shell("systemctl start etcd && etcdctl put /message moved")
-    stop, *take_over = commands("Moving from etcd, and back")[:4]
+    stop, *take_over = commands("Moving in place")
     do(old, stop)
     for computer in computers[:3]:
         computer.shell("systemctl stop etcd-py && rm -r /var/lib/etcd-py")
@@ -313,7 +315,7 @@ def test_moving_from_etcd(computers: list[Computer]) -> None:
 def test_every_command_was_run() -> None:
     elsewhere = {
         command
-        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS)
+        for heading in (*SECURED, ROTATION, BACKUPS, QUERIES, DISCOVERY, DNS, REHEARSAL)
         for command in commands(heading)
     }
     assert set(commands("")) == ran | elsewhere
