@@ -1,5 +1,5 @@
-"""The documentation and the code agree: RPCs, errors, pages, limits, metrics, hooks, settings, commands, exit
-statuses, make targets and paths. The README's first commands and the tour are run.
+"""The documentation and the code agree: RPCs, errors, paths, limits, metrics, hooks, settings, commands, exit
+statuses, make targets and files. The README's first commands and the tour are run.
 
 Other tests check the flags (tests/unit/server/test_config_docs.py), the options of etcd-py-agent and the
 hooks (tests/unit/agent), and the settings and examples of the nginx plugin (its own tests).
@@ -117,7 +117,7 @@ def test_the_example_of_the_gateway(url: str) -> None:
     assert_like(requests.post(url + target, body, timeout=60).text, expected.rstrip("\n"), command)
 
 
-# --- docs/api.md: errors, pages, limits, metrics ----------------------------------------------------------
+# --- docs/api.md: errors, endpoints, limits, metrics ------------------------------------------------------
 
 
 def test_every_error() -> None:
@@ -129,12 +129,12 @@ def test_every_error() -> None:
     )
 
 
-def documented_pages() -> set[str]:
-    return {code(cells[0])[0] for cells in rows(section(API, "Pages"))}
+def documented_endpoints() -> set[str]:
+    return {code(cells[0])[0] for cells in rows(section(API, "HTTP endpoints"))}
 
 
-def test_every_page(url: str) -> None:
-    for page in documented_pages():
+def test_every_http_endpoint(url: str) -> None:
+    for page in documented_endpoints():
         assert requests.get(url + page, timeout=60).status_code == 200, page
     checks = {
         f"{page}/{name}"
@@ -142,12 +142,12 @@ def test_every_page(url: str) -> None:
         for name in re.findall(r"\[\+\](\w+) ok", requests.get(f"{url}{page}?verbose", timeout=60).text)
     }
     others = {"/livez", "/readyz", "/health", "/version", "/metrics", "/debug/vars"}
-    assert documented_pages() == checks | others
+    assert documented_endpoints() == checks | others
     assert requests.get(f"{url}/metrix", timeout=60).status_code == 404
 
 
-def test_the_fields_of_the_version_page(url: str) -> None:
-    line = next(cells[1] for cells in rows(section(API, "Pages")) if cells[0] == "`/version`")
+def test_the_fields_of_the_version_endpoint(url: str) -> None:
+    line = next(cells[1] for cells in rows(section(API, "HTTP endpoints")) if cells[0] == "`/version`")
     assert set(code(line)) == set(requests.get(f"{url}/version", timeout=60).json())
 
 
@@ -399,7 +399,7 @@ def assert_like(got: str, expected: str, what: str) -> None:
     """Compare texts; "..." in `expected` matches any text."""
     checker = doctest.OutputChecker()
     example = doctest.Example(what, expected)
-    if not checker.check_output(example.want, got.rstrip("\n") + "\n", doctest.ELLIPSIS):
+    if not checker.check_output(example.want, got and got.rstrip("\n") + "\n", doctest.ELLIPSIS):
         raise AssertionError(f"{what}\n{checker.output_difference(example, got, doctest.ELLIPSIS)}")
 
 
@@ -422,8 +422,8 @@ def as_script(blocks: list[markdown.Block]) -> tuple[str, list[tuple[str, str]]]
 
 
 def test_the_first_commands_of_the_readme(tmp_path: Path) -> None:
-    (commands,) = (block for block in markdown.blocks(read("README.md")) if block.language == "sh")
-    follow([commands, markdown.Block("text", "OK\n/app/db\npostgres://db1/app\n", "")], tmp_path)
+    start, stop = (block for block in markdown.blocks(read("README.md")) if block.language == "sh")
+    follow([start, markdown.Block("text", "OK\n/app/db\npostgres://db1/app\n", ""), stop], tmp_path)
 
 
 def test_the_tour(tmp_path: Path) -> None:

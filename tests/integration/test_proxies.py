@@ -143,7 +143,7 @@ def test_pages(pair: Pair) -> None:
     assert json.loads(page("/health"))["health"] == json.loads(page("/proxy/health"))["health"] == "true"
     assert "etcd_server_has_leader 1" in page("/metrics")
     assert "etcdserver" in page("/version")
-    table = markdown.rows(markdown.section(markdown.read("docs/proxies.md"), "Pages and metrics"))
+    table = markdown.rows(markdown.section(markdown.read("docs/proxies.md"), "HTTP endpoints and metrics"))
     documented = [cells for cells in table if cells[0].startswith("`etcd")]
     metrics = page("/proxy/metrics")
     helps = dict(re.findall(r"^# HELP (etcd\S+) (.*)", metrics, re.MULTILINE))
