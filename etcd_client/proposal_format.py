@@ -18,7 +18,6 @@ from enum import Enum
 from hashlib import sha256
 from itertools import pairwise
 from operator import attrgetter
-from os.path import commonprefix
 
 from etcd_client.calls import MAX_NOTE_BYTES
 from etcd_client.changeset import KeyChange
@@ -70,8 +69,9 @@ class Proposal:
 
 def folder_of(keys: Sequence[bytes]) -> bytes:
     """The deepest folder that has all of the keys, with its slash; empty if there is none."""
-    common = commonprefix(keys)  # noqa: RUF071 - keys are no paths: /a//b is not /a/b
-    return common[: common.rfind(b"/") + 1]
+    first, last = min(keys, default=b""), max(keys, default=b"")
+    length = next((at for at, byte in enumerate(first) if byte != last[at]), len(first))
+    return first[: first.rfind(b"/", 0, length) + 1]
 
 
 def stored_prefix(prefix: bytes) -> bytes:

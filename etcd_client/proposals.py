@@ -303,7 +303,7 @@ def check(changes: Sequence[KeyChange]) -> bytes:
             raise InputError(f"{printable(key)} cannot be proposed: expected a key that begins with a slash")
         if key.startswith(PREFIXES):
             raise InputError(f"{printable(key)} cannot be proposed: it is a key of etcd-py itself")
-    folder = folder_of([each.key for each in changes]) if changes else b""
+    folder = folder_of([each.key for each in changes])
     problem = problem_of(changes, folder)
     if problem is Problem.TOO_LARGE:
         raise InputError(f"{problem.value}; this one would have {len(changes)} and {size_bytes(changes)}")

@@ -49,6 +49,7 @@ ETCD_PY = [
     "etcdpy_internal_errors_total",
     "etcdpy_leader_handovers_total",
     "etcdpy_member_version",
+    "etcdpy_open_proposals",
     "etcdpy_snapshot_saved_timestamp_seconds",
     "etcdpy_streams_reset_total",
     "etcdpy_time_seconds",

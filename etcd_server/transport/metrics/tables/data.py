@@ -26,6 +26,7 @@ class KeyMetrics:
     ranges: Annotated[int, Counter("etcd_mvcc_range_total", "Ranges, including those in transactions.")]
     txns: Annotated[int, Counter("etcd_mvcc_txn_total", "Transactions.")]
     keys: Annotated[int | None, Gauge("etcd_debugging_mvcc_keys_total", "Keys in the store.")]
+    proposals: Annotated[int, Gauge("etcdpy_open_proposals", "Proposed changes that wait for approval.")]
     put_bytes: Annotated[
         int,
         Gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Size of all keys and values put, as stored."),
