@@ -48,7 +48,9 @@ def main(target: Path) -> None:
                 fill_charts(site, page)
             page.mouse.move(0, 0)
             content = page.locator("body").bounding_box()
-            height = HEIGHT if name == "plan" or not content else min(HEIGHT, content["height"])
+            height = (
+                HEIGHT if name in ("plan", "proposals") or not content else min(HEIGHT, content["height"])
+            )
             taken = page.screenshot(clip={"x": 0, "y": 0, "width": WIDTH, "height": height})
             picture = Image.open(io.BytesIO(taken)).convert("RGB")
             path = target / f"console-{name}.png"

@@ -11,6 +11,8 @@ from pathlib import Path
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from etcd_client import Client
+from etcd_client.changeset import KeyChange
+from etcd_client.proposals import Proposals
 from tests.console.site import Site, button, editor, row, type_value
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import STEADY, LiveCluster
@@ -54,6 +56,9 @@ def showcase(browser: Browser, folder: Path) -> Iterator[tuple[Site, AgentFleet]
                 moved = DATABASE | {"host": "db4.example.net", "port": 6432}
                 alice.put("/shop/database", json.dumps(moved), note="db1 is being replaced")
             site.put("/app/value", "upstream 10.0.0.12:8080")
+            with Client(urls, user="bob", password="builder") as bob:
+                change = KeyChange.of(b"/app/value", b"upstream 10.0.0.14:8080", bob.get("/app/value"))
+                Proposals(bob, "bob").propose([change], note="move to the new backend")
             yield site, fleet
 
 
@@ -68,6 +73,11 @@ def _fill(site: Site) -> None:
         ("role", "grant-permission", "shop", "--prefix", "read", "/services/"),
         ("user", "add", "alice:wonderland"),
         ("user", "grant-role", "alice", "shop"),
+        ("role", "add", "app-proposer"),
+        ("role", "grant-permission", "app-proposer", "--prefix", "read", "/app/"),
+        ("role", "grant-permission", "app-proposer", "--prefix", "readwrite", "/_proposals/app/"),
+        ("user", "add", "bob:builder"),
+        ("user", "grant-role", "bob", "app-proposer"),
         ("auth", "enable"),
     ):
         site.ctl(*command)
@@ -116,7 +126,14 @@ def tour(site: Site, page: Page) -> Iterator[str]:
     button(page, "Discard").click()
     visit("overview", row(page, "/shop/database"))
     expect(page.get_by_text("Voters that answer: 3 of 3")).to_be_visible()
+    expect(row(page, "move to the new backend")).to_be_visible()
     yield "overview"
+    button(page, "Review").click()
+    button(page, "Ask the hosts").click()
+    expect(page.get_by_text("Hosts that have answered: 6")).to_be_visible()
+    expect(page.get_by_text("+upstream 10.0.0.14:8080").first).to_be_visible()
+    yield "proposals"
+    button(page, "Cancel").click()
     visit("search?text=10.0.0.1", row(page, "/nginx/upstreams/shop/a"))
     yield "search"
     visit("watch?prefix=/shop/&from=1", row(page, "db4.example.net"))

@@ -11,6 +11,7 @@ import {
   MAX_CHANGES,
   MAX_TXN_OPS,
   NESTED_OPS,
+  RANGES,
 } from "../model/changeSet";
 import { rangeOf, type Span } from "../model/spans";
 import { count, size } from "../model/units";
@@ -57,7 +58,7 @@ export async function stored(keys: Bytes[], keys_only = false): Promise<Map<Byte
   return found;
 }
 
-async function changedKeys(changes: KeyChange[]): Promise<Bytes[]> {
+export async function changedKeys(changes: KeyChange[]): Promise<Bytes[]> {
   const present = await stored(
     changes.map(({ key }) => key),
     true,
@@ -114,12 +115,14 @@ async function check(changes: KeyChange[]): Promise<void> {
   );
 }
 
-/** Makes all changes at one revision, and returns it. Throws KeysChanged. */
-export async function write(changes: KeyChange[], note = ""): Promise<bigint> {
-  if (changes.length > MAX_TXN_OPS) return writeByRanges(changes, note);
+type Conditions = Sparse<Compare>[];
+
+/** Makes all changes at one revision, and returns it. Throws KeysChanged, also if one of a few `conditions` fails. */
+export async function write(changes: KeyChange[], note = "", conditions: Conditions = []): Promise<bigint> {
+  if (changes.length + conditions.length > MAX_TXN_OPS) return writeByRanges(changes, note, conditions);
   const done = await send(
     changes,
-    changes.map(({ key, seen }) => hasRevision({ key }, seen)),
+    [...changes.map(({ key, seen }) => hasRevision({ key }, seen)), ...conditions],
     [],
     note,
   );
@@ -128,22 +131,24 @@ export async function write(changes: KeyChange[], note = ""): Promise<bigint> {
 }
 
 /** For more keys than a txn can compare: they are read once more, and nothing in their ranges was put since. */
-async function writeByRanges(changes: KeyChange[], note: string): Promise<bigint> {
+async function writeByRanges(changes: KeyChange[], note: string, conditions: Conditions): Promise<bigint> {
   const keys = sortedKeys(changes);
   let seen = (await call("Range", { key: keys[0], count_only: true })).header.revision;
   const changed = await changedKeys(changes);
   if (changed.length) throw new KeysChanged(changed);
   let others: Bytes[] = [];
   for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-    const spans = guardRanges(keys, others);
+    const spans = guardRanges(keys, others, RANGES - conditions.length);
     const guards = spans.map((span) => ({
       ...hasRevision(rangeOf(span), seen + 1n),
       result: "LESS" as const,
     }));
-    const done = await send(changes, guards, newerIn(spans, seen), note).catch(async (error: Error) => {
-      // A range does not show deletions, but a put that keeps its lease needs its key.
-      throw error.message.includes("key not found") ? new KeysChanged(await changedKeys(changes)) : error;
-    });
+    const done = await send(changes, [...guards, ...conditions], newerIn(spans, seen), note).catch(
+      async (error: Error) => {
+        // A range does not show deletions, but a put that keeps its lease needs its key.
+        throw error.message.includes("key not found") ? new KeysChanged(await changedKeys(changes)) : error;
+      },
+    );
     if (done.succeeded) return done.header.revision;
     const newer = keysOf(done).map(({ key }) => key);
     const own = newer.filter((key) => keys.includes(key));

@@ -11,7 +11,7 @@ import { Diff } from "./Code";
 import { Badge, Literal, Wait } from "./parts";
 import { Reveal, useMasking } from "./secrets";
 
-const PAGE_CHANGES = 10;
+export const PAGE_CHANGES = 10;
 
 /** Without a value, the key does not exist. */
 export interface Side {

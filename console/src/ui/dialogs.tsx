@@ -20,6 +20,8 @@ export interface DialogProps {
   staysOpen?: boolean;
   /** `field` returns the value of an input by its name. */
   run?(field: (name: string) => string): Promise<unknown>;
+  /** A second action. It does not need the fields that the first one requires. */
+  other?: Pick<DialogProps, "action" | "run">;
   /** Without it, the dialog cannot be cancelled. */
   onClose?(): void;
 }
@@ -33,6 +35,7 @@ export function Dialog({
   isActionFocused,
   staysOpen,
   run,
+  other,
   onClose,
 }: DialogProps) {
   const element = useRef<HTMLDialogElement>(null);
@@ -45,13 +48,13 @@ export function Dialog({
     return () => dialog?.close(); // It returns the focus to where it was.
   }, []);
 
-  async function submit(event: SubmitEvent) {
+  async function submit(event: Event, chosen = run) {
     event.preventDefault();
     if (isBusy) return;
-    const form = new FormData(event.target as HTMLFormElement);
+    const form = new FormData((event.target as Element).closest("form") ?? undefined);
     setBusy(true);
     setError(undefined);
-    await run?.((name) => String(form.get(name) ?? "")).then(staysOpen ? undefined : onClose, setError);
+    await chosen?.((name) => String(form.get(name) ?? "")).then(staysOpen ? undefined : onClose, setError);
     setBusy(false);
   }
 
@@ -67,6 +70,11 @@ export function Dialog({
           {onClose && (
             <button type="button" onClick={onClose}>
               {action ? t("Cancel") : t("Close")}
+            </button>
+          )}
+          {other && (
+            <button type="button" onClick={(event) => submit(event, other.run)}>
+              {other.action}
             </button>
           )}
           {action && (

@@ -1,4 +1,4 @@
-/** What a value would change on each host. The agents answer through the store (etcd_agent/fleet/plans.py). */
+/** What a value or a proposal would change on each host. The agents answer through the store (etcd_agent/fleet/plans.py). */
 
 import { useEffect, useMemo } from "preact/hooks";
 import { call } from "../../api/gateway";
@@ -18,25 +18,38 @@ const REQUEST_TTL_S = 60n;
 const SHOWN_ANSWERS = 50;
 
 /** Returns the ID of the request, which is that of its lease. */
-async function request(name: Bytes, value: Bytes): Promise<bigint> {
+async function send(request: object): Promise<bigint> {
   if (!readable(below(prefixOf("plan/answer"))).length)
     throw new Error(t("You may not read the plans of the hosts."));
   const { ID } = await call("LeaseGrant", { TTL: REQUEST_TTL_S });
-  const document = fromText(JSON.stringify({ key: btoa(name), value: btoa(value) }));
+  const document = fromText(JSON.stringify(request));
   await call("Put", { key: join(prefixOf("plan/request"), fromText(hexId(ID))), value: document, lease: ID });
   return ID;
 }
 
-interface Props {
-  name: Bytes;
-  value: Bytes;
-  /** Gets the hosts that have refused the value so far. */
-  onRefusals(hosts: string[]): void;
-  onClose(): void;
+/** Gets the hosts that have refused the change so far. */
+type OnRefusals = (hosts: string[]) => void;
+
+export function PlanDialog(props: { name: Bytes; value: Bytes; onRefusals: OnRefusals; onClose(): void }) {
+  const { name, value, onRefusals, onClose } = props;
+  return (
+    <Dialog title={t("What this value would change")} isWide onClose={onClose}>
+      <Plans request={{ key: btoa(name), value: btoa(value) }} keys={[name]} onRefusals={onRefusals} />
+    </Dialog>
+  );
 }
 
-export function PlanDialog({ name, value, onRefusals, onClose }: Props) {
-  const asked = useLoad(() => request(name, value), []);
+/** Sends the request once, and shows the answers. `keys`: those that it would change. */
+export function Plans({
+  request,
+  keys,
+  onRefusals,
+}: {
+  request: object;
+  keys: Bytes[];
+  onRefusals?: OnRefusals;
+}) {
+  const asked = useLoad(() => send(request), []);
   const hosts = useHosts();
   const found = useFollow(below(prefixOf("plan/answer")));
   // The answers stay on the page after their leases have ended.
@@ -52,7 +65,7 @@ export function PlanDialog({ name, value, onRefusals, onClose }: Props) {
   );
 
   const silent = (hosts.value ?? []).filter(
-    (host) => follows(host, toText(name) ?? "") && !answers.has(host.name),
+    (host) => !answers.has(host.name) && keys.some((key) => follows(host, toText(key) ?? "")),
   );
   const [waiting, unable] = [true, false].map((is) =>
     silent.filter((host) => host.answersPlans === is).map(({ name }) => name),
@@ -62,39 +75,37 @@ export function PlanDialog({ name, value, onRefusals, onClose }: Props) {
   const isRefusal = (answer: Bytes) => Number(resourcesOf(answer).some(({ error }) => error));
   equal.sort(([one], [other]) => isRefusal(other) - isRefusal(one));
   const refusing = equal.filter(([answer]) => isRefusal(answer)).flatMap(([, names]) => names);
-  onRefusals(refusing);
+  onRefusals?.(refusing);
 
   return (
-    <Dialog title={t("What this value would change")} isWide onClose={onClose}>
-      <Wait of={asked}>
-        {() => (
-          <>
-            <Problem error={hosts.error ?? found.error} />
-            <p>
-              {t("Hosts that have answered: {count}; refusing the value: {refusing}.", {
-                count: count(answers.size),
-                refusing: count(refusing.length),
-              })}
+    <Wait of={asked}>
+      {() => (
+        <>
+          <Problem error={hosts.error ?? found.error} />
+          <p>
+            {t("Hosts that have answered: {count}; refusing the value: {refusing}.", {
+              count: count(answers.size),
+              refusing: count(refusing.length),
+            })}
+          </p>
+          {waiting.length > 0 && <p class="note">{t("Waiting for {hosts}", { hosts: named(waiting) })}</p>}
+          {unable.length > 0 && (
+            <p class="note warn">
+              {t("Not alive, or without [plan] enabled: {hosts}", { hosts: named(unable) })}
             </p>
-            {waiting.length > 0 && <p class="note">{t("Waiting for {hosts}", { hosts: named(waiting) })}</p>}
-            {unable.length > 0 && (
-              <p class="note warn">
-                {t("Not alive, or without [plan] enabled: {hosts}", { hosts: named(unable) })}
-              </p>
-            )}
-            {hosts.value && !silent.length && !answers.size && (
-              <p class="quiet">{t("No host reports that it reads this key.")}</p>
-            )}
-            {equal.slice(0, SHOWN_ANSWERS).map(([answer, names]) => (
-              <Answer key={answer} answer={answer} hosts={names} />
-            ))}
-            {equal.length > SHOWN_ANSWERS && (
-              <p>{t("and {count} more", { count: count(equal.length - SHOWN_ANSWERS) })}</p>
-            )}
-          </>
-        )}
-      </Wait>
-    </Dialog>
+          )}
+          {hosts.value && !silent.length && !answers.size && (
+            <p class="quiet">{t("No host reports that it reads this key.")}</p>
+          )}
+          {equal.slice(0, SHOWN_ANSWERS).map(([answer, names]) => (
+            <Answer key={answer} answer={answer} hosts={names} />
+          ))}
+          {equal.length > SHOWN_ANSWERS && (
+            <p>{t("and {count} more", { count: count(equal.length - SHOWN_ANSWERS) })}</p>
+          )}
+        </>
+      )}
+    </Wait>
   );
 }
 

@@ -4,12 +4,12 @@ import { useMemo, useState } from "preact/hooks";
 import { deleteUnchanged } from "../../api/changes";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
-import { user } from "../../api/identity";
 import { readable, readKey } from "../../api/keys";
+import { mayWrite, mustPropose } from "../../api/proposals";
 import { type Bytes, escaped, toArray } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import type { Host } from "../../model/fleet";
-import { contains, single } from "../../model/spans";
+import { single } from "../../model/spans";
 import { duration, hexId, size } from "../../model/units";
 import { formatted, type Mode, modeOf } from "../../model/values";
 import { t } from "../../strings";
@@ -23,6 +23,7 @@ import { LastChange, Readers } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
 import { Editor, ModeChoice } from "./Editor";
 import { History } from "./History";
+import { askToPropose } from "./proposing";
 
 /** `revision` 0 is the present. */
 export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigint; hosts: Host[] }) {
@@ -30,17 +31,17 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
   const present = useFollow(single(name));
   const past = useLoad(async () => (revision ? [await readKey(name, revision)] : []), [revision]);
   const draft = useCell(drafts).get(name);
-  const mayWrite = user().writable.some((span) => contains(span, name));
+  const mayChange = mayWrite([name]) || mustPropose([name]);
 
   function content() {
     if (!readable(single(name)).length) return <Problem error={t("You may not read this key.")} />;
     if (showsHistory)
-      return <Wait of={present}>{([stored]) => <History {...{ name, stored, mayWrite }} />}</Wait>;
+      return <Wait of={present}>{([stored]) => <History {...{ name, stored, mayChange }} />}</Wait>;
     if (revision)
-      return <Wait of={past}>{([stored]) => <Value name={name} stored={stored} mayWrite={false} />}</Wait>;
+      return <Wait of={past}>{([stored]) => <Value name={name} stored={stored} mayChange={false} />}</Wait>;
     // The editor does not wait for the store, so that it works without a connection.
     if (draft) return <Editor name={name} draft={draft} latest={present.value} />;
-    return <Wait of={present}>{([stored]) => <Value {...{ name, stored, mayWrite }} />}</Wait>;
+    return <Wait of={present}>{([stored]) => <Value {...{ name, stored, mayChange }} />}</Wait>;
   }
 
   return (
@@ -64,7 +65,7 @@ export function Detail({ name, revision, hosts }: { name: Bytes; revision: bigin
   );
 }
 
-function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; mayWrite: boolean }) {
+function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; mayChange: boolean }) {
   const [wanted, setWanted] = useState<Mode>();
   const masking = useMasking();
   const shown = useMemo(() => {
@@ -78,7 +79,7 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
     return (
       <div class="bar">
         <span class="quiet">{t("This key does not exist.")}</span>
-        {mayWrite && <button onClick={() => beginDraft(name, undefined, "text")}>{t("Create")}</button>}
+        {mayChange && <button onClick={() => beginDraft(name, undefined, "text")}>{t("Create")}</button>}
       </div>
     );
   }
@@ -103,7 +104,7 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
       </dl>
       <Code text={shown.text} mode={shown.mode} label={t("Value")} />
       <div class="bar">
-        {mayWrite && (
+        {mayChange && (
           <button
             class="primary"
             onClick={() => beginDraft(name, stored, shown.isMasked ? modeOf(name, stored.value) : shown.mode)}
@@ -114,7 +115,7 @@ function Value({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; may
         <button onClick={() => download(escaped(name).split("/").at(-1) || "value", [toArray(stored.value)])}>
           {t("Download")}
         </button>
-        {mayWrite && <button onClick={() => askToDelete(stored)}>{t("Delete")}</button>}
+        {mayChange && <button onClick={() => askToDelete(stored)}>{t("Delete")}</button>}
         {shown.isMasked && <Reveal />}
         <span class="grow" />
         <ModeChoice mode={shown.mode} onChoose={setWanted} />
@@ -134,6 +135,7 @@ function LeaseFact({ id }: { id: bigint }) {
 
 function askToDelete(stored: KeyValue) {
   const { key, mod_revision } = stored;
+  if (mustPropose([key])) return askToPropose([changeOf(key, undefined, stored)]);
   ask({
     title: t("Delete this key?"),
     action: t("Delete"),

@@ -5,6 +5,7 @@ import { KeysChanged, write } from "../../api/changeSet";
 import { call } from "../../api/gateway";
 import type { KeyValue } from "../../api/generated";
 import { readKey } from "../../api/keys";
+import { mustPropose } from "../../api/proposals";
 import type { Bytes } from "../../model/bytes";
 import type { KeyChange } from "../../model/changeSet";
 import { formatted, type Mode, modeOf, MODES, problemOf, valueOf } from "../../model/values";
@@ -16,6 +17,7 @@ import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { PlanDialog } from "../fleet/Plan";
 import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
+import { submitProposal } from "./proposing";
 
 export function ModeChoice({ mode, onChoose }: { mode: Mode; onChoose(mode: Mode): void }) {
   const names = { text: t("Text"), json: "JSON", yaml: "YAML", hex: t("Hex") };
@@ -51,6 +53,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     () => (draft.text ? problemOf(draft.text, draft.mode) : ""),
     [draft.text, draft.mode],
   );
+  const isProposal = mustPropose([name]);
   const typed = () => drafts.value.get(name) ?? draft;
   const change = (changes: Partial<Draft>) => setDraft(name, { ...typed(), ...changes });
   const value = () => valueOf(typed().text, typed().mode);
@@ -58,10 +61,13 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
   async function save(saved: Draft, change: KeyChange) {
     const lease = await leaseOf(saved);
     try {
-      const revision = await write([{ ...change, lease }], saved.note);
+      if (isProposal) await submitProposal([change], saved.note);
+      else {
+        const revision = await write([{ ...change, lease }], saved.note);
+        if (!saved.seen) keysChanged.value++;
+        notify(t("Saved at revision {revision}.", { revision }));
+      }
       setDraft(name, undefined);
-      if (!saved.seen) keysChanged.value++;
-      notify(t("Saved at revision {revision}.", { revision }));
     } catch (error) {
       if (!(error instanceof KeysChanged)) throw error;
       setConflict({ theirs: await readKey(name) });
@@ -76,6 +82,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
     ask({
       title: hosts.length ? t("Save a value that hosts refuse?") : t("Save this value?"),
       action: hosts.length ? t("Save anyway") : t("Save"),
+      ...(isProposal && { title: t("Propose this change?"), action: t("Propose") }),
       isDangerous: hosts.length > 0,
       isWide: true,
       isActionFocused: !hosts.length,
@@ -145,17 +152,19 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
       {problem && <p class="note warn">{problem}</p>}
       <Problem error={error} />
       <div class="bar">
-        <Field label={t("Lease")}>
-          <select
-            value={draft.lease}
-            onChange={(event) => change({ lease: event.currentTarget.value as Draft["lease"] })}
-          >
-            <option value="keep">{t("As it is")}</option>
-            <option value="none">{t("No lease")}</option>
-            <option value="new">{t("New lease")}</option>
-            <option value="existing">{t("Existing lease")}</option>
-          </select>
-        </Field>
+        {!isProposal && (
+          <Field label={t("Lease")}>
+            <select
+              value={draft.lease}
+              onChange={(event) => change({ lease: event.currentTarget.value as Draft["lease"] })}
+            >
+              <option value="keep">{t("As it is")}</option>
+              <option value="none">{t("No lease")}</option>
+              <option value="new">{t("New lease")}</option>
+              <option value="existing">{t("Existing lease")}</option>
+            </select>
+          </Field>
+        )}
         {(draft.lease === "new" || draft.lease === "existing") && (
           <Field label={draft.lease === "new" ? t("TTL in seconds") : "ID"}>
             <input
@@ -173,7 +182,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
       </div>
       <div class="bar">
         <button class="primary" onClick={submit}>
-          {t("Save")}
+          {isProposal ? t("Propose") : t("Save")}
         </button>
         <button onClick={() => act(async () => plan(value()))}>{t("Plan")}</button>
         {(draft.mode === "json" || draft.mode === "yaml") && (

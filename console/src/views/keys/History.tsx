@@ -5,6 +5,7 @@ import { write } from "../../api/changeSet";
 import type { KeyValue } from "../../api/generated";
 import { readKey, timesOf, type Version, versionsOf } from "../../api/keys";
 import { authorsOf } from "../../api/log";
+import { mustPropose } from "../../api/proposals";
 import type { Bytes } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import { single } from "../../model/spans";
@@ -16,6 +17,7 @@ import { Badge, NoteField, Table, Wait } from "../../ui/parts";
 import { Reach } from "../../ui/Reach";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
 import { keysChanged } from "./drafts";
+import { askToPropose } from "./proposing";
 
 const PAGE_VERSIONS = 20;
 
@@ -36,7 +38,7 @@ async function latestVersions(name: Bytes, most: number) {
 const valueAt = async (name: Bytes, { readableAt }: Version) =>
   readableAt ? (await readKey(name, readableAt))?.value : undefined;
 
-export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyValue; mayWrite: boolean }) {
+export function History({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; mayChange: boolean }) {
   const [most, setMost] = useState(PAGE_VERSIONS);
   const [sides, setSides] = useState<{ left?: Version; right?: Version }>({});
   const [restored, setRestored] = useState(0);
@@ -86,7 +88,7 @@ export function History({ name, stored, mayWrite }: { name: Bytes; stored?: KeyV
                 ) : row.revision === seen ? (
                   <Badge>{t("Latest")}</Badge>
                 ) : (
-                  mayWrite && <button onClick={() => restore(row)}>{t("Restore this one")}</button>
+                  mayChange && <button onClick={() => restore(row)}>{t("Restore this one")}</button>
                 ),
               ]}
             </Table>
@@ -115,6 +117,8 @@ function Comparison({ name, left, right }: { name: Bytes; left: Version; right: 
 async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
   const [value, now] = await Promise.all([valueAt(name, version), readKey(name)]);
   const changes = [changeOf(name, value, now)];
+  const suggestion = `restore of revision ${version.revision}`;
+  if (mustPropose([name])) return askToPropose(changes, suggestion);
   ask({
     title: t("Restore revision {revision}?", { revision: version.revision }),
     action: t("Restore"),
@@ -123,7 +127,7 @@ async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
       <>
         <p>{t("Its value is put as a new revision. The key keeps the lease that it has now.")}</p>
         <Changes changes={changes} />
-        <NoteField suggestion={`restore of revision ${version.revision}`} />
+        <NoteField suggestion={suggestion} />
       </>
     ),
     async run(field) {

@@ -1,8 +1,9 @@
 /** The dialog that does what `etcd-pyctl apply` does. It shows the changes before it makes them. */
 
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { transactionsOf, writeAll } from "../../api/changeSet";
+import { writeAll } from "../../api/changeSet";
 import { planImport } from "../../api/keyFile";
+import { mustPropose } from "../../api/proposals";
 import { type Bytes, fromText, unescaped } from "../../model/bytes";
 import type { KeyChange } from "../../model/changeSet";
 import { count, size } from "../../model/units";
@@ -13,6 +14,7 @@ import { useMasking } from "../../ui/secrets";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { useProgress } from "./bulk";
 import { keysChanged } from "./drafts";
+import { partsOf, submitProposal } from "./proposing";
 
 const SHOWN_WARNINGS = 20;
 
@@ -41,6 +43,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
   const change = (changes: Partial<Input>) => setInput((last) => ({ ...last, ...changes }));
   const plan = compared?.input === input ? compared : undefined;
   const changes = useMemo(() => plan?.parts.flat() ?? [], [plan]);
+  const isProposal = useMemo(() => mustPropose(changes.map(({ key }) => key)), [changes]);
   const mask = useMasking(changes).value?.mask;
   const hasSecrets = useMemo(
     () => changes.some(({ key, value }) => value && mask?.parts(key, value).length),
@@ -55,11 +58,12 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
   async function compare() {
     const options = { prefix: unescaped(input.prefix), keys: input.keys || undefined };
     const { changes, warnings } = await planImport({ ...fileOf(input), ...options });
-    setCompared({ input, parts: await transactionsOf(changes), warnings });
+    setCompared({ input, parts: await partsOf(changes), warnings });
   }
 
   async function write(parts: KeyChange[][], note: string) {
     try {
+      if (isProposal) return await submitProposal(changes, note);
       await writeAll(parts, note, onProgress);
       notify(t("Keys written: {done} of {total}.", { done: changes.length, total: changes.length }));
     } catch (error) {
@@ -74,7 +78,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
   return (
     <Dialog
       title={t("Import")}
-      action={changes.length ? t("Write") : t("Compare")}
+      action={isProposal ? t("Propose") : changes.length ? t("Write") : t("Compare")}
       isWide
       staysOpen={!changes.length}
       run={(field) => (plan && changes.length ? write(plan.parts, field("note")) : compare())}

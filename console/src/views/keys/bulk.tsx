@@ -1,12 +1,14 @@
 /** Dialogs for many keys at once: delete and export. Each shows what it will do before it does it. */
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { deleteUnchanged, previewKeys } from "../../api/changes";
 import { readable, readAll } from "../../api/keys";
+import { mustPropose } from "../../api/proposals";
 import { type Bytes, escaped } from "../../model/bytes";
 import { changeOf } from "../../model/changeSet";
 import { fileOf } from "../../model/files";
 import { INTERNAL, leftOut, RECORDS, withoutInternal } from "../../model/internalKeys";
+import { MAX_KEYS } from "../../model/proposals";
 import { describe, type Span } from "../../model/spans";
 import { count } from "../../model/units";
 import { t } from "../../strings";
@@ -16,6 +18,7 @@ import { download, NoteField, Table, Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { keysChanged } from "./drafts";
+import { submitProposal } from "./proposing";
 
 const SHOWN_KEYS = 10;
 
@@ -38,10 +41,17 @@ function Spans({ marked, internal }: { marked: Span[]; internal: Bytes[] }) {
 
 export function DeleteDialog({ spans: marked, onClose }: Props) {
   const spans = marked.flatMap((span) => withoutInternal(span)).flatMap(readable);
-  const counted = useLoad(() => previewKeys(spans, SHOWN_KEYS), []);
+  const isProposal = mustPropose(spans.map(({ key }) => key));
+  // A proposal names each key. One more than it can have makes it too large, instead of incomplete.
+  const counted = useLoad(() => previewKeys(spans, isProposal ? MAX_KEYS + 1 : SHOWN_KEYS), []);
+  const deletions = useMemo(
+    () => (counted.value?.first ?? []).map((kv) => changeOf(kv.key, undefined, kv)),
+    [counted.value],
+  );
 
   async function run(field: (name: string) => string) {
     if (!counted.value) throw new Error(t("The keys have not been counted yet."));
+    if (isProposal) return submitProposal(deletions, field("note"));
     await deleteUnchanged(spans, counted.value.revision, field("note")).catch((error) => {
       counted.reload();
       throw error;
@@ -53,7 +63,7 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
   return (
     <Dialog
       title={t("Delete these keys?")}
-      action={t("Delete")}
+      action={isProposal ? t("Propose") : t("Delete")}
       isDangerous
       isWide
       run={run}
@@ -64,9 +74,9 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
         {(found) => (
           <>
             <p>{t("Keys to delete: {count}", { count: count(found.count) })}</p>
-            <Changes changes={found.first.map((kv) => changeOf(kv.key, undefined, kv))} />
-            {found.count > SHOWN_KEYS && (
-              <p>{t("and {count} more", { count: count(Number(found.count) - SHOWN_KEYS) })}</p>
+            <Changes changes={deletions} />
+            {found.count > deletions.length && (
+              <p>{t("and {count} more", { count: count(Number(found.count) - deletions.length) })}</p>
             )}
           </>
         )}

@@ -1,9 +1,10 @@
 /** The latest changes that the user may read, without etcd-py's internal keys; and undoing one. */
 
-import { transactionsOf, writeAll } from "../../api/changeSet";
+import { writeAll } from "../../api/changeSet";
 import { user } from "../../api/identity";
 import type { Change } from "../../api/generated";
 import { latestChanges, MOST_LISTED, planUndo } from "../../api/log";
+import { mustPropose } from "../../api/proposals";
 import { INTERNAL } from "../../model/internalKeys";
 import { below, type Span, without } from "../../model/spans";
 import { count, moment } from "../../model/units";
@@ -16,6 +17,7 @@ import { Reach } from "../../ui/Reach";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
 import { agentsPrefixes } from "../fleet/hosts";
 import { keysChanged } from "../keys/drafts";
+import { partsOf, submitProposal } from "../keys/proposing";
 
 const SHOWN_CHANGES = 20;
 const SHOWN_KEYS = 3;
@@ -77,10 +79,11 @@ function ChangedKeys({ change: { events } }: { change: Change }) {
 function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: bigint; onClose(): void }) {
   const planned = useLoad(async () => {
     const keys = await planUndo(spans, revision);
-    const parts = await transactionsOf(keys.filter(({ obstacle }) => !obstacle));
+    const parts = await partsOf(keys.filter(({ obstacle }) => !obstacle));
     return { parts, kept: keys.filter(({ obstacle }) => obstacle) };
   }, []);
   const { parts = [], kept = [] } = planned.value ?? {};
+  const isProposal = mustPropose(parts.flat().map(({ key }) => key));
   const hasConflict = kept.some(({ obstacle }) => obstacle === "changed");
   const obstacles = {
     lease: t("It has a lease, and stays."),
@@ -88,11 +91,13 @@ function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: big
   };
 
   async function run(field: (name: string) => string) {
+    if (isProposal) return submitProposal(parts.flat(), field("note"));
     const saved = await writeAll(parts, field("note")).finally(() => keysChanged.value++);
     notify(t("Saved at revision {revision}.", { revision: saved }));
   }
 
-  const action = parts.length ? (hasConflict ? t("Undo only the others") : t("Undo")) : undefined;
+  const undo = hasConflict ? t("Undo only the others") : t("Undo");
+  const action = isProposal ? t("Propose") : parts.length ? undo : undefined;
   return (
     <Dialog title={t("Undo revision {revision}?", { revision })} isWide {...{ action, run, onClose }}>
       <Problem error={hasConflict ? t("Keys were changed since. They stay as they are.") : ""} />

@@ -1,4 +1,4 @@
-/** The first page: what is wrong, the rollouts that need a person, and the latest changes. */
+/** The first page: what is wrong, the rollouts and proposals that need a person, and the latest changes. */
 
 import { groupsOf, needsAttention } from "../../model/rollouts";
 import { below } from "../../model/spans";
@@ -8,6 +8,7 @@ import { prefixOf, useHosts } from "../fleet/hosts";
 import { Rollout } from "../fleet/Rollout";
 import { Health } from "./Health";
 import { LatestChanges } from "./LatestChanges";
+import { Proposals } from "./Proposals";
 
 export function Overview() {
   const hosts = useHosts();
@@ -22,6 +23,7 @@ export function Overview() {
         ))}
       </div>
       <Problem error={rollouts.error ?? hosts.error} />
+      <Proposals />
       <LatestChanges />
     </>
   );
