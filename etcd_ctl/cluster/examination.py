@@ -62,12 +62,7 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         if scope.hashes and len(cluster.reading) > 1:
             _compare_keys(settings, client, cluster)
     cluster.unchecked += [
-        f"{each.name}, which could not be asked from here ({each.error}); "
-        + (
-            "check its certificate and --cacert"
-            if "certificate" in each.error
-            else "add its address to --endpoints"
-        )
+        f"{each.name}, which could not be asked from here ({each.error}); {_how_to_ask(each)}"
         for each in cluster.unasked
         if each.metrics.get(CONNECTIONS_LEFT) != 0 and EXPIRED not in each.error  # Those are findings.
     ]
@@ -81,6 +76,11 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         _examine_keys(settings, client, cluster, scope)
     cluster.now_s = time.time()
     return cluster
+
+
+def _how_to_ask(seen: Seen) -> str:
+    is_refused = "certificate" in seen.error
+    return "check its certificate and --cacert" if is_refused else "add its address to --endpoints"
 
 
 def _members(client: Client) -> list[Message]:
