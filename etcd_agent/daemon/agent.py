@@ -135,7 +135,7 @@ class Agent:
             random=random.random,
             clock=time.time,
             on_status=self._on_status,
-            awaits_stage=lambda name: self._services.awaits_stage(name),
+            awaits_group=lambda name: self._services.awaits_group(name),
         )
         self._watch_groups = Sources(self._inbox.put)
         self._file = StatusFile(config.state_dir)

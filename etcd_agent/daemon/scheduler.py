@@ -188,17 +188,17 @@ class Scheduler:
         random: Callable[[], float],
         clock: Callable[[], float],
         on_status: Callable[[ResourceStatus], None] = lambda status: None,
-        awaits_stage: Callable[[str], bool] = lambda name: False,
+        awaits_group: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        """``on_status`` is called with every status that differs from the previous one. ``awaits_stage``:
-        whether a resource has nothing to do but a change that its rollout group holds."""
+        """``on_status`` is called with every status that differs from the previous one. ``awaits_group``:
+        whether a resource has nothing to do until its rollout group gives it a stage or a slot."""
         self._retry = retry
         self._interval_s = interval_s
         self._on_error = on_error
         self._random = random
         self._clock = clock
         self._on_status = on_status
-        self._awaits_stage = awaits_stage
+        self._awaits_group = awaits_group
         self._pacers: dict[str, Pacer] = {}
         self._dependants: dict[str, list[str]] = {}
         self._running: dict[str, float] = {}
@@ -363,7 +363,7 @@ class Scheduler:
         waits, _ = pacer.waiting()
         if waits:
             self._note(pacer, now, self.statuses[resource.name].state)
-        if pacer.idle or self._awaits_stage(resource.name):
+        if pacer.idle or self._awaits_group(resource.name):
             self._unblock(resource.name)
 
     def _share_reload(self, reload: str, now: float) -> None:
@@ -421,7 +421,7 @@ class Scheduler:
         required = self._pacers.get(name)
         if required is None or name in self._running or required.first_change_at is not None:
             return True
-        if dependant.rollout.group and self._awaits_stage(name):
+        if dependant.rollout.group and self._awaits_group(name):
             return False  # the gate holds the dependant's change, but not its urgent keys or its undo
         return not (required.idle and required.in_force)
 

@@ -45,7 +45,7 @@ class Services:
         """Those that this agent coordinates, each with its group. From any thread."""
         return [(self._group, each) for each in self.gate.rollouts] if self.gate else []
 
-    def awaits_stage(self, name: str) -> bool:
+    def awaits_group(self, name: str) -> bool:
         """Whether the resource has nothing to do until its group gives it a stage or a slot."""
         return self.gate is not None and self.gate.awaits_group(name)
 

@@ -321,7 +321,7 @@ def test_a_dependent_resource_waits_until_its_requirements_are_applied() -> None
 @pytest.mark.parametrize("result", [PassOutcome(WAITING, 8), CheckError("no")])
 def test_a_change_that_a_rollout_holds_blocks_only_dependants_outside_the_group(group, result) -> None:
     top = replace(RESOURCE, name="top", requires=("web",), rollout=Rollout(group))
-    made = Scheduler(RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_stage="web".__eq__)
+    made = Scheduler(RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_group="web".__eq__)
     made.set_resources([RESOURCE, top], 0.0)
     for resource in made.due(0.0):
         made.started(resource, 0.0)
