@@ -93,7 +93,7 @@ def places(names: Sequence[str]) -> list[Place]:
 
 @dataclass(frozen=True)
 class Certificates:
-    """The files of a server with TLS, and that of its authority."""
+    """The files of a server with TLS, and that of its CA."""
 
     authority: Path
     certificate: Path

@@ -61,7 +61,7 @@ class BaseClient(Scope, Generic[W]):
     take to accept, and DNS to answer. random: the source of jitter. transport: what carries requests; tests
     put their own.
 
-    For https: ca_file (PEM) holds the authorities that are believed instead of the system's; cert is this
+    For https: ca_file (PEM) holds the CAs that are believed instead of the system's; cert is this
     client's `(certificate, key)`, PEM files; server_name is the name that the servers' certificates must
     have, instead of the endpoint's host; insecure_skip_tls_verify accepts any certificate, so that an
     attacker on the network can read and change everything.

@@ -99,7 +99,7 @@ class Protocols:
             answer = self._whole(request)
         self._with_http.add(endpoint)
         if answer.status == 404 and b'"code"' not in answer.read():
-            raise OtherProtocol("the server has no such page")
+            raise OtherProtocol("the server has no such endpoint")
         return answer
 
     def _first(self, request: Request) -> Answer:

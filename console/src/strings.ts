@@ -95,7 +95,7 @@ export const CHINESE = {
   "Created at revision": "创建修订号",
   "Changed at revision": "修改修订号",
   Lease: "租约",
-  "{id}, ends in {time}": "{id}，{time} 后到期",
+  "{id}, expires in {time}": "{id}，{time} 后到期",
   Edit: "编辑",
   Text: "文本",
   Hex: "十六进制",
@@ -227,7 +227,7 @@ export const CHINESE = {
   Compact: "压缩",
   "Compact the history": "压缩历史",
   "Compacted.": "已压缩。",
-  "Values that were replaced or deleted before this revision are removed for good.":
+  "Values that were replaced or deleted before this revision are permanently deleted.":
     "在此修订号之前被替换或删除的值将被永久移除。",
   "{name} has raised the alarm {alarm}. The cluster refuses puts.":
     "{name} 触发了 {alarm} 告警，集群拒绝写入。",
@@ -361,7 +361,7 @@ export const CHINESE = {
   Next: "下一页",
   Renew: "续约",
   "Renewed.": "已续约。",
-  "The lease has ended.": "租约已到期。",
+  "The lease has expired.": "租约已到期。",
   Revoke: "撤销",
   "Revoke lease {id}?": "撤销租约 {id}？",
   "Latest requests": "最近的请求",

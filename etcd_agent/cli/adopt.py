@@ -1,7 +1,7 @@
 """``etcd-py-agent adopt``: takes a service that runs today to keys, and back with ``--undo``.
 
 The plugin proposes the change (``agent_adopt``); this module shows it and carries it out. The order is:
-backup, the service's files, keys, the agent's files. The keys come after the reload and the health test,
+backup, the service's files, keys, the agent's files. The keys come after the reload and the health check,
 because another host may use them as soon as they exist, so they could not be taken back. The resource file
 comes after the keys, because an agent would write upstreams without servers until then. After a kill at any
 point the service's files are valid, and the same command completes the work.
@@ -92,7 +92,7 @@ def adopt(context: click.Context, /, **options: Any) -> None:
       0  done, or nothing to do
       3  refused by a check, or existing keys differ; nothing was changed
       4  the store is unreachable; nothing was changed
-      5  the reload or the health test failed; the old files were restored
+      5  the reload or the health check failed; the old files were restored
       6  --dry-run: there are changes
 
     \b

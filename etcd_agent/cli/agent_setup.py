@@ -34,7 +34,7 @@ _AGENT_FILE = f"""\
 # The members of the store.
 nodes = ["{LOCAL_STORE}"]
 
-# For https: the trusted authorities, and this agent's certificate and key.
+# For https: the trusted CAs, and this agent's certificate and key.
 #client_cakeys = "ca.crt"
 #client_cert = "agent.crt"
 #client_key = "agent.key"
@@ -128,7 +128,7 @@ def agent_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--cacert",
             type=EXISTING_FILE,
-            help="for https: the authorities that signed the members' certificates",
+            help="for https: the CAs that signed the members' certificates",
         ),
         click.option("--cert", type=EXISTING_FILE, help="for https: this agent's certificate"),
         click.option("--key", type=EXISTING_FILE, help="its key, with mode 0600"),

@@ -67,7 +67,7 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
 def rollback(load_config: LoadConfig, name: str, number: int | None) -> None:
     """Restore the previous files of a resource.
 
-    Restores a saved generation of all its files, with check, reload and health test. The present keys are
+    Restores a saved generation of all its files, with check, reload and health check. The present keys are
     then held: they are applied again when one of them changes, or by apply --force.
 
     \b

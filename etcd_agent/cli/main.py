@@ -117,8 +117,8 @@ def cli(context: click.Context) -> None:
       2    the command line is wrong
       3    a template, a guard or a check refused the change
       4    the store is unreachable; nothing was changed
-      5    the reload or the health test failed; the old files were restored
-      6    plan: there are changes; explain, status, fleet, rollout: something is not in order
+      5    the reload or the health check failed; the old files were restored
+      6    plan: there are changes; explain, status, fleet, rollout: something needs attention
       130  interrupted
     """
     context.obj = partial(config_of, context)

@@ -44,7 +44,7 @@ _OPTIONS = {
     "endpoints": ("URLS", "the store's members, separated by commas, instead of those of agent.toml"),
     "user": ("NAME[:PASSWORD]", "your user in the store, instead of the agent's"),
     "password": ("PASSWORD", "its password; asked for if it is missing"),
-    "cacert": ("FILE", "the authorities that the members' certificates are checked with"),
+    "cacert": ("FILE", "the CAs that the members' certificates are checked with"),
     "cert": ("FILE", "your certificate, instead of the agent's"),
     "key": ("FILE", "its key"),
     "agents_prefix": ("KEY", "without agent.toml: above status/ and rollout/  [default: /_agents]"),

@@ -398,7 +398,7 @@ def rollout_resume(config: AgentConfig, group: str | None) -> None:
 def rollout_promote(config: AgentConfig, group: str | None, resource: str | None, to_all: bool) -> None:
     """Let a paused or blocked rollout go on with its next stage.
 
-    With --all, the hosts still change max_concurrent at a time, with checks, health test and bake time.
+    With --all, the hosts still change max_concurrent at a time, with checks, health check and bake time.
     """
     paths = _paths(config, group)
     with client_of(config) as client:

@@ -95,7 +95,7 @@ class _Server(socketserver.ThreadingMixIn, socketserver.TCPServer):
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Strangers cannot fill the log by broken requests."""
-        logger.debug("pages: a request failed: %r", sys.exception())
+        logger.debug("HTTP: a request failed: %r", sys.exception())
 
 
 class _UnixServer(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
@@ -171,7 +171,7 @@ def _handler(pages: Pages, orders: Orders) -> type[http.server.BaseHTTPRequestHa
             return "-"
 
         def log_message(self, format: str, *arguments: object) -> None:
-            logger.debug("pages: " + format, *arguments)
+            logger.debug("HTTP endpoints: " + format, *arguments)
 
     return Handler
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 from etcd_client.errors import InputError
 
 AUTHORITY_DAYS, ISSUED_DAYS = 3650, 365
-"""How long a certificate of an authority, and one that it issues, are valid by default."""
+"""How long a certificate of a CA, and one that it issues, are valid by default."""
 
 
 class CertificateError(InputError):

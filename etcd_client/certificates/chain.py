@@ -1,6 +1,6 @@
 """Whether the certificate of a server leads to a trusted one, with Go's verdict (crypto/x509, `Verify`).
 
-An authority is a name and a key. While a CA is rotated it has several certificates, renewed or cross-signed,
+A CA is a name and a key. While a CA is rotated it has several certificates, renewed or cross-signed,
 and any of them may lead to a trusted one. So every path is tried, as in Go. OpenSSL cannot do this part: it
 tries one issuer at each step, and chooses it by identifiers that a renewal changes.
 """
@@ -18,7 +18,7 @@ from etcd_client.certificates.signatures import is_signed_by
 # OpenSSL's X509_V_ERR_...
 UNSPECIFIED, NOT_YET_VALID, EXPIRED, UNKNOWN_ISSUER, WRONG_HOST = 1, 9, 10, 20, 62
 _MOST_ATTEMPTS = 100
-"""Go's limit. Authorities that sign each other make more paths than can be tried."""
+"""Go's limit. CAs that sign each other make more paths than can be tried."""
 
 
 def refusal(sentence: str, code: int = UNSPECIFIED) -> ssl.SSLCertVerificationError:
@@ -57,7 +57,7 @@ def _find_path(
     if leaf.weak_signature:
         raise refusal(f"it {leaf.weak_signature}")
     issuers = {each.issuer for each in (leaf, *others)}
-    # A system trusts many authorities; only those that may have one of these names are parsed.
+    # A system trusts many CAs; only those that may have one of these names are parsed.
     roots = readable(der for der in trusted if any(name in der for name in issuers))
     candidates = [*((each, True) for each in roots), *((each, False) for each in dict.fromkeys(others))]
     attempts, problems, has_namesake = count(1), [], False
@@ -68,11 +68,11 @@ def _find_path(
             if issuer.subject != path[-1].issuer or any(_is_same(issuer, each) for each in path):
                 continue
             if next(attempts) > _MOST_ATTEMPTS:
-                raise refusal(f"its authorities need over {_MOST_ATTEMPTS} checks of a signature")
+                raise refusal(f"its CAs need over {_MOST_ATTEMPTS} checks of a signature")
             if not issuer.weak_key and not is_signed_by(path[-1], issuer):
                 has_namesake = True
             elif problem := _issuer_problem(issuer, path, now, is_trusted=is_trusted):
-                problems.append(f"its authority {issuer.title} {problem}")
+                problems.append(f"its CA {issuer.title} {problem}")
             elif is_trusted or leads_to_a_root([*path, issuer]):
                 return True
         return False
@@ -82,8 +82,8 @@ def _find_path(
     if problems:
         raise refusal(problems[-1])
     if has_namesake:
-        raise refusal("it was issued by another authority with a known name")
-    raise refusal("it was issued by an unknown authority", UNKNOWN_ISSUER)
+        raise refusal("it was issued by another CA with a known name")
+    raise refusal("it was issued by an unknown CA", UNKNOWN_ISSUER)
 
 
 def _is_same(one: Certificate, other: Certificate) -> bool:
@@ -98,11 +98,11 @@ def _issuer_problem(issuer: Certificate, below: list[Certificate], now: datetime
     if problem := _problem(issuer, now) or ("" if is_trusted else issuer.weak_signature):
         return problem
     if issuer.path_length is not None and len(below) - 1 > issuer.path_length:
-        return "allows fewer authorities below it (path length)"
+        return "allows fewer CAs below it (path length)"
     if issuer.constraints_extension:
         from etcd_client.certificates.constraints import (
             allows,
-        )  # A slow import, and few authorities have any.
+        )  # A slow import, and few CAs have any.
 
         named = [below[0], *(each for each in below[1:] if each.names_extension)]
         if not all(allows(issuer, each) for each in named):

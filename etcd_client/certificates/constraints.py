@@ -1,4 +1,4 @@
-"""Whether the name constraints of an authority allow the names of a certificate. OpenSSL decides it.
+"""Whether the name constraints of a CA allow the names of a certificate. OpenSSL decides it.
 
 OpenSSL checks constraints only in a path that it has built itself, and it would not build each path that
 `chain.py` finds. So it gets a path of two stand-ins, signed with a key that is made for the purpose: one has

@@ -91,7 +91,7 @@ def chain_of(
 
 
 def is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Whether the authority's name and signature are on the certificate."""
+    """Whether the CA's name and signature are on the certificate."""
     try:
         certificate.verify_directly_issued_by(authority)
     except (ValueError, TypeError, InvalidSignature):

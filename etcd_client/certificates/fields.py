@@ -73,7 +73,7 @@ class Certificate:
     unknown_extension: str
     """A critical one that is not checked here."""
     path_length: int | None
-    """How many authorities may be between it and the certificate of a server."""
+    """How many CAs may be between it and the certificate of a server."""
     names_extension: bytes
     constraints_extension: bytes
     """The extensions with its alternative names and with its name constraints, in DER; or empty."""
@@ -268,9 +268,7 @@ def _weak_signature(algorithm: _Value, signature: _Value) -> str:
         return f"is signed with {_WEAK_HASHES[kind]}; issue it again with SHA-256"
     bits = 8 * len(signature.content[1:])  # A signature of RSA is as long as the key that has made it.
     if kind.startswith(_PKCS1) and bits < _LEAST_RSA_BITS:
-        return (
-            f"is signed by an RSA key of {bits} bits; issue it again from an authority with 2048 bits or more"
-        )
+        return f"is signed by an RSA key of {bits} bits; issue it again from a CA with 2048 bits or more"
     return ""
 
 

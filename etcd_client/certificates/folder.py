@@ -1,7 +1,7 @@
-"""The files of an authority: its certificate, key, revocation list, and the certificates that it has issued.
+"""The files of a CA: its certificate, key, revocation list, and the certificates that it has issued.
 
-A folder has two authorities: `ca` issues for the port for clients, `peer-ca` for the port for members. With
-one for both, each client could connect as a member. An authority has the files NAME.crt, NAME.key, NAME.crl
+A folder has two CAs: `ca` issues for the port for clients, `peer-ca` for the port for members. With
+one for both, each client could connect as a member. A CA has the files NAME.crt, NAME.key, NAME.crl
 and NAME-issued.pem. Folders below (those of members) have copies of NAME.crt and NAME.crl, which change
 with them.
 
@@ -45,18 +45,18 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """The folder with the authorities' files, at a time `now`."""
+    """The folder with the CAs' files, at a time `now`."""
 
     path: Path
     now: datetime.datetime
 
     def create_authorities(self, days: int, *, force: bool = False) -> Iterator[Written]:
-        """Both authorities. Raises CertificateError if one exists, unless `force` replaces it."""
+        """Both CAs. Raises CertificateError if one exists, unless `force` replaces it."""
         existing = [name for name in AUTHORITIES if self._file(name, "key").exists()]
         if existing and not force:
             raise CertificateError(
                 f"{self._file(existing[0], 'key')} exists: expected a folder without it, or --force; "
-                "certificates of the former authority are then useless"
+                "certificates of the former CA are then useless"
             )
         for name, title in AUTHORITIES.items():
             authority = issue.new_authority(title, self.now, days)
@@ -77,7 +77,7 @@ class Folder:
         """The files BASE.key and BASE.crt. A key that exists is kept, unless `force` replaces it."""
         name = "peer-ca" if wanted.use is Use.PEER else "ca"
         if base in AUTHORITIES:
-            raise CertificateError(f"{base}: expected another name, this is the one of an authority")
+            raise CertificateError(f"{base}: expected another name, this is the one of a CA")
         authority = self._authority(name)
         path, key_path = (self.path / f"{base}.{ending}" for ending in ("crt", "key"))
         is_kept = key_path.exists() and not force
@@ -95,7 +95,7 @@ class Folder:
         yield Written(path, f"{_until(certificate)}, {'key kept' if is_kept else f'new key {key_path.name}'}")
 
     def renew(self, path: Path, days: int | None = None) -> Iterator[Written]:
-        """The same certificate with a new validity; the key stays. Also for the authorities themselves."""
+        """The same certificate with a new validity; the key stays. Also for the CAs themselves."""
         former = read_certificates(path)[0]
         key = former.public_key()
         for name in AUTHORITIES:
@@ -103,7 +103,7 @@ class Folder:
             if key == authority.certificate.public_key():
                 certificate = issue.renewed_authority(authority, self.now, days or AUTHORITY_DAYS).certificate
                 yield from self._publish(name, "crt", certificate.public_bytes(_PEM), _until(certificate))
-                # The list is valid as long as the authority that has signed it.
+                # The list is valid as long as the CA that has signed it.
                 yield from self._revoke(Authority(certificate, authority.key), name, ())
                 return
         name = self._issuer(path, former)
@@ -135,7 +135,7 @@ class Folder:
         key_path = self._file(name, "key")
         if not key_path.exists():
             raise CertificateError(
-                f"{key_path} does not exist: expected an authority, as created by `etcd-pyctl cert init-ca`"
+                f"{key_path} does not exist: expected a CA, as created by `etcd-pyctl cert init-ca`"
             )
         authority = Authority(read_certificates(self._file(name, "crt"))[0], read_key(key_path))
         if authority.certificate.public_key() != authority.key.public_key():
@@ -146,7 +146,7 @@ class Folder:
         for name in AUTHORITIES:
             if is_issued_by(certificate, self._authority(name).certificate):
                 return name
-        raise CertificateError(f"{path}: not issued by an authority in {self.path}")
+        raise CertificateError(f"{path}: not issued by a CA in {self.path}")
 
     def _issued(self, name: str) -> list[x509.Certificate]:
         path = self._file(name, "issued")
@@ -168,14 +168,14 @@ class Folder:
         replace_file(path, content)
 
     def _publish(self, name: str, ending: str, content: bytes, what: str) -> Iterator[Written]:
-        """Writes an authority's public file and its copies in the folders below."""
+        """Writes a CA's public file and its copies in the folders below."""
         path = self._file(name, ending)
         for each in (path, *sorted(self.path.glob(f"*/{path.name}"))):
             replace_file(each, content)
             yield Written(each, what)
 
     def copy_authorities(self, folder: str) -> None:
-        """Copies the authorities' public files to the folder of a member."""
+        """Copies the CAs' public files to the folder of a member."""
         for name in AUTHORITIES:
             for ending in ("crt", "crl"):
                 source = self._file(name, ending)

@@ -1,8 +1,8 @@
-"""Issues X.509 certificates for etcd: authorities, servers, members, clients, and revocation lists.
+"""Issues X.509 certificates for etcd: CAs, servers, members, clients, and revocation lists.
 
 Pure functions over `cryptography`: no files and no clock; only keys and serial numbers are random. The
 extensions are those that Go (etcd), OpenSSL in strict mode and rustls require (RFC 5280): key usages, names
-in the subject alternative name, identifiers of subject and authority.
+in the subject alternative name, identifiers of subject and CA.
 
 A certificate for a server is also valid for clients, because etcd connects to its own port with it. It has no
 common name, because etcd takes a client's common name as its user.
@@ -48,7 +48,7 @@ class Use(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """An authority that can issue: its certificate and its key."""
+    """A CA that can issue: its certificate and its key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
@@ -72,7 +72,7 @@ def new_key() -> ec.EllipticCurvePrivateKey:
 
 
 def new_authority(name: str, now: datetime.datetime, days: int) -> Authority:
-    """An authority for certificates of servers and clients; it cannot issue further authorities."""
+    """A CA for certificates of servers and clients; it cannot issue further CAs."""
     key = new_key()
     subject = _subject(name, NameOID.COMMON_NAME)
     return Authority(_authority_certificate(subject, key, now, days), key)
@@ -87,9 +87,9 @@ def renewed_authority(authority: Authority, now: datetime.datetime, days: int) -
 def issue(
     authority: Authority, wanted: Wanted, key: ec.EllipticCurvePublicKey, now: datetime.datetime, days: int
 ) -> x509.Certificate:
-    """A certificate for `key`. It ends with the authority's at the latest.
+    """A certificate for `key`. It expires no later than the CA.
 
-    Raises CertificateError for a host or a name that a certificate cannot have, and if the authority has
+    Raises CertificateError for a host or a name that a certificate cannot have, and if the CA has
     expired.
     """
     purposes, attribute = wanted.use.value
@@ -117,7 +117,7 @@ def revocation_list(
     serial_numbers: Iterable[int],
     now: datetime.datetime,
 ) -> x509.CertificateRevocationList:
-    """The entries of `former` and `serial_numbers`. It is valid as long as the authority, so that a list
+    """The entries of `former` and `serial_numbers`. It is valid as long as the CA, so that a list
     that is not written again does not stop a cluster.
     """
     entries = {entry.serial_number: entry for entry in former or ()}
@@ -194,7 +194,7 @@ def _issued(
 ) -> x509.Certificate:
     last = authority.certificate.not_valid_after_utc
     if last <= now:
-        raise CertificateError(f"the authority {authority.name!r} expired on {last:%Y-%m-%d}: renew it first")
+        raise CertificateError(f"the CA {authority.name!r} expired on {last:%Y-%m-%d}: renew it first")
     builder = (
         _builder(subject, authority.certificate.subject, key, now, min(_end(now, days), last))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

@@ -19,7 +19,7 @@ Fetch = Callable[[str, Json | None], Awaitable[bytes]]
 _NO_LEADER = re.compile(rb"^etcd_server_has_leader 0(?:\.0)?$", re.MULTILINE)
 _OWN_ID = re.compile(rb'^etcd_server_id\{server_id="([0-9a-f]+)"\} 1', re.MULTILINE)
 _ACTIVE = re.compile(rb'^etcd_network_active_peers\{[^}]*Remote="([0-9a-f]+)"[^}]*\} 1', re.MULTILINE)
-_FOR_GOOD = "restart one remaining member once with --force-new-cluster"
+_IF_LOST = "restart one remaining member once with --force-new-cluster"
 
 
 async def diagnose(fetch: Fetch) -> str:
@@ -55,7 +55,7 @@ def describe(members: Sequence[Member], connected: Collection[int]) -> str:
     if not voters or not connected:
         return (
             "the cluster has no leader, which needs a majority of its members: start those that are down, "
-            f"or, if they are lost for good, {_FOR_GOOD}"
+            f"or, if they are permanently lost, {_IF_LOST}"
         )
     present, majority = len(voters) - len(missing), len(voters) // 2 + 1
     text = f"the cluster has no leader: {present} of {len(voters)} members connected, {majority} needed"
@@ -65,8 +65,8 @@ def describe(members: Sequence[Member], connected: Collection[int]) -> str:
         return f"{text}; an election is running: try again, and read the members' logs if it does not end"
     them = "it" if len(missing) == 1 else "them"
     if all(not member.name for member in missing):
-        return f"{text}; start {them} with --initial-cluster-state existing, or, to do without, {_FOR_GOOD}"
-    return f"{text}; start or reconnect {them}, or, if the majority is lost for good, {_FOR_GOOD}"
+        return f"{text}; start {them} with --initial-cluster-state existing, or, to do without, {_IF_LOST}"
+    return f"{text}; start or reconnect {them}, or, if the majority is permanently lost, {_IF_LOST}"
 
 
 def _named(member: Member) -> str:

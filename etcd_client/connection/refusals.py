@@ -137,10 +137,7 @@ def _server_refused(error: ssl.SSLCertVerificationError, attempt: Attempt | None
     if code in _WRONG_HOST:
         return f"the server's certificate is for {hosts}, not for {attempt.server_name}"
     if code in _UNKNOWN_ISSUER:
-        return (
-            f"unknown issuer {issuer!r} of the server's certificate; "
-            "is the CA file that of the server's authority?"
-        )
+        return f"unknown issuer {issuer!r} of the server's certificate; is the CA file the right one?"
     return message
 
 

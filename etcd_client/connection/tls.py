@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """ca_file: authorities (PEM) trusted instead of the system's. cert: `(certificate, key)`, PEM files.
+    """ca_file: CAs (PEM) trusted instead of the system's. cert: `(certificate, key)`, PEM files.
     server_name: what the server's certificate must be for, instead of the host in its URL.
     """
 

@@ -1,6 +1,6 @@
 """When a recipe may send a write again whose outcome is unknown.
 
-Only a txn whose comparisons its own success makes false for good is sent again: at most one of its copies
+Only a txn whose comparisons its own success makes permanently false is sent again: at most one of its copies
 takes effect, in whichever order they arrive.
 """
 

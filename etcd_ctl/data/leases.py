@@ -35,7 +35,7 @@ def lease() -> None:
 @click.argument("ttl_s", type=int, metavar="TTL")
 @with_settings
 def grant(settings: Settings, *, ttl_s: int) -> None:
-    """Create a lease that ends after TTL seconds without a renewal.
+    """Create a lease that expires after TTL seconds without a renewal.
 
     \b
     Example:
@@ -94,7 +94,7 @@ def list_(settings: Settings) -> None:
 @click.option("--once", is_flag=True, help="Renew it once.")
 @with_settings
 def keep_alive(settings: Settings, *, lease_id: int, once: bool) -> None:
-    """Renew a lease every third of its time, until it has ended or the command is interrupted.
+    """Renew a lease every third of its time, until it expires or the command is interrupted.
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""The commands `etcd-pyctl cert ...`: authorities and certificates for etcd, as files.
+"""The commands `etcd-pyctl cert ...`: CAs and certificates for etcd, as files.
 
 `cryptography` takes longer to import than the rest of the program, so only what runs here imports it.
 """
@@ -34,7 +34,7 @@ TITLES = ("FILE", "NAME", "HOSTS", "USE", "LAST DAY", "DAYS LEFT", "CHAIN", "STA
 def cert() -> None:
     """Create, renew, revoke and show certificates for etcd-py and etcd.
 
-    Everything is in one folder (--dir). It has two authorities: "ca" for the port for clients and "peer-ca"
+    Everything is in one folder (--dir). It has two CAs: "ca" for the port for clients and "peer-ca"
     for the port for members, so that a client cannot connect as a member. Keep this folder on a machine
     that is no member; who can read its keys can issue certificates.
 
@@ -49,7 +49,7 @@ def cert() -> None:
 
 _DIRECTORY = click.option(
     "--dir", "directory", type=click.Path(file_okay=False, path_type=Path), default=".",
-    help="Folder of the authorities and of the new files. [default: the working folder]",
+    help="Folder of the CAs and of the new files. [default: the working folder]",
 )  # fmt: skip
 _FORCE = click.option("--force", is_flag=True, help="Replace keys that exist.")
 _HOSTS = click.option(
@@ -95,7 +95,7 @@ def in_folder(function: Callable[..., Iterable[Written]]) -> Callable[..., None]
 @_FORCE
 @in_folder
 def init_ca(folder: Folder, *, days: int, force: bool) -> Iterable[Written]:
-    """Create the two authorities: ca and peer-ca.
+    """Create the two CAs: ca and peer-ca.
 
     \b
     Example:
@@ -156,9 +156,9 @@ def client(
 ) -> Iterable[Written]:
     """Create the certificate of a client.
 
-    With --cn the certificate replaces a password, but only over gRPC (etcdctl). etcd refuses such a
-    certificate at its JSON gateway, which etcd-pyctl and etcd-py-agent use: create theirs without --cn. A
-    key that exists is kept.
+    With --cn the certificate replaces the password of a user. That works for clients that use gRPC, such
+    as etcdctl and etcd-pyctl. etcd-py-agent and the Python library use the JSON gateway, which refuses such
+    a certificate: create theirs without --cn. A key that exists is kept.
 
     \b
     Examples:
@@ -181,7 +181,7 @@ def client(
 )
 @click.option(
     "--days", type=click.IntRange(min=1),
-    help=f"Days until expiry. [default: {ISSUED_DAYS}, for an authority {AUTHORITY_DAYS}]",
+    help=f"Days until expiry. [default: {ISSUED_DAYS}, for a CA {AUTHORITY_DAYS}]",
 )  # fmt: skip
 @in_folder
 def renew(
@@ -189,7 +189,7 @@ def renew(
 ) -> Iterable[Written]:
     """Replace certificates by new ones for the same key, name and hosts.
 
-    Also renews the authorities, ca.crt and peer-ca.crt; what they have issued stays valid.
+    Also renews the CAs, ca.crt and peer-ca.crt; what they have issued stays valid.
 
     \b
     Examples:
@@ -225,7 +225,7 @@ def revoke(folder: Folder, *, files: tuple[Path, ...]) -> Iterable[Written]:
 @cert.command()
 @_FILES
 @click.option(
-    "--cacert", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="Authorities to look for."
+    "--cacert", type=click.Path(exists=True, dir_okay=False, path_type=Path), help="CAs to look for."
 )
 @click.option(
     "-w", "--write-out", "form", type=click.Choice(["simple", "json", "table"]), default="simple",
@@ -281,9 +281,9 @@ def cluster(
 ) -> None:
     """Create everything for a cluster, and print the settings of each member.
 
-    Each member has a folder with its certificates, keys and settings. The authorities are created if they
+    Each member has a folder with its certificates, keys and settings. The CAs are created if they
     do not exist. Repeat the command with all members to add one or to change hosts: keys that exist are
-    kept. --force replaces the keys of the members, but not the authorities.
+    kept. --force replaces the keys of the members, but not the CAs.
 
     \b
     Example:

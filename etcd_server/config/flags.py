@@ -118,7 +118,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _urls(
             "listen-client-http-urls",
             "",
-            "URLs for clients over HTTP; --listen-client-urls then serve gRPC and the pages for monitoring.",
+            "URLs for clients over HTTP; --listen-client-urls then serve gRPC and the monitoring endpoints.",
         ),
         _urls("listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members."),
         _count("heartbeat-interval", "100", "Time between two heartbeats of the leader, in milliseconds."),
@@ -265,10 +265,10 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _duration("discovery-dial-timeout", "2s", "Time limit of connecting to the discovery service."),
         _duration("discovery-request-timeout", "5s", "Time limit of a request to the discovery service."),
         _duration("discovery-keepalive-time", "2s", "Silence of the service that is normal during the wait."),
-        _duration("discovery-keepalive-timeout", "6s", "Further silence after which it is asked anew."),
+        _duration("discovery-keepalive-timeout", "6s", "Further silence after which it is asked again."),
         _switch("discovery-insecure-transport", "true", "false: an endpoint without a scheme has TLS."),
         _switch("discovery-insecure-skip-tls-verify", "false", "Accept any certificate of the service."),
-        _text("discovery-cacert", "", "Authorities of the service's certificate; empty: the system's."),
+        _text("discovery-cacert", "", "CAs of the service's certificate; empty: the system's."),
         _text("discovery-cert", "", "Client certificate for the discovery service."),
         _text("discovery-key", "", "Key of this certificate."),
         _text("discovery-user", "", "User of the discovery service, NAME or NAME:PASSWORD."),
@@ -307,7 +307,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
         _urls(
             "listen-metrics-urls",
             "",
-            "Further URLs that serve /metrics and the health pages, and nothing else.",
+            "Further URLs that serve /metrics and the health endpoints, and nothing else.",
         ),
         _text(
             "metrics",
@@ -346,7 +346,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "false",
             "Require a certificate of clients; also if --trusted-ca-file is given.",
         ),
-        _text("trusted-ca-file", "", "Authorities that may issue clients' certificates, in PEM."),
+        _text("trusted-ca-file", "", "CAs that may issue clients' certificates, in PEM."),
         _text("client-crl-file", "", "Revoked certificates of clients: lists in DER or PEM."),
         _list(
             "client-cert-allowed-hostname",
@@ -367,7 +367,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "false",
             "Require a certificate of other members; also if --peer-trusted-ca-file is given.",
         ),
-        _text("peer-trusted-ca-file", "", "Authorities that may issue members' certificates, in PEM."),
+        _text("peer-trusted-ca-file", "", "CAs that may issue members' certificates, in PEM."),
         _text("peer-crl-file", "", "Revoked certificates of members: lists in DER or PEM."),
         _list("peer-cert-allowed-cn", "", "Common names of which a member's certificate must have one."),
         _list(

@@ -101,7 +101,7 @@ def groups(values: Mapping[str, Any]) -> dict[str, TlsFiles | TlsProtocols]:
     def pick(flags: Mapping[str, str]) -> dict[str, Any]:
         return {field: values[flag] for flag, field in flags.items()}
 
-    # Anyone can get a certificate of a public authority for a host of their own, and DNS can be forged.
+    # Anyone can get a certificate of a public CA for a host of their own, and DNS can be forged.
     is_public = not values["peer-trusted-ca-file"] and not values["peer-auto-tls"]
     return {
         "client_tls": TlsFiles(**pick(CLIENT_FLAGS)),

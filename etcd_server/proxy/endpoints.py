@@ -125,7 +125,7 @@ def in_order(members: Sequence[Endpoint], turn: int, random: Random) -> list[End
 
 
 def trusting(flag: str, ca_file: str) -> ssl.SSLContext:
-    """A context that verifies members by this file, or by the host's authorities. Raises ConfigError."""
+    """A context that verifies members by this file, or by the host's CAs. Raises ConfigError."""
     from etcd_client.certificates.context import VerifyingContext  # A slow import, needed only for TLS.
 
     context = VerifyingContext()

@@ -50,7 +50,7 @@ _OF_GRPC_PROXY = (
         "0s",
         "How often to take the endpoints from the member list; 0: never.",
     ),
-    Flag("metrics-addr", TEXT, "", "A further URL with only the pages for monitoring."),
+    Flag("metrics-addr", TEXT, "", "A further URL with only the monitoring endpoints."),
     Flag("namespace", TEXT, "", "Prefix that is added to all keys of clients."),
     Flag(
         "advertise-client-url",
@@ -74,13 +74,13 @@ _OF_GRPC_PROXY = (
     ),
     Flag("dial-keepalive-timeout", DURATION, "20s", "Time for a member to answer a ping or to accept data."),
     Flag("permit-without-stream", SWITCH, "false", "Also ping a member that has no open call."),
-    Flag("cacert", TEXT, "", "Authorities of the members' certificates; empty: those of the host."),
+    Flag("cacert", TEXT, "", "CAs of the members' certificates; empty: those of the host."),
     Flag("cert", TEXT, "", "Certificate that the proxy shows to members; it must have no common name."),
     Flag("key", TEXT, "", "Key of --cert."),
     Flag("insecure-skip-tls-verify", SWITCH, "false", "Accept any certificate of a member; for tests only."),
     Flag("cert-file", TEXT, "", "Certificate that the proxy shows to clients, which then need TLS."),
     Flag("key-file", TEXT, "", "Key of --cert-file."),
-    Flag("trusted-ca-file", TEXT, "", "Authorities of which each client needs a certificate."),
+    Flag("trusted-ca-file", TEXT, "", "CAs of which each client needs a certificate."),
     Flag("client-crl-file", TEXT, "", "Revoked certificates of clients."),
     Flag("listen-cipher-suites", LIST, "", "Cipher suites for clients with TLS 1.2; empty: all."),
     Flag("tls-min-version", TEXT, "TLS1.2", "Lowest version of TLS for clients: TLS1.2 or TLS1.3."),
@@ -111,7 +111,7 @@ COMMANDS: Final[dict[str, Command]] = {
         "Pass TCP connections to the members that are reachable.",
         (
             *_OF_BOTH,
-            Flag("trusted-ca-file", TEXT, "", "Authorities that must have certified the members from DNS."),
+            Flag("trusted-ca-file", TEXT, "", "CAs that must have certified the members from DNS."),
             Flag(
                 "retry-delay", DURATION, "1m0s", "Time after which a member that has failed is tried again."
             ),

@@ -147,7 +147,7 @@ class Pages:
         if self._fetches.acquire(blocking=False):
             self._beside(fetch)
         else:
-            exchange.respond(error_text(429, f"{MAX_FETCHES} requests for pages of members are waiting"))
+            exchange.respond(error_text(429, f"{MAX_FETCHES} HTTP requests to members are waiting"))
 
     def _fetch(self, path: str) -> HttpAnswer:
         """The page of the first connected member that answers. It blocks."""

@@ -22,7 +22,7 @@ def rekey(arguments: Sequence[str]) -> int:
     """Run the command; returns the exit status. Raises UsageError, ConfigError."""
     parser = _Parser(
         prog="etcd-py rekey",
-        description="Write the data of a stopped member anew, with another key. It needs free space for a "
+        description="Rewrite the data of a stopped member with another key. It needs free space for a "
         "copy. If it is interrupted, run it again.",
         allow_abbrev=False,
     )

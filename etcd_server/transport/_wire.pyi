@@ -174,7 +174,7 @@ class Wire:
     ) -> None:
         """Add or replace the TLS configuration `name` of listeners. New connections use it, open ones go on.
 
-        certificate: with its chain, in PEM; key: in PEM, not encrypted. ca: authorities in PEM; with them,
+        certificate: with its chain, in PEM; key: in PEM, not encrypted. ca: CAs in PEM; with them,
         each client needs a certificate that one of them has issued. crl: revocation lists, in DER or PEM.
         allowed_common_names, allowed_hostnames: if either is given, the client's certificate must have one of
         these names. check_address: it must also be valid for the address that the client connects from,

@@ -29,7 +29,7 @@ _data_dir_option = click.option("--data-dir", required=True, help="the data dire
 @key_option
 @common_options
 def defrag(data_dir: str, data_key_file: str) -> None:
-    """Write the databases of a stopped member anew, without their free space.
+    """Rewrite the databases of a stopped member without their free space.
 
     It needs space for a copy of the data. If it is interrupted, the member has the old files or the new ones.
     A running member does this with `etcd-pyctl defrag`.

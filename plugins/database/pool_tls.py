@@ -91,7 +91,7 @@ def _needs(database: Database) -> Mapping[str, str]:
         options["sslmode"] = "require"
     if options.get("sslmode") not in _REQUIRING:
         return {}
-    # Without a file, pgbouncer uses the authorities of the system.
+    # Without a file, pgbouncer uses the CAs of the system.
     return {_SETTINGS[name]: options[name] for name in _SETTINGS if options.get(name, "system") != "system"}
 
 

@@ -61,7 +61,7 @@ def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
                 True,
             )
         else:
-            remedy = "if the site is gone for good, remove this [[template]] from the resource"
+            remedy = "if the site is permanently gone, remove this [[template]] from the resource"
             yield Unread(f"no site includes {dest}, so the keys of {key} have no effect; {remedy}", False)
 
 

@@ -57,7 +57,7 @@ def test_a_connection_without_a_call_for_the_handshake_is_checked(server: Server
     for use in ("sendall", "write", "recv"):
         with wrapped(server, Tls(f"{files}/other").context(), do_handshake_on_connect=False) as secured:
             for _ in range(2):
-                with pytest.raises(ssl.SSLCertVerificationError, match="unknown authority"):
+                with pytest.raises(ssl.SSLCertVerificationError, match="unknown CA"):
                     getattr(secured, use)(1 if use == "recv" else b"password")
     server.close()
     assert server.received == []

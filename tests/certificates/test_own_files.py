@@ -62,7 +62,7 @@ def flags_of(kind: Kind, folder: Path) -> list[str]:
     ("title", "problem"),
     [
         ("key of RSA-1024", "has an RSA key of 1024 bits; issue it again with a key of RSA \\(2048"),
-        ("authority with RSA-1024", "is signed by an RSA key of 1024 bits; issue it again from an authority"),
+        ("authority with RSA-1024", "is signed by an RSA key of 1024 bits; issue it again from a CA"),
         ("signed with RSA and SHA-1", "is signed with SHA-1; issue it again with SHA-256"),
         ("signed with ECDSA and SHA-1", "is signed with SHA-1; issue it again with SHA-256"),
         ("intermediate signed with SHA-1", "is signed with SHA-1; issue it again with SHA-256"),

@@ -42,7 +42,7 @@ def test_a_signature_counts_only_with_its_own_key(new_key, digest, scheme):
     right, wrong = new_key(0), new_key(1)
     sent = [issued("app", right, x509.SubjectAlternativeName([x509.DNSName("db.example")]))]
     verify(sent, [issued("root", right, x509.BasicConstraints(True, None))], "db.example", NOW)
-    with pytest.raises(ssl.SSLCertVerificationError, match="another authority"):
+    with pytest.raises(ssl.SSLCertVerificationError, match="another CA"):
         verify(sent, [issued("root", wrong, x509.BasicConstraints(True, None))], "db.example", NOW)
 
 

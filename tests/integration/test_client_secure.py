@@ -316,7 +316,7 @@ def test_the_wrong_authority(secure: SecureEtcd, authority: Issuer, tmp_path: Pa
     told = refusal(secure.url, Issuer(tmp_path, "other"), cert=authority.issue("me"))
     assert told == (
         "cannot connect: unknown issuer 'ca' of the server's certificate; "
-        f"is the CA file that of the server's authority? ({secure.url})"
+        f"is the CA file the right one? ({secure.url})"
     )
 
 

@@ -125,7 +125,7 @@ def test_a_refusal_is_explained_to_the_client_and_in_the_log(
         (issuer.ca, None, "required", "it has sent no certificate"),
         (issuer.ca, issuer.issue("old", days=50), "expired", "its certificate expired on 20"),
         (issuer.ca, revoked, "revoked", "its certificate is revoked"),
-        (issuer.ca, other.issue("stranger"), "unknown", "its certificate was issued by an unknown authority"),
+        (issuer.ca, other.issue("stranger"), "unknown", "its certificate was issued by an unknown CA"),
         (other.ca, server.client, "", "this side's certificate"),
     ):
         status, output = client(server, ca, identity)

@@ -114,7 +114,7 @@ def test_an_expired_certificate(secure: Secure) -> None:
 def test_a_certificate_of_another_authority(secure: Secure, tmp_path: Path) -> None:
     stranger = Issuer(tmp_path, "other").issue("alice")
     assert "UNKNOWN_CA" in refused(secure, secure.issuer.context(stranger))
-    assert secure.reason() == "its certificate was issued by an unknown authority"
+    assert secure.reason() == "its certificate was issued by an unknown CA"
 
 
 @pytest.mark.parametrize("form", ["PEM", "DER"])
@@ -282,7 +282,7 @@ def test_a_file_arrives_complete(near: Owner, secure: Secure, tmp_path: Path) ->
         ("revoked", "says that this side's certificate is revoked", "its certificate is revoked"),
         ("name", "its names may not be allowed there", 'the common name "near" of its certificate is not'),
         ("address", "status 403: its certificate is for far.invalid, not for its address 127.0.0.1", "its"),
-        ("authority", "does not know the authority of this side's certificate", "unknown authority"),
+        ("authority", "does not know the CA of this side's certificate", "unknown CA"),
         ("server name", "its certificate is for far.invalid, not for 127.0.0.1", "does not accept"),
     ],
 )

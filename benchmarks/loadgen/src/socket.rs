@@ -21,7 +21,7 @@ pub enum Socket {
     Tls(Box<(mio::net::TcpStream, ClientConnection)>),
 }
 
-/// Reads the authorities for TLS from a file.
+/// Reads the CAs for TLS from a file.
 pub fn tls_config(path: &str) -> Result<Arc<ClientConfig>, String> {
     let wrong = |error: &dyn std::fmt::Display| format!("--ca {path}: {error}");
     let mut roots = RootCertStore::empty();

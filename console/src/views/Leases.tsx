@@ -45,7 +45,7 @@ export function Leases() {
 
   const renew = async (ID: bigint) => {
     for await (const { TTL } of stream("LeaseKeepAlive", { ID }))
-      notify(TTL > 0n ? t("Renewed.") : t("The lease has ended."));
+      notify(TTL > 0n ? t("Renewed.") : t("The lease has expired."));
     found.reload();
   };
 

@@ -2,7 +2,7 @@
 
 A thread looks for changes once a second, and at once on SIGHUP. New connections use the new files, open ones
 continue. While a file is missing or invalid, the former configuration stays in force; one line in the log
-names the file. (etcd reads only certificates and keys again, not authorities.)
+names the file. (etcd reads only certificates and keys again, not CAs.)
 """
 
 from __future__ import annotations
@@ -167,7 +167,7 @@ def outgoing_files(files: TlsFiles) -> dict[str, str]:
 
 
 def system_authorities() -> str:
-    """The file of the authorities that this machine trusts."""
+    """The file of the CAs that this machine trusts."""
     import ssl  # both are slow to import, and rarely needed
 
     from requests.utils import DEFAULT_CA_BUNDLE_PATH
@@ -259,7 +259,7 @@ class Certificates:
             self._read_expiries()
 
     def _read_expiries(self) -> None:
-        """Read when they expire: the first certificate of a chain, the last of several authorities."""
+        """Read when they expire: the first certificate of a chain, the last of several CAs."""
         found = {}
         for use in self.uses:
             for argument, choose in (("certificate", min), ("ca", max)):

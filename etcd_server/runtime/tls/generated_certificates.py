@@ -42,7 +42,7 @@ def with_generated(config: Config) -> Config:
 
 
 def _without_checks(files: TlsFiles) -> TlsFiles:
-    """No authority has issued generated certificates, so etcd asks its peers for none (`PeerSelfCert`).
+    """No CA has issued generated certificates, so etcd asks its peers for none (`PeerSelfCert`).
 
     The checks stay where members can pass them: with a certificate of their own for outgoing connections, or
     if the generated ones have been put into the trusted file.

@@ -46,7 +46,7 @@ REMEMBERED_REJECTIONS = 64
 any host can send handshakes with ever new member IDs."""
 
 GONE = 410
-"""The status for a removed member, which ends for good when it receives it."""
+"""The status for a removed member, which exits permanently when it receives it."""
 
 _OWN_VERSION = re.compile(r"[0-9][0-9A-Za-z.+~_-]{0,63}")
 _LEVEL = re.compile(r"[1-9][0-9]{0,8}")

@@ -183,7 +183,7 @@ def test_no_certificate_outlives_its_authority(folder: Path) -> None:
     cert(folder, "client", "--cn", "app", "--days", "9000")
     end = only(folder / "ca.crt").not_valid_after_utc
     assert only(folder / "app.crt").not_valid_after_utc == end
-    with pytest.raises(CertificateError, match=r"the authority 'etcd CA' expired on .*: renew it first"):
+    with pytest.raises(CertificateError, match=r"the CA 'etcd CA' expired on .*: renew it first"):
         list(Folder(folder, end + DAY).create("late", Wanted("late", Use.USER), days=1))
 
 
@@ -212,11 +212,11 @@ def test_revoking_covers_every_certificate_of_the_key(folder: Path) -> None:
 
 def test_files_that_cannot_be_used(folder: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
     other = tmp_path_factory.mktemp("other")
-    assert "peer-ca.key does not exist: expected an authority" in refusal(other, "peer", "--hosts", "a")
+    assert "peer-ca.key does not exist: expected a CA" in refusal(other, "peer", "--hosts", "a")
     cert(other, "init-ca")
     cert(other, "client", "--cn", "app")
     stranger = str(other / "app.crt")
-    assert refusal(folder, "revoke", stranger) == f"{stranger}: not issued by an authority in {folder}"
+    assert refusal(folder, "revoke", stranger) == f"{stranger}: not issued by a CA in {folder}"
     key = str(folder / "ca.key")
     assert refusal(folder, "renew", key) == f"{key}: expected a certificate in PEM"
     shutil.copy(other / "ca.key", folder / "ca.key")

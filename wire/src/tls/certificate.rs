@@ -111,7 +111,7 @@ pub struct Certificate {
     pub not_after: UnixTime,
     /// Its key may sign certificates.
     pub is_authority: bool,
-    /// How many authorities may be between it and the owner of a certificate.
+    /// How many CAs may be between it and the owner of a certificate.
     pub path_length: Option<u64>,
     /// A critical extension whose meaning is not known.
     pub unknown_extension: Option<String>,
@@ -206,7 +206,7 @@ fn weak_signature(parsed: &X509Certificate<'_>) -> Option<String> {
         "1.2.840.113549.1.1.14" | "1.2.840.10045.4.3.1" => "SHA-224",
         rsa if rsa.starts_with("1.2.840.113549.1.1.") && bits < LEAST_RSA_BITS => {
             return Some(format!(
-                "is signed by an RSA key of {bits} bits; issue it again from an authority with 2048 bits or more"
+                "is signed by an RSA key of {bits} bits; issue it again from a CA with 2048 bits or more"
             ));
         }
         _ => return None,

@@ -134,12 +134,12 @@ fn check_issuers(
         } else if !issuer.is_authority {
             Some("may not sign certificates (it needs CA:TRUE, and keyCertSign in a key usage)".to_owned())
         } else if issuer.path_length.is_some_and(|most| below as u64 > most) {
-            Some("allows fewer authorities below it (path length)".to_owned())
+            Some("allows fewer CAs below it (path length)".to_owned())
         } else {
             problem_of(issuer, purpose, time)
         };
         if let Some(problem) = problem {
-            return Err(format!("the authority {} of its certificate {problem}", issuer.title()));
+            return Err(format!("the CA {} of its certificate {problem}", issuer.title()));
         }
     }
     Ok(())
@@ -167,32 +167,34 @@ fn explained(error: &webpki::Error, leaf: &Certificate, sent: &[Certificate]) ->
         let of_leaf = leaf.weak_signature.as_ref().map(|problem| format!("its certificate {problem}"));
         of_leaf.or_else(|| {
             let (issuer, problem) = sent.iter().find_map(|one| Some((one, one.weak_signature.as_ref()?)))?;
-            Some(format!("the authority {} of its certificate {problem}", issuer.title()))
+            Some(format!("the CA {} of its certificate {problem}", issuer.title()))
         })
     };
-    let of_authority = |problem: &str| refusal(format!("an authority of its certificate {problem}"));
+    let of_authority = |problem: &str| refusal(format!("a CA of its certificate {problem}"));
     match error {
         UnknownIssuer => CertificateError::UnknownIssuer,
         InvalidSignatureForPublicKey => weak().map_or(CertificateError::BadSignature, refusal),
         UnsupportedSignatureAlgorithmContext(_) | UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             refusal(weak().unwrap_or_else(|| {
-                "its certificate has a kind of signature that is not supported, or is of another authority with a \
+                "its certificate has a kind of signature that is not supported, or is of another CA with a \
                  known name; expected SHA-256, SHA-384 or SHA-512 with RSA or ECDSA, or Ed25519"
                     .to_owned()
             }))
         }
         CertExpired { not_after, .. } => of_authority(&format!("expired on {}", date(*not_after))),
-        CertNotValidYet { not_before, .. } => of_authority(&format!("is valid only from {}", date(*not_before))),
+        CertNotValidYet { not_before, .. } => {
+            of_authority(&format!("is valid only from {}", date(*not_before)))
+        }
         EndEntityUsedAsCa => of_authority("may not sign certificates (it needs CA:TRUE)"),
         NameConstraintViolation | MalformedDnsIdentifier | MalformedNameConstraint => {
             of_authority("does not allow its names (name constraints)")
         }
         UnsupportedCriticalExtension => refusal(
-            "its certificate or an authority of it has an unknown critical extension, or a policy constraint"
+            "its certificate or a CA of it has an unknown critical extension, or a policy constraint"
                 .to_owned(),
         ),
         MaximumPathDepthExceeded | MaximumPathBuildCallsExceeded | MaximumSignatureChecksExceeded => {
-            refusal("its certificate has too many authorities; at most 6 may be below the trusted one".to_owned())
+            refusal("its certificate has too many CAs; at most 6 may be below the trusted one".to_owned())
         }
         _ => CertificateError::BadEncoding,
     }

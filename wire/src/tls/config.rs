@@ -26,7 +26,7 @@ pub struct Identity {
 /// What the certificates of the other side must fulfil.
 #[derive(Default)]
 pub struct Trust {
-    /// Trusted authorities, in PEM.
+    /// Trusted CAs, in PEM.
     pub ca: Option<Vec<u8>>,
     /// Revocation lists, in DER or PEM.
     pub crl: Option<Vec<u8>>,
@@ -84,7 +84,7 @@ impl Configs {
     }
 }
 
-/// Builds the configuration of a listener. Clients need a certificate if authorities are given. The error begins with
+/// Builds the configuration of a listener. Clients need a certificate if CAs are given. The error begins with
 /// the name of the argument that is invalid.
 pub fn server(identity: &Identity, trust: Trust, protocols: &Protocols) -> Result<ServerConfig, String> {
     let provider = provider(protocols)?;
@@ -105,7 +105,7 @@ pub fn server(identity: &Identity, trust: Trust, protocols: &Protocols) -> Resul
     Ok(config)
 }
 
-/// Builds the configuration for connections to other members. Without authorities, any certificate is accepted. The
+/// Builds the configuration for connections to other members. Without CAs, any certificate is accepted. The
 /// error is as that of [`server`].
 pub fn client(
     identity: Option<&Identity>,

@@ -48,9 +48,9 @@ fn of_certificate(error: &CertificateError) -> String {
             format!("its certificate is valid only from {}", date(*not_before))
         }
         CertificateError::Revoked => "its certificate is revoked".to_owned(),
-        CertificateError::UnknownIssuer => "its certificate was issued by an unknown authority".to_owned(),
+        CertificateError::UnknownIssuer => "its certificate was issued by an unknown CA".to_owned(),
         CertificateError::BadSignature => {
-            "its certificate was issued by another authority with a known name".to_owned()
+            "its certificate was issued by another CA with a known name".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names = if presented.is_empty() { "no host".to_owned() } else { presented.join(", ") };
@@ -71,7 +71,7 @@ fn of_alert(alert: AlertDescription) -> String {
         AlertDescription::CertificateRequired => "it requires a certificate",
         AlertDescription::CertificateExpired => "it says that this side's certificate has expired",
         AlertDescription::CertificateRevoked => "it says that this side's certificate is revoked",
-        AlertDescription::UnknownCA => "it does not know the authority of this side's certificate",
+        AlertDescription::UnknownCA => "it does not know the CA of this side's certificate",
         AlertDescription::CertificateUnknown => {
             "it does not accept this side's certificate; its names may not be allowed there"
         }

@@ -1,6 +1,6 @@
 //! Restates a certificate in the form that webpki reads.
 //!
-//! webpki has the profile of browsers: it refuses version 1, an authority that is used as a server or client, and
+//! webpki has the profile of browsers: it refuses version 1, a CA that is used as a server or client, and
 //! extensions that it does not know. Go accepts these, and they change nothing in a path. So webpki gets a copy without
 //! them. The signature is always checked against the original; a copy is a function of its original alone.
 
@@ -34,7 +34,7 @@ pub struct Restated {
 }
 
 impl Restated {
-    /// None if the certificate cannot be parsed. `is_leaf`: it is that of the other side, not of an authority.
+    /// None if the certificate cannot be parsed. `is_leaf`: it is that of the other side, not of a CA.
     pub fn of(certificate: &[u8], is_leaf: bool) -> Option<Restated> {
         let [original, algorithm, signature] = items(certificate)?[..] else { return None };
         let fields = items(original)?;
@@ -67,7 +67,7 @@ impl Restated {
     }
 }
 
-/// The extension that says whether a certificate is that of an authority.
+/// The extension that says whether a certificate is that of a CA.
 pub struct BasicConstraints {
     pub is_authority: bool,
     pub path_length: Option<u64>,

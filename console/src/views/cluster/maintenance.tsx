@@ -16,7 +16,7 @@ export function askToCompact(revision?: bigint) {
     isDangerous: true,
     children: (
       <>
-        <p>{t("Values that were replaced or deleted before this revision are removed for good.")}</p>
+        <p>{t("Values that were replaced or deleted before this revision are permanently deleted.")}</p>
         <Field label={t("Revision")}>
           <input name="revision" type="number" min={1} required defaultValue={String(revision ?? "")} />
         </Field>

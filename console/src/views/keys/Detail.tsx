@@ -130,7 +130,9 @@ function LeaseFact({ id }: { id: bigint }) {
   const nowS = useNowS();
   const read = async () => Number((await call("LeaseTimeToLive", { ID: id })).TTL) + Date.now() / 1000;
   const endS = useLoad(read, [id], LEASE_CHECK_S).value;
-  return <>{endS ? t("{id}, ends in {time}", { id: hexId(id), time: duration(endS - nowS) }) : hexId(id)}</>;
+  return (
+    <>{endS ? t("{id}, expires in {time}", { id: hexId(id), time: duration(endS - nowS) }) : hexId(id)}</>
+  );
 }
 
 function askToDelete(stored: KeyValue) {

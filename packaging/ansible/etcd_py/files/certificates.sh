@@ -18,7 +18,7 @@ fi
 for agent in $agents; do
     [ -e "$agent/agent.crt" ] || etcd-pyctl cert client --name "$agent/agent" >&2
 done
-# The folders of the members have copies of the authorities, which the role does not use.
+# The folders of the members have copies of the CAs, which the role does not use.
 find . -name '*.crt' ! -path './*/ca.crt' ! -path './*/peer-ca.crt' -exec etcd-pyctl cert renew --within "$days" {} + >&2
 
 [ "$(state)" = "$before" ] || echo changed

@@ -6,7 +6,7 @@
     get_checksum: true
   register: _installed
 
-- name: Refuse to replace the authorities of a cluster
+- name: Refuse to replace the CAs of a cluster
   ansible.builtin.fail:
     msg: >-
       {{ etcd_py_pki_dir }}/ca.key is missing, but this host has certificates: expected etcd_py_pki_dir to be the folder
