@@ -23,11 +23,12 @@ from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, confirm, plan_options, show_plan
 from etcd_ctl.data.proposing import PROPOSE, submit
-from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
+from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.transfer import as_folder, some, warn
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.notes import warn_of_lost_note
+from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
 
 Keys = dict[bytes, KeyValue]
@@ -76,7 +77,7 @@ def read_both(client: Client, first: Selection, second: Selection, revision: int
 
 
 def show_differences(
-    client: Client, old: Selection, new: Selection, revision: int, *, show_secrets: bool
+    client: Client, old: Selection, new: Selection, revision: int, *, show_secrets: bool, as_json: bool
 ) -> None:
     """`diff` of two prefixes."""
     with waiting("reading the keys"):
@@ -86,7 +87,18 @@ def show_differences(
         if not keys:
             warn(f"{printable(side.prefix)} has no keys")
     names = sorted(before.keys() | after.keys())
-    echo_diff(_differences(names, (before, after), (old.prefix, new.prefix), secrets))
+    if not as_json:
+        echo_diff(_differences(names, (before, after), (old.prefix, new.prefix), secrets))
+        return
+    shared = SharedSecrets(secrets, (old.prefix, new.prefix))
+    for name in names:
+        values = [_value(before, name), _value(after, name)]
+        if values[0] != values[1]:
+            masked = [each and shared.masked(name, each) for each in values]
+            texts = [
+                None if each is None else each.decode("utf-8", "backslashreplace") for each in (name, *masked)
+            ]
+            write_json(dict(zip(("name", "before", "after"), texts, strict=True)))
 
 
 def _differences(
@@ -94,7 +106,9 @@ def _differences(
 ) -> Iterator[str]:
     shared, labels = SharedSecrets(secrets, prefixes), (printable(prefixes[0]), printable(prefixes[1]))
     for name in names:
-        yield from difference(name, (_value(keys[0], name), _value(keys[1], name)), labels, shared)
+        values = _value(keys[0], name), _value(keys[1], name)
+        # With --exact, the prefixes are the whole keys.
+        yield from difference(name, values, labels, shared, title=name or prefixes[1].rpartition(b"/")[2])
 
 
 def _value(keys: Keys, name: bytes) -> bytes | None:
@@ -109,9 +123,7 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
     "--exclude", "excluded", multiple=True, metavar="NAME", help="Leave this key or folder as it is."
 )
 @click.option("--prune", is_flag=True, help="Delete the chosen keys that only TARGET has.")
-@click.option(
-    "--allow-unmasked", is_flag=True, help="Copy secrets even to keys that are not declared secret."
-)
+@ALLOW_UNMASKED
 @PATCH
 @SHOW_SECRETS
 @plan_options
@@ -250,8 +262,4 @@ def _check_secrets(copied: Mapping[bytes, KeyValue], secrets: Secrets, *, is_all
         and not set(secrets.parts(kv.key, kv.value)) <= set(secrets.parts(key, kv.value))
     ]
     text = f"secrets of the source are not declared for {some(exposed)}, so they are not masked there"
-    if exposed and not is_allowed:
-        advice = "declare them with `etcd-pyctl secret add`, leave them out, or give --allow-unmasked"
-        raise Failure(f"{text}; nothing was changed; {advice}")
-    if exposed:
-        warn(text)
+    refuse_unmasked(exposed, text, is_allowed=is_allowed)

@@ -21,6 +21,7 @@ MAX_BYTES = 64 << 20
 MAX_DEPTH = 64
 EMPTY = ("{}", "[]")
 _NAMED_LINES = 10
+_INDEX = re.compile(rb"0|[1-9][0-9]{0,5}")
 # Escaping only what looks like an escape keeps other percent signs as they are, and is still reversible.
 _SLASH = re.compile(r"/|%((?:25)*2F)")
 _ESCAPED_SLASH = re.compile(r"%2F|%25((?:25)*2F)")
@@ -49,11 +50,13 @@ class Entry(NamedTuple):
 class Quotes:
     """What becomes of strings such as "8080", which look like a literal of the format.
 
-    choice: "keep" stores them with their quotes, "drop" without; None refuses them.
+    choice: "keep" stores them with their quotes, "drop" without; None refuses them. For an export it is about
+    the quotes that only another format has needed: see `is_foreign`.
     """
 
     is_literal: Callable[[str], bool]
     choice: str | None = None
+    is_literal_elsewhere: Callable[[str], bool] = lambda text: False
     undecided: list[Entry] = field(default_factory=list)
 
     def stored(self, text: str, place: Entry) -> str:
@@ -67,12 +70,22 @@ class Quotes:
         """The inverse of `stored`."""
         if self.is_literal(text):
             return Literal(text)
-        return text[1:-1] if self._is_doubtful(text) else text
+        is_dropped = self.choice == "drop" and self.is_foreign(text)
+        return text[1:-1] if is_dropped or self._is_doubtful(text) else text
+
+    def is_foreign(self, text: str) -> bool:
+        """Whether the quotes of a text may be data, or may have been kept for another format."""
+        inner = _unquoted(text)
+        return inner != text and not self.is_literal(inner) and self.is_literal_elsewhere(inner)
 
     def _is_doubtful(self, text: str) -> bool:
         """A literal within any number of pairs of quotes."""
-        pairs = min(len(text) - len(text.lstrip('"')), len(text) - len(text.rstrip('"')), len(text) // 2)
-        return self.is_literal(text[pairs : len(text) - pairs])
+        return self.is_literal(_unquoted(text))
+
+
+def _unquoted(text: str) -> str:
+    pairs = min(len(text) - len(text.lstrip('"')), len(text) - len(text.rstrip('"')), len(text) // 2)
+    return text[pairs : len(text) - pairs]
 
 
 def entries_of(root: Node, values: Quotes, names: Quotes) -> Iterator[Entry]:
@@ -154,6 +167,31 @@ def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
         except UnicodeDecodeError:
             raise TextError(f"{printable(key)}: the key or its value is not UTF-8 text") from None
         yield Entry(tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names), text, 0)
+
+
+def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quotes) -> None:
+    """Raises TextError."""
+    for path, value, _ in entries:
+        if values.is_foreign(value) or any(map(names.is_foreign, path)):
+            raise TextError(
+                f"{shown(path)} has quotes that this format does not need; give --quotes drop if `apply` "
+                "has kept them for another format, or --quotes keep if they are a part of the text"
+            )
+
+
+def lists_with_gaps(keys: Iterable[bytes]) -> list[bytes]:
+    """The folders that look like lists from which an item was deleted. Larger numbers are ports or codes."""
+    children: dict[bytes, set[bytes]] = {}
+    for key in keys:
+        while b"/" in key:
+            key, _, name = key.rpartition(b"/")
+            children.setdefault(key, set()).add(name)
+    return sorted(
+        folder
+        for folder, names in children.items()
+        if all(_INDEX.fullmatch(name) for name in names)
+        and len(names) <= max(map(int, names)) <= 2 * len(names)
+    )
 
 
 def document_of(entries: Iterable[Entry], values: Quotes, names: Quotes) -> dict[str, Any]:

@@ -24,6 +24,7 @@ from etcd_ctl.data import nested
 from etcd_ctl.data.nested import EMPTY, Entry, Literal, Node, Quotes
 
 Warn = Callable[[TextError], object]
+IsLiteral = Callable[[str], bool]
 
 _JSON_LITERAL = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|[\[{\n]|[^\s,:\]}]+')
@@ -46,12 +47,30 @@ def read(form: str, content: bytes, quotes: str | None, warn: Warn) -> dict[byte
     return nested.keys_of(nested.entries_of(root, *syntax.quotes(quotes)))
 
 
-def write(form: str, keys: Mapping[bytes, bytes]) -> str:
+def write(form: str, keys: Mapping[bytes, bytes], quotes: str | None = None) -> str:
     """keys: without their prefix. Raises TextError with the key that the format cannot hold."""
-    if form == "properties":
-        return "".join(map(_property_line, nested.paths_of(keys)))
-    syntax = _SYNTAXES[form]
-    return syntax.write(nested.document_of(nested.paths_of(keys), *syntax.quotes(None)))
+    entries, syntax = list(nested.paths_of(keys)), _SYNTAXES.get(form)
+    values, names = syntax.quotes(quotes) if syntax else _quotes(_is_never, _is_never, quotes)
+    if quotes is None:
+        nested.refuse_foreign_quotes(entries, values, names)
+    if syntax:
+        return syntax.write(nested.document_of(entries, values, names))
+    entries = [Entry(tuple(map(names.written, path)), values.written(text), 0) for path, text, _ in entries]
+    nested.keys_of(entries)  # refuses two names that differed only by their quotes
+    return "".join(map(_property_line, entries))
+
+
+def _is_never(text: str) -> bool:
+    return False
+
+
+def _quotes(is_literal: IsLiteral, is_literal_name: IsLiteral, choice: str | None) -> tuple[Quotes, Quotes]:
+    """For values, and for names."""
+    syntaxes = _SYNTAXES.values()
+    return (
+        Quotes(is_literal, choice, lambda text: any(each.is_literal(text) for each in syntaxes)),
+        Quotes(is_literal_name, choice, lambda name: any(each.is_literal_name(name) for each in syntaxes)),
+    )
 
 
 def _plain_tag(text: str) -> str:
@@ -280,12 +299,11 @@ class _Syntax(NamedTuple):
 
     read: Callable[[str, Warn], Node]
     write: Callable[[Mapping[str, Any]], str]
-    is_literal: Callable[[str], bool]
-    is_literal_name: Callable[[str], bool] = lambda name: False
+    is_literal: IsLiteral
+    is_literal_name: IsLiteral = _is_never
 
     def quotes(self, choice: str | None) -> tuple[Quotes, Quotes]:
-        """For values, and for names."""
-        return Quotes(self.is_literal, choice), Quotes(self.is_literal_name, choice)
+        return _quotes(self.is_literal, self.is_literal_name, choice)
 
 
 _SYNTAXES = {

@@ -27,7 +27,7 @@ from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.data.watch import message_of
-from etcd_ctl.formats import show, write
+from etcd_ctl.formats import Unsupported, show, write
 from etcd_ctl.output import write_table
 from etcd_ctl.security.audit import Author, authors_of
 from etcd_ctl.settings import Settings, with_settings
@@ -151,10 +151,19 @@ def diff(
     if other is not None:
         if len(revisions) + len(times_given) > 1:
             raise Failure("with two prefixes, expected at most one --rev or --at", ARGUMENTS)
+        if settings.write_out not in ("simple", "json"):
+            raise Unsupported(settings.write_out)
         first, second = sides(selection, other)
         with settings.client() as client:
             revision = chosen(client, next(iter(revisions), 0), next(iter(times_given), None), first.spans)
-            show_differences(client, first, second, revision, show_secrets=show_secrets)
+            show_differences(
+                client,
+                first,
+                second,
+                revision,
+                show_secrets=show_secrets,
+                as_json=settings.write_out == "json",
+            )
         return
     if len(revisions) + len(times_given) not in (1, 2):
         raise Failure("expected --rev or --at, once or twice, or a second prefix", ARGUMENTS)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 import click
@@ -22,6 +23,11 @@ _PAGE_KEYS = 200
 SHOW_SECRETS = click.option(
     "--show-secrets", is_flag=True, help="Do not mask what `secret add` has declared."
 )
+ALLOW_UNMASKED = click.option(
+    "--allow-unmasked", is_flag=True, help="Write secrets even to keys where they are not masked."
+)
+_NAME = re.compile(rb"[\w.-]+")
+_OPTION_IN_LIST = re.compile(rb"[0-9]{1,9} --?[\w.-]+")
 
 
 def secrets_of(client: Client, show_secrets: bool) -> Secrets:
@@ -31,6 +37,31 @@ def secrets_of(client: Client, show_secrets: bool) -> Secrets:
     except PermissionDenied:
         echo(f"Warning: nothing is masked: in etcd that needs the permission to read {PREFIX}", err=True)
         return Secrets()
+
+
+def split_secrets(keys: Mapping[bytes, bytes], secrets: Secrets) -> list[bytes]:
+    """The keys of a nested file that are not masked, although a neighbour's value names a secret field.
+
+    These are the value of {name: DB_PASSWORD, value: x}, and the item after --password in a list.
+    """
+    found = set()
+    for key, value in keys.items():
+        folder, _, name = key.rpartition(b"/")
+        if _NAME.fullmatch(value) and secrets.parts(key, value) and not secrets.parts(key, b"?"):
+            if _OPTION_IN_LIST.fullmatch(b"%b %b" % (name, value)):
+                found.add(b"%b/%d" % (folder, int(name) + 1))
+            elif name.lower() in (b"name", b"key"):
+                found |= {folder + b"/value", folder + b"/Value"}
+    return sorted(key for key in found if keys.get(key) and not secrets.parts(key, keys[key]))
+
+
+def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) -> None:
+    """exposed: keys that would have a secret without a mask, as `text` says. Raises Failure."""
+    if exposed and not is_allowed:
+        advice = "declare them with `etcd-pyctl secret add`, leave them out, or give --allow-unmasked"
+        raise Failure(f"{text}; nothing was changed; {advice}")
+    if exposed:
+        echo(f"Warning: {text}", err=True)
 
 
 @click.group()

@@ -26,7 +26,7 @@ from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan, show_values
 from etcd_ctl.data.proposing import PROPOSE
-from etcd_ctl.data.secrets import SHOW_SECRETS
+from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
@@ -44,6 +44,10 @@ _NESTED_FORMS = {"yaml": "yaml", "yml": "yaml", "json": "json", "toml": "toml", 
     default="yaml", show_default=True, help="Form; toml and properties need --nested.",
 )  # fmt: skip
 @click.option("--nested", is_flag=True, help="Write the folders below PREFIX as the levels of a document.")
+@click.option(
+    "--quotes", type=click.Choice(["drop", "keep"]),
+    help="With --nested: what becomes of quotes that `apply --quotes keep` has stored for another format.",
+)  # fmt: skip
 @click.option("--rev", "revision", type=int, default=0, help="As the keys were at this revision.")
 @AT
 @with_selection
@@ -56,6 +60,7 @@ def export(
     revision: int,
     moment: datetime | None,
     nested: bool = False,
+    quotes: str | None = None,
 ) -> None:
     """Print the keys below PREFIX as a file for `apply`.
 
@@ -69,6 +74,8 @@ def export(
       etcd-pyctl export --at 10m-ago /app/ > before.yaml
       etcd-pyctl export --nested --as toml /shop/default/ > shop.toml
     """
+    if quotes and not nested:
+        raise Failure("--quotes needs --nested", ARGUMENTS)
     if form not in (_NESTED_FORMS if nested else WRITERS):
         raise Failure(f"--as {form} {'cannot be' if nested else 'needs'} --nested", ARGUMENTS)
     if nested:
@@ -85,7 +92,7 @@ def export(
     if form == "env" and sys.stdout.isatty():
         # Only this form has no escape or indentation for a line break within a value.
         keys = {key: value.replace(b"\n", rb"\n") for key, value in keys.items()}
-    write(_nested_text(form, keys, selection.prefix) if nested else WRITERS[form](keys))
+    write(_nested_text(form, keys, selection.prefix, quotes) if nested else WRITERS[form](keys))
 
 
 @click.command()
@@ -105,6 +112,7 @@ def export(
     "--quotes", type=click.Choice(["drop", "keep"]),
     help='With --nested: how to store strings such as "8080", which have another type without quotes.',
 )  # fmt: skip
+@ALLOW_UNMASKED
 @PATCH
 @SHOW_SECRETS
 @plan_options
@@ -126,6 +134,7 @@ def apply(
     propose: bool = False,
     nested: bool = False,
     quotes: str | None = None,
+    allow_unmasked: bool = False,
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
@@ -177,6 +186,11 @@ def apply(
         if not changes:
             echo("the keys are as in the files")
             return
+        if nested:
+            written = {each.key for each in changes}
+            exposed = [key for key in split_secrets(wanted, secrets_of(client, False)) if key in written]
+            text = f"{some(exposed)} would not be masked, because the name of the secret is in another key"
+            refuse_unmasked(exposed, text, is_allowed=allow_unmasked)
         show_plan(changes)
         # Files that have such keys mean the prefix as it is, unless it is a directory in the store.
         is_directory = any(key.startswith(selection.prefix + b"/") for key in present.keys() - wanted.keys())
@@ -236,13 +250,15 @@ def _read_nested(file: Path, quotes: str | None) -> dict[bytes, bytes]:
         raise InputError(f"{file}: {error}") from None
 
 
-def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes) -> str:
-    from etcd_ctl.data import nested_formats
+def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes, quotes: str | None) -> str:
+    from etcd_ctl.data import nested, nested_formats
 
     if not keys:
         warn(f"{printable(prefix)} has no keys")
+    if form != "properties" and (folders := [prefix + each for each in nested.lists_with_gaps(keys)]):
+        warn(f"written as maps, because their numbers are not 0, 1, ... without a gap: {some(folders)}")
     try:
-        return nested_formats.write(form, keys)
+        return nested_formats.write(form, keys, quotes)
     except TextError as error:
         raise InputError(f"below {printable(prefix)}: {error}") from None
 

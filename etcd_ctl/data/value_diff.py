@@ -11,13 +11,18 @@ from etcd_common.textfiles.differences import unified_diff
 
 
 def difference(
-    key: bytes, values: tuple[bytes | None, bytes | None], labels: tuple[str, str], secrets: Secrets
+    key: bytes,
+    values: tuple[bytes | None, bytes | None],
+    labels: tuple[str, str],
+    secrets: Secrets,
+    title: bytes = b"",
 ) -> Iterator[str]:
-    """values: before and after; None: there is no such key. labels: what each is."""
+    """values: before and after; None: there is no such key. labels: what each is. title: the name shown."""
     if values[0] == values[1]:
         return
+    name = printable(title or key)
     names = [
-        "/dev/null" if value is None else f"{printable(key)} ({label})"
+        "/dev/null" if value is None else f"{name} ({label})"
         for value, label in zip(values, labels, strict=True)
     ]
     old, new = (
@@ -26,7 +31,7 @@ def difference(
     )
     yield from unified_diff(old, new, names[0], names[1], lineterm="")
     if old and new and secrets.parts(key, values[0] or b"") != secrets.parts(key, values[1] or b""):
-        yield f"# {printable(key)}: a secret has changed; --show-secrets shows it"
+        yield f"# {name}: a secret has changed; --show-secrets shows it"
 
 
 def echo_diff(lines: Iterable[str]) -> None:

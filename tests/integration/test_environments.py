@@ -67,9 +67,63 @@ def test_diff_compares_the_names_below_two_folders(store):
         *("--- limits/rate (/prod/)", "+++ limits/rate (/test/)", "-10", "+20"),
         *("--- old (/prod/)", "+++ /dev/null", "-x"),
     ]
-    assert store.run("diff /prod/db/host /test/db/host --exact").stdout.endswith("-db1\n+test-db\n")
+    assert store.run("diff /prod/db/host /test/db/host --exact").stdout == (
+        "--- host (/prod/db/host)\n+++ host (/test/db/host)\n@@ -1 +1 @@\n-db1\n+test-db\n"
+    )
     assert "/typo/ has no keys" in store.run("diff /prod /typo").stderr
     assert "expected two prefixes" in store.run("diff /prod /prod/", 128).stderr
+
+
+def test_diff_as_json_has_a_line_for_each_difference(store):
+    store.run("secret add /prod/db")
+    assert list(map(json.loads, store.run("diff /prod /test -w json").stdout.splitlines())) == [
+        {"name": "db/host", "before": "***", "after": "***"},
+        {"name": "limits/burst", "before": None, "after": "5"},
+        {"name": "limits/rate", "before": "10", "after": "20"},
+        {"name": "old", "before": "x", "after": None},
+    ]
+    store.run("diff /prod /test -w table", 4)
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ("env:\n- name: DB_PASSWORD\n  value: hunter2\n", "env/0/value"),
+        ("login: {Key: db.password, Value: hunter2}\n", "login/Value"),
+        ("args: [--db-password, hunter2]\n", "args/1"),
+    ],
+)
+def test_a_secret_is_not_split_from_the_name_that_masks_it(store, text, key):
+    store.run("secret add /e --field password")
+    Path("a.yml").write_text(text + "other: {name: HOST, value: db1}\n")
+    line = "apply a.yml --nested --prefix /e/ -p --yes"
+    refused = store.run(line, 1)
+    assert f"/e/{key}" in refused.stderr and "hunter2" not in refused.stdout and not store.keys("/e/")
+    assert "/e/other" not in refused.stderr
+    assert f"/e/{key}" in store.run(f"{line} --allow-unmasked --dry-run").stderr
+    store.run(f"secret add /e/{key}")
+    assert "hunter2" not in store.run(line).stdout and store.keys("/e/")[f"/e/{key}"] == "hunter2"
+
+
+def test_quotes_that_were_kept_for_another_format_do_not_become_data(store):
+    Path("k.yml").write_text('c: ""\n"404": x\nd: "no"\nport: "8080"\n')
+    store.run("apply k.yml --nested --prefix /k/ --quotes keep --yes")
+    for form in ("json", "toml", "properties"):
+        assert "--quotes drop" in store.run(f"export /k/ --nested --as {form}", 1).stderr
+    exported = json.loads(store.run("export /k/ --nested --as json --quotes drop").stdout)
+    assert exported == {"c": "", "404": "x", "d": "no", "port": "8080"}
+    assert (
+        store.run("export /k/ --nested --as properties --quotes drop").stdout
+        == "404=x\nc=\nd=no\nport=8080\n"
+    )
+    assert json.loads(store.run("export /k/ --nested --as json --quotes keep").stdout)["d"] == '"no"'
+
+
+def test_a_list_with_a_gap_is_exported_with_a_warning(store):
+    store.put({"/m/l/0": "a", "/m/l/2": "c", "/m/pages/404": "x", "/m/whole/0": "a"})
+    assert store.run("export /m --nested").stderr == (
+        "Warning: written as maps, because their numbers are not 0, 1, ... without a gap: /m/l\n"
+    )
 
 
 def test_diff_reads_both_at_an_earlier_revision(store):

@@ -41,7 +41,7 @@ def keys(form, text, quotes=None, warnings=None):
 
 
 def text_of(form, found):
-    return write(form, {key.encode(): value.encode() for key, value in found.items()})
+    return write(form, {key.encode(): value.encode() for key, value in found.items()}, "keep")
 
 
 SAME = {"db/port": "5432", "db/version": "1.10", "db/tls": "true", "hosts/0": "a", "hosts/1": "b"}
