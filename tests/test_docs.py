@@ -383,6 +383,38 @@ def test_the_index_lists_every_document() -> None:
         assert name == "README.md" or name in index, name
 
 
+STANDARD_TERMS = {
+    r"\bfor good(?! \w)": "permanently",
+    r"\banew\b": "again",
+    r"(?<!certificate )\bauthorit(y|ies)\b": "CA",
+    r"\b(certificate|CA)s? (that )?ends? (after|within|soon)\b": "expires",
+    r"\bhealth pages?\b": "endpoint",
+    r"\bhealth tests?\b": "health check",
+}
+"""Wording that readers do not search for, and the term that they do."""
+MANUAL = [path for path in DOCUMENTS if re.fullmatch(r"(docs/|plugins/\w+/)[^/]+|README\.md", path)]
+
+
+def unusual_words(text: str) -> dict[str, str]:
+    prose = " ".join(re.sub(r"`[^`]*`", "CODE", text).split())
+    found = ((re.search(pattern, prose, re.IGNORECASE), term) for pattern, term in STANDARD_TERMS.items())
+    return {match[0]: term for match, term in found if match}
+
+
+def test_the_manual_and_the_help_use_the_standard_terms() -> None:
+    assert unusual_words("It is lost for\ngood.") == {"for good": "permanently"}
+    assert unusual_words("For good reasons, a certificate authority ignores `:authority`.") == {}
+    texts = {path: read(path) for path in MANUAL}
+    texts |= {name: each.get_help(click.Context(each)) for name, each in all_commands(ctl.commands).items()}
+    assert {name: words for name, text in texts.items() if (words := unusual_words(text))} == {}
+
+
+def test_releases_are_named_by_version() -> None:
+    commits = re.findall(r"\| `([0-9a-f]{7})\w*` \|", read("docs/upgrading.md"))
+    named = [(path, commit) for path in MANUAL for commit in commits for _ in re.findall(commit, read(path))]
+    assert commits and named == [("docs/upgrading.md", commit) for commit in commits]
+
+
 def test_each_claim_about_the_agent_links_to_its_test() -> None:
     text = section(read("docs/comparison.md"), "The agent with confd, consul-template, vault agent and remco")
     claims = [cells[5] for cells in rows(text) if len(cells) == 6]
