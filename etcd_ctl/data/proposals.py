@@ -13,7 +13,7 @@ import click
 from etcd_client import proposals as library
 from etcd_client.client import Client
 from etcd_client.errors import FailedPrecondition, PermissionDenied
-from etcd_client.proposal_format import Proposal
+from etcd_client.proposal_format import MAX_OPEN, Proposal
 from etcd_client.proposals import NotOpen, Outdated, OwnProposal, Proposals, Review, Unverified
 from etcd_client.secrets import Secrets
 from etcd_client.types import to_bytes
@@ -88,7 +88,7 @@ def list_(settings: Settings, *, prefix: str) -> None:
         write_table(("NUMBER", "STATE", "PROPOSER", "FOLDER", "KEYS", "NOTE"), map(_row, documents))
     else:
         echo("no proposal is open")
-    if total > library.MAX_OPEN:
+    if total > MAX_OPEN:
         echo(f"Warning: {total} proposals are open; these are the oldest", err=True)
 
 
