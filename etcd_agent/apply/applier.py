@@ -28,6 +28,7 @@ from etcd_agent.apply.redact import cleaned, concealed, masked
 from etcd_agent.apply.sensitive import SensitiveKeys
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import AgentError, CheckError, FilesError, RenderError, unexpected
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.access import ServiceAccess
@@ -113,7 +114,9 @@ class ResourceApplier:
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
         with self._concealed(resource, snapshot):
-            self._executor.checker.check_plan(resource, plan, snapshot, directory)
+            self._executor.checker.check_plan(
+                resource, plan, snapshot, Stage(self._executor.files, directory)
+            )
 
     def denials(
         self, resource: Resource, plan: Plan | None = None, snapshot: Snapshot | None = None
@@ -127,6 +130,12 @@ class ResourceApplier:
 
         with self._concealed(resource, snapshot) if snapshot else contextlib.nullcontext():
             return [each.masked(masked) for each in denials(services)]
+
+    def prepare_next_pass(self, resource: Resource) -> None:
+        """After an apply: read the written files now, so that the next change does not wait for that."""
+        with contextlib.suppress(AgentError):  # the next pass reports it
+            self._planner.survey(resource, self.manifest(resource).owned)
+            self._executor.state(resource).stage.verify_written()
 
     def changed_services(self) -> list[Resource]:
         """The resources whose service has started or stopped since their last pass."""

@@ -27,7 +27,8 @@ def changes(resource: Resource, before: Content, after: Content) -> dict[str, An
     """The part of a line that lists the differences: keys and files."""
     keys = changed_keys(before, after)
     files = {}
-    for dest in sorted({*before.files, *after.files}):
+    others = (dest for dest, new in after.files.items() if before.files.get(dest) is not new)
+    for dest in sorted([*others, *(before.files.keys() - after.files.keys())]):
         old, new = before.files.get(dest), after.files.get(dest)
         if old != new and not resource.sensitive:
             files[dest] = [old.sha256 if old else None, new.sha256 if new else None]

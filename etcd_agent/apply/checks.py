@@ -21,18 +21,13 @@ from etcd_agent.apply.redact import Secrets
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.neighbours import Tree, among_neighbours
+from etcd_agent.disk.stage import Stage
 from etcd_agent.errors import CheckError, FilesError
 from etcd_agent.hooks.builtin import environment
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState, Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import Command, Resource
 from etcd_agent.process import commands
-
-
-def stage_path(directory: str, dest: str) -> str:
-    """The path where a destination is staged: under its file name, with its neighbours."""
-    above, name = os.path.split(dest)
-    return f"{directory}/{hashlib.sha256(os.fsencode(above)).hexdigest()[:16]}/{name}"
 
 
 class Checker:
@@ -52,30 +47,16 @@ class Checker:
         settings = json.dumps(resource.plugins, sort_keys=True, default=str)
         return hashlib.sha256(f"{resource.check} {settings} {self._vetoes}".encode()).hexdigest().encode()
 
-    def check_plan(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
-        """Stage the plan in ``directory`` and run all checks. Raises CheckError; touches no destination."""
-        self._check(resource, self._stage(directory, plan), snapshot, plan.target.revision)
+    def check_plan(self, resource: Resource, plan: Plan, snapshot: Snapshot, stage: Stage) -> None:
+        """Stage the plan and run all checks. Raises CheckError; touches no destination."""
+        staged = Staged(stage.directory, stage.fill(plan.files, set(plan.changed)), plan.removed)
+        self._check(resource, staged, snapshot, plan.target.revision)
 
     def check_destinations(self, resource: Resource, content: Content, directory: str) -> None:
         """Run all checks on the files of ``content`` where they are. ``directory``: the resource's stage."""
         present = (dest for dest in content.files if self._files.read(dest) is not None)
         staged = Staged(directory, tuple(StagedFile(dest, dest, False) for dest in present))
         self._check(resource, staged, Snapshot(content.cluster_id, content.revision, {}), content.revision)
-
-    def _stage(self, directory: str, plan: Plan) -> Staged:
-        """Write every file of the plan below ``directory``, which is emptied first."""
-        self._files.remove_directory(directory)
-        self._files.make_directory(os.path.dirname(directory))  # durably: the manifest will be here
-        changed = set(plan.changed)
-        staged = [
-            StagedFile(file.dest, stage_path(directory, file.dest), file.dest in changed)
-            for file in plan.files
-        ]
-        for folder in (directory, *sorted({os.path.dirname(each.path) for each in staged})):
-            self._files.make_directory(folder, durable=False)
-        for each, file in zip(staged, plan.files, strict=True):
-            self._files.write_new(each.path, file.content)
-        return Staged(directory, tuple(staged), plan.removed)
 
     def _check(self, resource: Resource, staged: Staged, snapshot: Snapshot, revision: int) -> None:
         """Raises CheckError, one line, if any check refuses the staged files."""

@@ -281,7 +281,7 @@ class Execution:
     def _reload_current(self, manifest: Manifest) -> PassOutcome:
         """IDLE with a reload pending: ``current`` is on disk, but the service may not have read it."""
         current = manifest.current
-        self.checker.check_destinations(self.resource, current, self.state.stage)
+        self.checker.check_destinations(self.resource, current, self.state.stage.directory)
         detail = _NOT_RELOADED if self.sync_only else self.service.load_old_files(manifest)
         self._finish(manifest)
         return PassOutcome(

@@ -18,6 +18,7 @@ from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.service import Service
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.apply.swap import Swap
+from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Manifest
@@ -97,7 +98,6 @@ class Executor:
             sleep=self._sleep,
             step=self.files.step,
         )
-        has_backups = not resource.sensitive or self._safety.sensitive_backups
         return Execution(
             resource=resource,
             state=state,
@@ -111,11 +111,16 @@ class Executor:
             sync_only=self._sync_only,
             clock=self._clock,
             on_swap=self._on_swap,
-            tidy=partial(
-                state.tidy,
-                generations=self._safety.backups if has_backups else 0,
-                keeps_stage=self._keep_stage and not resource.sensitive,
-            ),
+            tidy=partial(self._tidy, resource),
+        )
+
+    def _tidy(self, resource: Resource) -> None:
+        state = self.state(resource)
+        is_worth_keeping = self._keep_stage or len(state.stored_manifest().current.files) > stage.MANY_FILES
+        has_backups = not resource.sensitive or self._safety.sensitive_backups
+        state.tidy(
+            generations=self._safety.backups if has_backups else 0,
+            keeps_stage=is_worth_keeping and not resource.sensitive,
         )
 
 

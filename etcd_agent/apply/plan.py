@@ -88,14 +88,18 @@ def make_plan(
     drift: list[str] = []
     for file in files:
         before = disk[file.dest]
-        known = before or _remembered(standing.get(file.dest))
+        record = standing.get(file.dest)
+        if before is not None and record is not None and _stays(file, before, record):
+            records[file.dest] = record
+            continue
+        known = before or _remembered(record)
         owner = _owner_of_new(known, default_owner, (folder_groups or {}).get(file.dest))
         after = wanted_state(file, known, owner)
         records[file.dest] = record_of(after, file.template)
         kind = _kind(before, after)
         if kind is None:
             continue
-        if standing.get(file.dest) == records[file.dest]:
+        if record == records[file.dest]:
             drift.append(file.dest)
             if resource.drift != "repair" and not force:
                 continue
@@ -117,6 +121,20 @@ def make_plan(
         actions=tuple(actions),
         reload_pending=manifest.reload_pending,
         drift=() if resource.drift == "ignore" else tuple(drift),
+    )
+
+
+def _stays(file: RenderedFile, before: FileState, record: FileRecord) -> bool:
+    """Whether the file is as wanted and as recorded. Most are, so this builds no values."""
+    mode, uid, gid = before.mode, before.uid, before.gid
+    return (
+        file.content == before.content
+        and not file.sensitive
+        and file.mode in (None, mode)
+        and file.uid in (None, uid)
+        and file.gid in (None, gid)
+        and (record.mode, record.uid, record.gid, record.template) == (mode, uid, gid, file.template)
+        and record.sha256 == sha256(file.content)
     )
 
 
@@ -302,12 +320,12 @@ def _removals(
     manifest: Manifest,
 ) -> list[Action]:
     """Files of pruning templates whose key no longer exists."""
-    wanted = {file.dest for file in files}
+    owned = manifest.owned
     removals: list[Action] = []
-    for dest, record in sorted(manifest.owned.items()):
-        template = resource.templates[record.template] if record.template < len(resource.templates) else None
-        before = disk.get(dest)
-        if dest not in wanted and template is not None and template.prune and before is not None:
+    for dest in sorted(owned.keys() - {file.dest for file in files}):
+        number, before = owned[dest].template, disk.get(dest)
+        template = resource.templates[number] if number < len(resource.templates) else None
+        if template is not None and template.prune and before is not None:
             removals.append(Action(ActionKind.REMOVE, dest, before, None, template.sensitive))
     return removals
 
@@ -322,12 +340,11 @@ def record_of(state: FileState, template: int) -> FileRecord:
 
 def content_hash(records: Mapping[str, FileRecord]) -> str:
     """One hash of all files of a resource: destinations, contents, modes and owners."""
-    digest = hashlib.sha256()
-    for dest, record in sorted(records.items()):
-        digest.update(
-            f"{dest}\0{record.sha256}\0{record.mode:o}\0{record.uid}\0{record.gid}\n".encode(errors="replace")
-        )
-    return digest.hexdigest()
+    lines = [
+        f"{dest}\0{record.sha256}\0{record.mode:o}\0{record.uid}\0{record.gid}\n"
+        for dest, record in sorted(records.items())
+    ]
+    return sha256("".join(lines).encode(errors="replace"))
 
 
 def diff(plan: Plan, shown: Callable[..., str] = lambda line, is_removed: line) -> str:

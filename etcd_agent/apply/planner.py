@@ -6,7 +6,7 @@ It changes no file. The caller masks secrets in its errors.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 
@@ -16,6 +16,7 @@ from etcd_agent.apply.modes import Override
 from etcd_agent.apply.plan import Plan, go_back, make_plan, record_of
 from etcd_agent.apply.redact import masked
 from etcd_agent.apply.render import Renderer
+from etcd_agent.apply.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import printable
@@ -49,6 +50,8 @@ class Planner:
         )
         self.renderer = self._renderers(())
         self._isolated: Isolated | None = None
+        self._cache = RenderCache()
+        self._versions: dict[str, tuple[int, int]] = {}  # of each resource's keys in its last plan
 
     def isolate(self, limits: RenderLimits) -> None:
         """From now on, check values and render in separate processes, which are copies of this one."""
@@ -69,18 +72,23 @@ class Planner:
             self._accepted.pop(resource.name, None)
 
     def render(self, resource: Resource, snapshot: Snapshot) -> tuple[RenderedFile, ...]:
-        if self._isolated is None:
-            return _render(self._renderers, self._plugins, resource, snapshot)
-        files: tuple[RenderedFile, ...] = self._isolated(resource, snapshot)
-        return files
+        render = self._isolated or partial(_render, self._renderers, self._plugins)
+        return self._cache.render(resource, snapshot, render)
 
     def plan(self, resource: Resource, snapshot: Snapshot, override: Override = Override.NONE) -> Plan:
         """Raises SchemaError, RenderError, GuardError, FilesError."""
-        files = self.render(resource, snapshot)
-        self._executor.owners.claim(resource.name, (file.dest for file in files))
         state = self._executor.state(resource)
+        if override is Override.ALL:
+            self._cache.forget(resource)
+        files = self.render(resource, snapshot)
+        # A write through mmap, or by another host of a network file system, may not show in a signature.
+        # So the periodic passes, for which no change waits, read every file.
+        version = (snapshot.data_revision, len(snapshot.entries))
+        if override is Override.ALL or version == self._versions.get(resource.name):
+            state.destinations.forget()
+        self._versions[resource.name] = version
+        disk = self.survey(resource, (file.dest for file in files))
         manifest = state.manifest()
-        disk = self.read({*manifest.owned, *(file.dest for file in files)})
         files, adapted = self._plugins.adapt(resource, files, disk)
         rendered = (each for file in files for each in file.warnings)
         warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
@@ -99,22 +107,33 @@ class Planner:
         of_backend = apis.warnings(self._config.backend, snapshot)
         return replace(plan, warnings=(*of_backend, *plan.warnings, *warnings))
 
+    def survey(self, resource: Resource, destinations: Iterable[str]) -> dict[str, FileState | None]:
+        """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as
+        they are on disk. Raises FilesError.
+        """
+        state, files = self._executor.state(resource), self._executor.files
+        claimed = files.signatures(destinations)
+        self._executor.owners.claim(resource.name, claimed)
+        return state.destinations.read(
+            claimed | files.signatures(state.manifest().owned.keys() - claimed.keys())
+        )
+
     def plan_return(self, resource: Resource, generation: Generation) -> Plan:
         """The plan that restores a saved generation."""
         state = self._executor.state(resource)
         manifest, states = state.manifest(), state.own(generation.states)
-        return go_back(resource, generation.content, states, self.read({*manifest.owned, *states}), manifest)
+        return go_back(resource, generation.content, states, self._read({*manifest.owned, *states}), manifest)
 
     def drifted(self, resource: Resource) -> tuple[str, ...]:
         """The files that are not as they were last applied."""
         records = self._executor.manifest(resource).current.files
         return tuple(
             dest
-            for dest, state in self.read(records).items()
+            for dest, state in self._read(records).items()
             if state is None or record_of(state, records[dest].template) != records[dest]
         )
 
-    def read(self, destinations: Iterable[str]) -> dict[str, FileState | None]:
+    def _read(self, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """The files on disk. FilesError for one that cannot be read."""
         return {dest: self._executor.files.read(dest) for dest in destinations}
 
@@ -139,7 +158,7 @@ def _goes_back(snapshot: Snapshot, before: Content) -> bool:
 
 
 def _render(
-    renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot
-) -> tuple[RenderedFile, ...]:
+    renderers: _Renderers, plugins: PluginSet, resource: Resource, snapshot: Snapshot, offers: Sequence[Offer]
+) -> list[Rendered]:
     schema.check(snapshot)
-    return renderers(resource.sources).render(resource, snapshot, plugins.functions(resource))
+    return renderers(resource.sources).render_changes(resource, snapshot, plugins.functions(resource), offers)

@@ -11,17 +11,18 @@ import grp
 import os
 import posixpath
 import pwd
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cache, lru_cache, partial
+from itertools import zip_longest
 from typing import Any
 
 import jinja2
 from jinja2 import meta
 from jinja2.exceptions import SecurityError
 
-from etcd_agent.apply.sandbox import ADDRESS, Sandbox, printed
+from etcd_agent.apply.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
+from etcd_agent.apply.sandbox import ADDRESS, Item, Sandbox, printed
 from etcd_agent.apply.template_check import mistakes
 from etcd_agent.errors import RenderError
 from etcd_agent.model import omissions
@@ -29,7 +30,7 @@ from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.store.keyspace import View
-from etcd_agent.templates import binary
+from etcd_agent.templates import binary, reads
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
 from etcd_agent.templates.go_hint import explained
 from etcd_common import textfiles
@@ -37,15 +38,6 @@ from etcd_common import textfiles
 _DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
 MAX_FILE_BYTES = 64 * 1024 * 1024
 _MOST_PARSED = 4096
-
-
-@dataclass(frozen=True, slots=True)
-class Item:
-    """The variable ``item`` in a template with ``for_each``: one child key."""
-
-    name: str
-    key: str
-    value: str | None
 
 
 class _PluginLoader(jinja2.PrefixLoader):
@@ -190,21 +182,46 @@ class Renderer:
 
         Raises RenderError, one line; nothing was written.
         """
-        view = View(resource, snapshot, error_on_missing_key=self._error_on_missing_key)
-        context = self._context(view, functions or {})
-        files: list[RenderedFile] = []
-        for index, template in enumerate(resource.templates):
-            files.extend(self._render_template(index, template, view, context))
-        seen: set[str] = set()
-        for file in files:
-            if file.dest in seen:
-                raise RenderError(f"{resource.name}: two templates or keys would write {file.dest}")
-            seen.add(file.dest)
-        return tuple(files)
+        return files_of(resource, self.render_changes(resource, snapshot, functions or {}))
+
+    def render_changes(
+        self,
+        resource: Resource,
+        snapshot: Snapshot,
+        functions: Mapping[str, Function],
+        offers: Sequence[Offer] = (),
+    ) -> list[Rendered]:
+        """As ``render``, by template, without the files that can be taken from its offer."""
+        view = reads.RecordingView(resource, snapshot, error_on_missing_key=self._error_on_missing_key)
+        context = self._context(view, functions)
+        rendered = []
+        for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
+            with reads.recorded() as loading:
+                compiled = self._load(template)
+            basis = Basis(frozenset(loading.templates), owner_ids(template), frozenset(functions))
+            known: frozenset[ItemName] = frozenset()
+            if offer is not None and self._still_holds(template, offer.basis, basis):
+                basis, known = offer
+            names, outputs, loaded = _item_names(template, view, known), {}, set(basis.templates)
+            for name in (name for name in names if name not in known):
+                with reads.recorded() as read:
+                    file = self._render_file(index, template, compiled, name, view, context, basis.owner)
+                outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
+                loaded |= read.templates
+            rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
+        return rendered
+
+    def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
+        """``now`` has only the template's own file; the files that it has included are loaded here."""
+        with reads.recorded() as loading:
+            for name, _ in earlier.templates:
+                with suppress(OSError, jinja2.TemplateError):  # rendering reports it
+                    self._environment_of(template).get_template(name)
+        return earlier == now._replace(templates=now.templates | loading.templates)
 
     def _context(self, view: View, functions: Mapping[str, Function]) -> dict[str, Any]:
         def bound(function: Function) -> Function:
-            return lambda *arguments, **named: function(view, *arguments, **named)
+            return reads.volatile(lambda *arguments, **named: function(view, *arguments, **named))
 
         return {
             **functions_of(view),
@@ -213,26 +230,29 @@ class Renderer:
             "host": self._host_id,
         }
 
-    def _render_template(
-        self, index: int, template: Template, view: View, context: dict[str, Any]
-    ) -> Iterable[RenderedFile]:
-        compiled = self._load(template)
-        uid, gid = owner_ids(template)
-        for item in _items(template, view):
-            variables = {**context, "labels": dict(self._labels), **({} if item is None else {"item": item})}
-            with omissions.collected() as warnings, binary.noticed() as rendering:
-                text = self._run(template.src, partial(compiled.render, variables))
-            if " at 0x" in text:
-                _refuse_addresses(template.src, text, view)
-            content = _encoded(template.src, text, "surrogateescape" if rendering.has_bytes else "strict")
-            if len(content) > MAX_FILE_BYTES:
-                raise RenderError(
-                    f"{template.src}: renders to {len(content)} bytes; at most {MAX_FILE_BYTES}"
-                )
-            dest = template.dest if item is None else self._destination(template, variables)
-            yield RenderedFile(
-                dest, content, template.mode, uid, gid, template.sensitive, index, tuple(warnings)
-            )
+    def _render_file(
+        self,
+        index: int,
+        template: Template,
+        compiled: jinja2.Template,
+        name: ItemName,
+        view: View,
+        context: dict[str, Any],
+        owner: tuple[int | None, int | None],
+    ) -> RenderedFile:
+        variables = {**context, "labels": dict(self._labels)}
+        if name is not None:
+            key = f"{_top(template)}/{name}"
+            variables["item"] = Item(name, key, view.getv(key) if view.exists(key) else None)
+        with omissions.collected() as warnings, binary.noticed() as rendering:
+            text = self._run(template.src, partial(compiled.render, variables))
+        if " at 0x" in text:
+            _refuse_addresses(template.src, text, view)
+        content = _encoded(template.src, text, "surrogateescape" if rendering.has_bytes else "strict")
+        if len(content) > MAX_FILE_BYTES:
+            raise RenderError(f"{template.src}: renders to {len(content)} bytes; at most {MAX_FILE_BYTES}")
+        dest = template.dest if name is None else self._destination(template, variables)
+        return RenderedFile(dest, content, template.mode, *owner, template.sensitive, index, tuple(warnings))
 
     def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
         pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
@@ -312,21 +332,21 @@ def _encoded(src: str, text: str, errors: str) -> bytes:
         ) from error
 
 
-def _items(template: Template, view: View) -> list[Item | None]:
-    """One Item for each child of ``for_each``, or a single None."""
+def _item_names(template: Template, view: View, known: frozenset[ItemName]) -> list[ItemName]:
+    """The name of each child of ``for_each``, or a single None. The ``known`` ones need no test."""
     if template.for_each is None:
         return [None]
-    top = template.for_each.removesuffix("/*")
-    items: list[Item | None] = []
+    top = _top(template)
     directories = set(view.lsdir(top or "/"))
-    for name in view.ls(top or "/"):
-        key = f"{top}/{name}"
-        if key == top:
-            continue
-        has_value = view.exists(key)
-        if has_value or name in directories:
-            items.append(Item(name, key, view.getv(key) if has_value else None))
-    return items
+    return [
+        name
+        for name in view.ls(top or "/")
+        if name in known or view.exists(f"{top}/{name}") or name in directories
+    ]
+
+
+def _top(template: Template) -> str:
+    return (template.for_each or "").removesuffix("/*")
 
 
 def _position(src: str, error: BaseException) -> str:

@@ -8,10 +8,14 @@ of its text.
 
 from __future__ import annotations
 
+import hashlib
+import marshal
 import re
 from collections.abc import Iterator, MutableMapping
+from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from types import CodeType
+from typing import Any, cast
 
 import jinja2
 from jinja2.runtime import Context
@@ -19,13 +23,43 @@ from jinja2.sandbox import SandboxedEnvironment
 
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import Pair
+from etcd_agent.templates import reads
 
 _PLAIN = (str, int, float, bool)
-_TEXTS_OF_PAIR = frozenset(("key", "value", "Key", "Value"))
 ADDRESS = re.compile(r" at 0x[0-9a-f]{6,16}>")
 
 
+@dataclass(frozen=True, slots=True)
+class Item:
+    """The variable ``item`` in a template with ``for_each``: one child key."""
+
+    name: str
+    key: str
+    value: str | None
+
+
+_TEXT_FIELDS = {Pair: ("key", "value", "Key", "Value"), Item: ("name", "key", "value")}
+
+
+class _Context(Context):
+    def resolve_or_missing(self, key: str) -> Any:
+        if key == "revision":  # it changes with any key, also with a put of the same value
+            reads.note_volatile()
+        return super().resolve_or_missing(key)
+
+
 class _Template(jinja2.Template):
+    """``digest`` identifies the code that runs, which can be older than the file."""
+
+    digest: bytes
+
+    @classmethod
+    def from_code(cls, environment: jinja2.Environment, code: CodeType, *others: Any, **named: Any) -> Any:
+        template = cast(_Template, super().from_code(environment, code, *others, **named))
+        # Later versions of the format depend on the reference counts of the process.
+        template.digest = hashlib.sha256(marshal.dumps(code, 2)).digest()
+        return template
+
     def _get_default_module(self, ctx: Context | None = None) -> Any:
         """Run an imported template each time. Jinja2 would keep the first run with everything that was
         changed in it.
@@ -42,11 +76,22 @@ class Sandbox(SandboxedEnvironment):
     """
 
     template_class = _Template
+    context_class = _Context
 
     def __init__(self, **options: Any) -> None:
         super().__init__(optimized=False, **options)
         del self.filters["random"]
         del self.globals["lipsum"]
+
+    def _load_template(self, name: str, globals: MutableMapping[str, Any] | None) -> jinja2.Template:
+        """Every ``include``, ``import`` and ``extends`` comes here, for each name that it tries."""
+        try:
+            template = super()._load_template(name, globals)
+        except jinja2.TemplateNotFound:
+            reads.note_template(name, None)
+            raise
+        reads.note_template(name, cast(_Template, template).digest)
+        return template
 
     def is_safe_attribute(self, obj: Any, attr: str, value: Any) -> bool:
         """The arguments that are bound to a function are the agent's, and all templates share them."""
@@ -57,7 +102,7 @@ class Sandbox(SandboxedEnvironment):
         return {**self.globals, **(d or {})}
 
     def getattr(self, obj: Any, attribute: str) -> Any:
-        if type(obj) is Pair and attribute in _TEXTS_OF_PAIR:  # the tests below took half of a loop's time
+        if attribute in _TEXT_FIELDS.get(type(obj), ()):  # the tests below took half of a loop's time
             return getattr(obj, attribute)
         return _ordered(super().getattr(obj, attribute))
 

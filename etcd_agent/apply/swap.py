@@ -10,12 +10,12 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from etcd_agent.apply.checks import stage_path
 from etcd_agent.apply.plan import Plan, sha256
 from etcd_agent.disk import paths
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import FileRecord, Manifest, Phase
+from etcd_agent.disk.stage import stage_path
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
@@ -66,7 +66,7 @@ class Swap:
         wanted: dict[str, FileState] = {}
         for dest in (*manifest.target.files, *(set(manifest.changed) - manifest.target.files.keys())):
             record = manifest.target.files.get(dest)
-            staged = self._files.read(stage_path(self._state.stage, dest))
+            staged = self._files.read(stage_path(self._state.stage.directory, dest))
             if record is None and staged is None:
                 continue  # it is removed
             # A rollback to the files from before the first apply stages them without a record.
@@ -88,16 +88,12 @@ class Swap:
         that are new in this plan are saved as they are.
         """
         number = before.generation + 1
-        generations = self._state.generations
-        known: dict[str, FileState | None] = {}
+        generations, cache = self._state.generations, self._state.destinations
+        cache.forget(plan.changed)  # what is about to be overwritten is not taken on trust
+        states = cache.read(self._files.signatures({**before.owned, **plan.target.files}))
         if before.phase is Phase.WRITTEN:
-            known = dict(generations.read(before.generation).states)
-        for dest in sorted({*before.owned, *plan.target.files} - known.keys()):
-            state = self._files.read(dest)
-            if state is not None:
-                state = replace(state, attributes=tuple(self._files.attributes(dest).items()))
-            known[dest] = state
-        generations.save(Generation(number, before.current, before.applied_at, known))
+            states.update(generations.read(before.generation).states)
+        generations.save(Generation(number, before.current, before.applied_at, states))
         return number
 
     def _replace(self, manifest: Manifest, states: _States) -> list[str]:

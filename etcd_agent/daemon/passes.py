@@ -14,12 +14,13 @@ from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.daemon.control import Order
+from etcd_agent.disk import stage
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.errors import AgentError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.results import PassOutcome, Snapshot
+from etcd_agent.model.results import APPLIED, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 
 logger = logging.getLogger(__name__)
@@ -111,6 +112,8 @@ def run(
                 resource, snapshot, noop=config.noop, defer=defer and order is None, force=force
             )
         pending = _is_pending(config, applier, resource)
+        if result.kind is APPLIED and not goes_back and len(result.changed) > stage.MANY_FILES:
+            applier.prepare_next_pass(resource)
     except AgentError as error:
         result = error
         with contextlib.suppress(AgentError):

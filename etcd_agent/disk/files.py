@@ -23,26 +23,31 @@ import errno
 import logging
 import os
 import stat
+import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
 
 from etcd_agent.disk import attributes, paths
+from etcd_agent.disk.closing import Closing
 from etcd_agent.errors import FilesError
 from etcd_agent.model.results import FileState
 from etcd_agent.selinux import labels
-
-if TYPE_CHECKING:
-    from concurrent.futures import ThreadPoolExecutor
 
 logger = logging.getLogger(__name__)
 
 _TEMPORARY_SUFFIX = ".etcd-py-agent"
 # The errors of an attribute that this process, this file system or this kernel cannot set.
 _CANNOT_BE_SET = (errno.EPERM, errno.EACCES, errno.ENOTSUP)
-# The files that one pass keeps open until they are synced.
-_BATCH_FILES = 64
-_WAITS_AT_ONCE = 16
+# Changes within this time can have the same ctime. The kernel's clock for it ticks at least every 10 ms, and
+# some file systems keep only seconds, or every second one.
+_TICK_NS = 50_000_000
+_SECOND_NS = 1_000_000_000
+_COARSE_TICK_NS = 2 * _SECOND_NS + _TICK_NS
+
+Signature = tuple[object, ...]
+"""Identifies a state of a file: the real path of its folder, and what ``lstat`` shows, with the ctime."""
 
 
 def temporary_path(path: str) -> str:
@@ -50,8 +55,8 @@ def temporary_path(path: str) -> str:
 
     There is one writer, so one name is enough.
     """
-    directory, name = os.path.split(path)
-    return os.path.join(directory, f".{name}{_TEMPORARY_SUFFIX}")
+    directory, slash, name = path.rpartition("/")
+    return f"{directory}{slash}.{name}{_TEMPORARY_SUFFIX}"
 
 
 class FileSystem:
@@ -60,7 +65,7 @@ class FileSystem:
     def step(self, what: str, path: str) -> None:
         """Called before each change; ``what`` names it."""
 
-    def read(self, path: str) -> FileState | None:
+    def read(self, path: str, *, with_attributes: bool = False) -> FileState | None:
         """The regular file at ``path``, or None if there is none, or only another user's link."""
         flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOFOLLOW
         try:
@@ -78,11 +83,37 @@ class FileSystem:
                 raise FilesError(f"{path}: not a regular file")
             with open(descriptor, "rb", buffering=0, closefd=False) as file:
                 content = file.readall()
+            kept = tuple(attributes.read(descriptor).items()) if with_attributes else ()
         except OSError as error:
             raise FilesError(f"{path}: cannot be read: {error.strerror}") from error
         finally:
             os.close(descriptor)
-        return FileState(content, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
+        return FileState(content, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, kept)
+
+    def signatures(self, files: Iterable[str]) -> dict[str, Signature | None]:
+        """The signature of each path, in their order. While it stays the same, so does the file.
+
+        None where that cannot be promised: for a link, for what is no regular file, and for a file that has
+        changed so recently that another change could get the same ctime.
+        """
+        found: dict[str, Signature | None] = dict.fromkeys(files)
+        by_folder: defaultdict[str, list[str]] = defaultdict(list)
+        for path in found:
+            by_folder[path.rpartition("/")[0]].append(path)
+        for above, inside in by_folder.items():
+            with contextlib.suppress(OSError), paths.place(inside[0], follow=False) as place:
+                found.update(_signatures(place, above, inside))
+        return found
+
+    def is_private_directory(self, path: str) -> bool:
+        """Whether it is a directory, and no link to one, that only the agent's user can enter."""
+        status = _own_status(path)
+        return status is not None and status.st_mode & ~stat.S_ISGID == stat.S_IFDIR | 0o700
+
+    def is_private_file(self, path: str) -> bool:
+        """Whether it is a file as ``write_unsynced`` makes them, and has no other name."""
+        status = _own_status(path)
+        return status is not None and status.st_mode == stat.S_IFREG | 0o600 and status.st_nlink == 1
 
     def names(self, path: str) -> list[str]:
         """The names in a directory of the agent; none if it does not exist."""
@@ -124,62 +155,44 @@ class FileSystem:
 
         Most errors occur here, before any rename.
         """
-        items = list(files.items())
-        if len(items) <= _BATCH_FILES:
-            self._prepare(items, map)
-            return
-        with _threads("sync") as pool:  # the kernel combines concurrent syncs
-            for at in range(0, len(items), _BATCH_FILES):
-                self._prepare(items[at : at + _BATCH_FILES], pool.map)
+        with Closing() as closing:
+            for path, state in files.items():
+                descriptor = self._write_temporary(path, state)
+                closing.add(descriptor, before=partial(self._sync_temporary, descriptor, path))
 
-    def _prepare(self, batch: Iterable[tuple[str, FileState]], each: Callable[..., Iterator[Any]]) -> None:
-        """``each``: ``map``, or that of a pool of threads."""
-        written: dict[str, int] = {}
+    def _write_temporary(self, path: str, state: FileState) -> int:
+        """Returns the descriptor of the new file."""
+        descriptor = None
         try:
-            for path, state in batch:
-                with paths.place(path) as place:
-                    written[path] = self._create_temporary(place)
-                    self._fill(written[path], place, state)
-            errors = list(each(self._sync_error, written.values(), written))
-            for path, reason in zip(written, errors, strict=True):
-                if reason is not None:
-                    raise FilesError(f"{path}: cannot be written: {reason.strerror}") from reason
+            with paths.place(path) as place:
+                descriptor = self._create_temporary(place)
+                try:
+                    self._fill(descriptor, place, state)
+                except BaseException:
+                    os.close(descriptor)
+                    raise
+                return descriptor
         except OSError as error:
             hint = ""
-            if error.errno in (errno.EROFS, errno.EACCES) and path not in written and _is_writable(path):
+            if error.errno in (errno.EROFS, errno.EACCES) and descriptor is None and _is_writable(path):
                 hint = " (only its folder is not writable: allow that, or set in_place = true)"
             raise FilesError(f"{path}: cannot be written: {error.strerror}{hint}") from error
-        finally:
-            for descriptor in written.values():
-                os.close(descriptor)
 
-    def _sync_error(self, descriptor: int, path: str) -> OSError | None:
-        """Sync a prepared file. An error is returned, so that no descriptor is closed during its sync."""
+    def _sync_temporary(self, descriptor: int, path: str) -> None:
         try:
             self._sync(descriptor, temporary_path(path))
         except OSError as error:
-            return error
-        return None
+            raise FilesError(f"{path}: cannot be written: {error.strerror}") from error
 
     def commit_all(self, files: Mapping[str, FileState], in_place: Callable[[str], bool]) -> list[str]:
-        """``commit`` each file, in order.
-
-        Freeing the blocks of a replaced file can wait for the disk, and it happens when the file is last
-        closed. So with many files the old ones stay open during their renames, and threads close them.
-        """
-        if len(files) <= _BATCH_FILES:
-            return [self.commit(path, state, in_place=in_place(path)) for path, state in files.items()]
-        items, changed = list(files.items()), []
-        with _threads("close") as pool:
-            for at in range(0, len(items), _BATCH_FILES):
-                old: list[int] = []
-                try:
-                    for path, state in items[at : at + _BATCH_FILES]:
-                        with contextlib.suppress(OSError):  # there may be no old file
-                            old.append(os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC))
-                        changed.append(self.commit(path, state, in_place=in_place(path)))
-                finally:
-                    list(pool.map(os.close, old))
+        """``commit`` each file, in order. The old one is open meanwhile, so the rename frees no blocks."""
+        changed = []
+        with Closing() as closing:
+            for path, state in files.items():
+                with contextlib.ExitStack() as after:
+                    with contextlib.suppress(OSError):  # there may be no old file
+                        after.callback(closing.add, os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC))
+                    changed.append(self.commit(path, state, in_place=in_place(path)))
         return changed
 
     def sync_above(self, files: Iterable[str]) -> None:
@@ -382,23 +395,33 @@ class FileSystem:
         except OSError as error:
             raise FilesError(f"{path}: cannot be removed: {error.strerror}") from error
 
-    def _unlink(self, path: str, name: str = "", directory: int | None = None) -> None:
-        """Remove ``name`` in the open ``directory``, or ``path`` in a directory of the agent."""
+    def _unlink(self, path: str, name: str, directory: int) -> None:
+        """Remove ``name`` in the open ``directory``; ``path`` is its whole path."""
         try:
-            os.stat(name or path, dir_fd=directory, follow_symlinks=False)
+            os.stat(name, dir_fd=directory, follow_symlinks=False)
         except FileNotFoundError:
             return
         self.step("unlink", path)
-        os.unlink(name or path, dir_fd=directory)
+        os.unlink(name, dir_fd=directory)
 
-    def write_new(self, path: str, content: bytes) -> None:
-        """Create a private file (0600) in a directory of the agent. It is not synced."""
+    def write_unsynced(self, path: str, content: bytes) -> None:
+        """Make ``path``, in a directory of the agent, a private file (0600) with this content.
+
+        An existing one is overwritten, which is cheaper than freeing its blocks. Anything else is removed, so
+        that no write goes through a link.
+        """
+        is_new = not self.is_private_file(path)
+        flags = os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if is_new else 0)
         try:
-            self.step("create", path)
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+            if is_new:
+                self._remove_tree(path)
+                self.step("create", path)
             descriptor = os.open(path, flags, 0o600)
             try:
                 self._write(descriptor, path, content)
+                if not is_new and os.fstat(descriptor).st_size != len(content):
+                    self.step("truncate", path)
+                    os.ftruncate(descriptor, len(content))
             finally:
                 os.close(descriptor)
         except OSError as error:
@@ -449,16 +472,31 @@ class FileSystem:
             os.close(descriptor)
 
     def remove_directory(self, path: str) -> None:
-        """Remove a directory of the agent with its contents. A missing one is not an error."""
+        """Remove a directory of the agent with its contents, or whatever else a check has put in its place.
+
+        No link is followed. A missing one is not an error.
+        """
         try:
-            for directory, folders, names in os.walk(path, topdown=False):
-                # The real folders among them are gone by now; the others are links to folders.
-                for name in (*names, *folders):
-                    self._unlink(os.path.join(directory, name))
-                self.step("rmdir", directory)
-                os.rmdir(directory)
+            self._remove_tree(path)
         except OSError as error:
             raise FilesError(f"{path}: cannot be removed: {error.strerror}") from error
+
+    def _remove_tree(self, path: str) -> None:
+        try:
+            mode = os.lstat(path).st_mode
+        except FileNotFoundError:
+            return
+        if not stat.S_ISDIR(mode):
+            self.step("unlink", path)
+            os.unlink(path)
+            return
+        if not os.access(path, os.R_OK | os.W_OK | os.X_OK, effective_ids=True):
+            self.step("chmod", path)
+            os.chmod(path, 0o700)
+        for name in os.listdir(path):
+            self._remove_tree(f"{path}/{name}")
+        self.step("rmdir", path)
+        os.rmdir(path)
 
     def _sync_directory(self, path: str, opened: int | None = None) -> None:
         """``opened``: a descriptor of the directory, used instead of its path."""
@@ -469,6 +507,31 @@ class FileSystem:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def _signatures(place: paths.Place, above: str, files: Iterable[str]) -> Iterator[tuple[str, Signature]]:
+    """Of those files in the folder ``above``, which is that of ``place``, that have one."""
+    folder, directory, start = os.path.dirname(place.path), place.directory, len(above) + 1
+    now_ns = time.time_ns()
+    for path in files:
+        try:
+            status = os.lstat(path[start:], dir_fd=directory)
+        except OSError:
+            continue
+        ctime_ns = status.st_ctime_ns
+        is_settled = now_ns - ctime_ns > (_TICK_NS if ctime_ns % _SECOND_NS else _COARSE_TICK_NS)
+        if is_settled and stat.S_ISREG(status.st_mode):
+            # The first seven: mode, inode, device, links, owner, group and size.
+            yield path, (folder, ctime_ns, status.st_mtime_ns, *status[:7])
+
+
+def _own_status(path: str) -> os.stat_result | None:
+    """That of ``lstat``; None unless the file exists and belongs to the agent's user."""
+    try:
+        status = os.lstat(path)
+    except OSError:
+        return None
+    return status if status.st_uid == os.geteuid() else None
 
 
 def _attributes(place: paths.Place) -> dict[str, bytes]:
@@ -496,10 +559,3 @@ def _check_overwritable(place: paths.Place, status: os.stat_result) -> None:
 
 def _is_writable(path: str) -> bool:
     return os.access(path, os.W_OK, effective_ids=True)
-
-
-def _threads(name: str) -> ThreadPoolExecutor:
-    """For waits for the disk. Only large changes need them, so the import is here."""
-    from concurrent.futures import ThreadPoolExecutor
-
-    return ThreadPoolExecutor(_WAITS_AT_ONCE, name)

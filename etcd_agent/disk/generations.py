@@ -16,6 +16,8 @@ import io
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
+from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
 from etcd_agent.disk.files import FileSystem
@@ -49,19 +51,12 @@ class Generations:
     def save(self, generation: Generation) -> None:
         """Write a generation durably. Raises FilesError; nothing is saved then."""
         self._files.make_directory(self._directory)
-        index: list[dict[str, object]] = []
-        contents: list[bytes] = []
-        for dest, state in sorted(generation.states.items()):
-            if state is None:
-                index.append({"dest": dest})
-                continue
-            contents.append(state.content)
-            attributes = {name: base64.b64encode(value).decode() for name, value in state.attributes}
-            about = {"mode": state.mode, "uid": state.uid, "gid": state.gid, "attributes": attributes}
-            index.append({"dest": dest, "size": len(state.content), **about})
-        document = {"content": generation.content, "applied_at": generation.applied_at, "files": index}
-        path = f"{self._directory}/{generation.number}{_SUFFIX}"
-        self._files.write_private(path, b"".join((json_line(document), *contents)))
+        states = sorted(generation.states.items())
+        index = ", ".join([_index_entry(dest, state) for dest, state in states])
+        head = json_line({"content": generation.content, "applied_at": generation.applied_at})
+        contents = [state.content for _, state in states if state is not None]
+        parts = (head.removesuffix(b"}\n"), f', "files": [{index}]}}\n'.encode(), *contents)
+        self._files.write_private(f"{self._directory}/{generation.number}{_SUFFIX}", b"".join(parts))
 
     def read(self, number: int) -> Generation:
         """Raises FilesError if the generation is missing or damaged."""
@@ -105,6 +100,21 @@ class Generations:
         if state is None:
             raise FilesError(f"{path}: is missing")
         return state.content
+
+
+def _index_entry(dest: str, state: FileState | None) -> str:
+    """JSON, written by hand for the same reason as ``Content.as_json``."""
+    if state is None:
+        return f'{{"dest": {quoted(dest)}}}'
+    return (
+        f'{{"dest": {quoted(dest)}, "size": {len(state.content)}, "mode": {state.mode}, "uid": {state.uid}, '
+        f'"gid": {state.gid}, "attributes": {_attributes_json(state.attributes)}}}'
+    )
+
+
+@lru_cache(maxsize=64)  # most files have the same
+def _attributes_json(attributes: tuple[tuple[str, bytes], ...]) -> str:
+    return json.dumps({name: base64.b64encode(value).decode() for name, value in attributes})
 
 
 def _number(name: str) -> int:

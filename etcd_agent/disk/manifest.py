@@ -21,6 +21,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
 FORMAT = 2
@@ -86,12 +87,22 @@ class Content:
     @cached_property
     def as_json(self) -> bytes:
         """Kept, because it grows with the keys and is saved six times in two applies."""
-        return json.dumps(fields_of(self), default=fields_of).encode()
+        # By hand, because `json.dumps` takes four times as long with a call for each record.
+        files = [
+            f'{quoted(dest)}: {{"sha256": "{each.sha256}", "mode": {each.mode}, "uid": {each.uid}, '
+            f'"gid": {each.gid}, "template": {each.template}}}'
+            for dest, each in self.files.items()
+        ]
+        others = json.dumps({name: value for name, value in fields_of(self).items() if name != "files"})
+        return f'{others[:-1]}, "files": {{{", ".join(files)}}}}}'.encode()
 
 
 def changed_keys(before: Content, after: Content) -> tuple[str, ...]:
     """The keys that were put or deleted between two contents, sorted."""
-    return tuple(sorted({key for key, _ in before.keys.items() ^ after.keys.items()}))
+    old, new = before.keys, after.keys
+    return tuple(
+        sorted([*(key for key, at in new.items() if old.get(key) != at), *(old.keys() - new.keys())])
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from etcd_agent.disk import paths
+from etcd_agent.disk.files import Signature
 from etcd_agent.errors import FilesError
 from etcd_agent.model.settings import Resource
 
@@ -32,22 +33,31 @@ class Owners:
         self._files: dict[str, set[str]] = {}
         # Real paths that differ only in upper and lower case.
         self._alike: dict[str, set[str]] = {}
+        # By resource: the destinations of its last claim, as they were then.
+        self._tested: dict[str, Mapping[str, Signature | None]] = {}
         for resource in resources:
             self._take(resource.name, (each.dest for each in resource.templates if each.for_each is None))
             if any(each.for_each is not None for each in resource.templates):
                 self._heirs.append(resource)
 
-    def claim(self, resource: str, destinations: Iterable[str]) -> None:
+    def claim(self, resource: str, destinations: Mapping[str, Signature | None]) -> None:
         """Register the destinations as all files of the resource.
 
-        Raises FilesError if another resource owns one of them, or if two of them are the same file.
+        Raises FilesError if another resource owns one of them, or if two of them are the same file. One
+        that is unchanged since the last claim needs no test: a new path to it is found from that path.
         """
         with self._lock:
             while self._heirs:
                 heir = self._heirs.pop()
                 self._take(heir.name, self._written(heir))
             claimed: dict[str, str] = {}
-            for dest in destinations:
+            tested, untested = self._tested.pop(resource, {}), []
+            for dest, signature in destinations.items():
+                if signature is not None and signature == tested.get(dest):
+                    claimed[self._real[dest]] = dest
+                else:
+                    untested.append(dest)
+            for dest in untested:
                 real = self._real[dest] = paths.real(dest)
                 for same in (real, *self._other_names(real, claimed)):
                     if same in claimed:
@@ -59,12 +69,15 @@ class Owners:
                 claimed[real] = dest
             for real in self._files.get(resource, set()) - claimed.keys():
                 self._remove(resource, real)
-            for real in claimed:
+            for real in claimed.keys() - self._files.get(resource, set()):
                 self._add(resource, real)
+            self._tested[resource] = destinations
 
-    def of_others(self, resource: str, destinations: Iterable[str]) -> set[str]:
+    def of_others(self, resource: str, destinations: Collection[str]) -> set[str]:
         """The destinations that another resource writes. This resource neither restores nor removes them."""
         with self._lock:
+            if self._files.get(resource, set()).issuperset(map(self._real.get, destinations)):
+                return set()  # the usual case; a pass asks several times
             return {
                 dest for dest in destinations if self._owners.get(self._resolved(dest), resource) != resource
             }

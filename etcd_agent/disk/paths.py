@@ -13,15 +13,14 @@ import errno
 import os
 import stat
 from collections.abc import Iterator
-from dataclasses import dataclass
+from typing import NamedTuple
 
 # The kernel's limit for links in one path.
 _MOST_LINKS = 40
 _FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-@dataclass(frozen=True, slots=True)
-class Place:
+class Place(NamedTuple):
     """The location of a file: ``name`` in the open folder ``directory``; ``path`` is for messages.
 
     ``is_foreign_link``: the name is a link that another user may have created. It is not followed.
@@ -107,7 +106,7 @@ def _direct(path: str) -> Place | None:
 
     The kernel knows the path of an open folder: if it equals the requested one, no link was followed.
     """
-    above, name = os.path.split(path)
+    above, _, name = path.rpartition("/")
     if name in ("", ".", ".."):
         return None
     try:

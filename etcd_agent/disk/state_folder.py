@@ -12,11 +12,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import TypeVar
 
+from etcd_agent.disk.file_cache import FileCache
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generations
 from etcd_agent.disk.manifest import Manifest, from_json, to_json
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.saved_acls import SavedAcls
+from etcd_agent.disk.stage import Stage
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Due
 
@@ -29,8 +31,8 @@ _MANIFEST = "manifest.json"
 class StateFolder:
     """The folder of the resource ``name``.
 
-    ``stage`` and ``overlay`` are the paths for the checks' files. ``suspect`` names the content with the
-    verdict SUSPECT, and ``checks`` the checks that have accepted the files on disk.
+    ``suspect`` names the content with the verdict SUSPECT, and ``checks`` the checks that have accepted the
+    files on disk. ``destinations`` remembers those files between passes, in memory.
     """
 
     def __init__(self, files: FileSystem, state_dir: str, name: str, owners: Owners) -> None:
@@ -40,8 +42,8 @@ class StateFolder:
         self._path = path = f"{state_dir}/resources/{name}"
         # The last manifest with its text, so that an unchanged file is not parsed again.
         self._parsed: tuple[bytes, Manifest] | None = None
-        self.stage = f"{path}/stage"
-        self.overlay = f"{path}/overlay"
+        self.stage = Stage(files, f"{path}/stage")
+        self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
         self.suspect = Note(files, f"{path}/suspect")
@@ -123,8 +125,8 @@ class StateFolder:
     def tidy(self, *, generations: int, keeps_stage: bool) -> None:
         """Remove what an idle resource does not need, including incomplete files left by a kill."""
         if not keeps_stage:
-            self._files.remove_directory(self.stage)
-        self._files.remove_directory(self.overlay)
+            self.stage.remove()
+        self._files.remove_directory(f"{self._path}/overlay")
         for name in (_MANIFEST, "checks", "leased", "suspect", "due", "acls"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)

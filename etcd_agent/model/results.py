@@ -1,17 +1,17 @@
 """What the agent reads, plans, does and reports: frozen, comparable, free of I/O.
 
 Keys become a ``Snapshot`` (one revision, never a mixture). Rendering makes ``RenderedFile``s, planning makes
-``Action``s, a pass ends in a ``PassOutcome``, and hooks receive an ``Event`` for it. ``Reporter``
-and ``gate.py`` are the interfaces of the fleet. Times are seconds in fields that end in ``_s``.
+``Action``s, a pass ends in a ``PassOutcome``, and hooks receive an ``Event`` for it. ``gate.py`` is
+the interface of the fleet. Times are seconds in fields that end in ``_s``.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
-from typing import Any, Protocol
+from typing import Any
 
 from etcd_agent.model.blame import Verdict
 
@@ -308,15 +308,3 @@ class ResourceStatus:
     due_at: float = 0.0
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-
-
-class Reporter(Protocol):
-    """Receives every change of a resource's status, in order, from the main loop. It must not wait."""
-
-    def changed(self, status: ResourceStatus) -> None: ...
-
-    def offered(self, services: Sequence[Mapping[str, object]]) -> None:
-        """The present state of the host's services, whether or not it has changed."""
-
-    def close(self) -> None:
-        """The agent stops."""

@@ -1,7 +1,8 @@
 """All names that a template can call, except those of plugins; docs/templates.md lists them.
 
 A name of confd has confd's arguments in confd's order. As a filter, a function gets the filtered value as
-the argument that it works on. Jinja2's own filters keep their meaning.
+the argument that it works on. Jinja2's own filters keep their meaning. A function whose result does not
+follow from its arguments and the keys must be ``volatile``, or its files are not rendered again.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from jinja2.filters import FILTERS as JINJA_FILTERS
 from etcd_agent.errors import RenderError
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates import addresses, binary, consul, go_format, outside, regex, strings, structures
+from etcd_agent.templates.reads import volatile
 
 Function = Callable[..., Any]
 
@@ -58,10 +60,10 @@ def _quotient(left: float, right: float) -> float:
 FUNCTIONS: Mapping[str, Function] = {
     "add": lambda left, right: left + right,
     "div": _quotient,
-    "env": _getenv,
+    "env": volatile(_getenv),
     "fail": _fail,
-    "getenv": _getenv,
-    "hostname": socket.gethostname,
+    "getenv": volatile(_getenv),
+    "hostname": volatile(socket.gethostname),
     "mod": lambda left, right: left - right * int(_quotient(left, right)),
     "mul": lambda left, right: left * right,
     "require": _require,
@@ -87,6 +89,7 @@ FILTERS: Mapping[str, Function] = {
     if name not in JINJA_FILTERS
 }
 
+_OUTSIDE: Mapping[str, Function] = {name: volatile(each) for name, each in outside.FUNCTIONS.items()}
 _REFUSED: Mapping[str, Function] = {
     name: partial(lambda reason, *_: _fail(reason), outside.needs_interval(name))
     for name in outside.FUNCTIONS
@@ -99,5 +102,5 @@ def functions_of(view: View) -> dict[str, Function]:
         **{name: getattr(view, name) for name in ("exists", "get", "gets", "getv", "getvs", "ls", "lsdir")},
         "getBytes": lambda key: binary.as_text(view.get_bytes(key)),
         **{name: partial(function, view) for name, function in consul.READERS.items()},
-        **(_REFUSED if view.resource.interval_s is None else outside.FUNCTIONS),
+        **(_REFUSED if view.resource.interval_s is None else _OUTSIDE),
     }

@@ -169,6 +169,7 @@ def each_kill(
     work: Work,
     allowed: list[dict[str, str]],
     last: tuple[dict[str, str], dict[str, str]],
+    lasting: set[str] = LASTING,
 ) -> int:
     """Kill ``work`` before each of its steps. Then the files must be one of ``allowed``, and after a pass
     with the keys ``last[0]`` they must be ``last[1]``."""
@@ -185,7 +186,7 @@ def each_kill(
         host.do(apply(last[0], 31))
         assert disk(host.folder) == expected(last[1]), step
         state = host.folder / "state/resources/app"
-        left = {path.name for path in state.iterdir()} - LASTING
+        left = {path.name for path in state.iterdir()} - lasting
         assert not left and not list(state.glob("generations/.*")), f"{step}: {left} was not removed"
     return len(steps)
 
@@ -193,6 +194,16 @@ def each_kill(
 def test_a_kill_at_any_step_ends_wholly_old_or_wholly_new(tmp_path: Path) -> None:
     allowed = [expected(OLD), expected(NEW)]
     assert each_kill(tmp_path, apply(OLD, 10), apply(NEW, 20), allowed, (NEW, NEW)) >= 50
+
+
+def test_a_kill_at_any_step_with_a_stage_that_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One staged file stays, one is overwritten with less, one is removed and one is new."""
+    monkeypatch.setattr("etcd_agent.disk.stage.MANY_FILES", 0)
+    new = {"/app/main": "old", "/app/sites/a": "a", "/app/sites/c": "new-c"}
+    allowed = [expected(OLD), expected(new)]
+    assert each_kill(tmp_path, apply(OLD, 10), apply(new, 20), allowed, (new, new), {*LASTING, "stage"}) >= 35
 
 
 def test_a_kill_at_any_step_of_a_rollback_ends_wholly_old(tmp_path: Path) -> None:
@@ -207,7 +218,7 @@ def test_a_kill_at_any_step_while_a_reload_waits_for_its_time(tmp_path: Path) ->
     """Two changes share one delayed reload: the old files are restored only if no apply was complete."""
     work = both(apply(NEW, 20, defer=True), both(apply(NEWER, 21, defer=True), settle))
     allowed = [expected(OLD), expected(NEW), expected(NEWER)]
-    assert each_kill(tmp_path, apply(OLD, 10), work, allowed, (NEWER, NEWER)) > 90
+    assert each_kill(tmp_path, apply(OLD, 10), work, allowed, (NEWER, NEWER)) > 80
 
 
 def test_a_kill_at_any_step_of_a_manual_rollback(tmp_path: Path) -> None:

@@ -2,7 +2,8 @@
 
 The host has three resources. The store is unavailable, slow, compacted, restored from an old copy, or
 replaced by another one. At any step of an apply the services may stop, start slowly, restart or ignore a
-reload. Commands hang, reject files and fail. An operator rolls back. The agent is killed and restarted.
+reload. Commands hang, reject files and fail. An operator rolls back, and edits a file. The agent is
+killed and restarted. In half of the worlds the stage is kept, and the check edits and litters it.
 Nothing waits in real time: a pass ends when its commands would have ended. Equal seeds give equal runs.
 """
 
@@ -27,7 +28,7 @@ from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Order
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.daemon.status import AgentStatus
-from etcd_agent.disk.files import FileSystem
+from etcd_agent.disk.files import FileSystem, Signature
 from etcd_agent.errors import GuardError, ReloadError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
@@ -58,10 +59,13 @@ INTERVAL_S = 300.0
 RETRY = Retry(backoff_s=0.5, max_backoff_s=20.0)
 MIN_INTERVAL_S = 30.0
 NOTICED_S = 3.0
+EACH = "/out/each-"
+EDITED = "edited"
 TEMPLATES = {
     "base": '{{ getv("/base/v", "none") }}',
     "top": '{{ getv("/top/v", "none") }} {{ getv("/base/v", "none") }}',
     "other": '{% for pair in gets("/other/*") %}{{ pair.value }} {% endfor %}end',
+    "each": '{{ item.value }}{% if item.name == "b" %} {{ exists("/other/a") }}{% endif %}',
 }
 
 
@@ -76,6 +80,7 @@ class MemoryFiles(FileSystem):
         self.files: dict[str, FileState] = {}
         self.fuse = -1
         self.on_step = on_step
+        self._signed: dict[int, FileState | None] = {}  # so that no identity is used again
 
     def step(self, what: str, path: str) -> None:
         self.on_step()
@@ -84,8 +89,20 @@ class MemoryFiles(FileSystem):
             raise Killed
         self.fuse -= self.fuse > 0
 
-    def read(self, path: str) -> FileState | None:
+    def read(self, path: str, *, with_attributes: bool = False) -> FileState | None:
         return self.files.get(path)
+
+    def signatures(self, files: Iterable[str]) -> dict[str, Signature | None]:
+        """Each change makes a new FileState, so its identity stands for the ctime."""
+        states = {path: self.files.get(path) for path in files}
+        self._signed.update((id(state), state) for state in states.values())
+        return {path: state and (id(state),) for path, state in states.items()}
+
+    def is_private_directory(self, path: str) -> bool:
+        return True
+
+    def is_private_file(self, path: str) -> bool:
+        return path in self.files and self.files[path].mode == 0o600
 
     def names(self, path: str) -> list[str]:
         below = [name[len(path) + 1 :] for name in self.files if name.startswith(f"{path}/")]
@@ -114,7 +131,7 @@ class MemoryFiles(FileSystem):
     def discard(self, path: str) -> None:
         self.files.pop(f"{path}.new", None)
 
-    def write_new(self, path: str, content: bytes) -> None:
+    def write_unsynced(self, path: str, content: bytes) -> None:
         self.step("create", path)
         self.files[path] = FileState(content, 0o600, 0, 0)
 
@@ -122,7 +139,7 @@ class MemoryFiles(FileSystem):
         self.step("mkdir", path)
 
     def remove_directory(self, path: str) -> None:
-        for name in [name for name in self.files if name.startswith(f"{path}/")]:
+        for name in [name for name in self.files if f"{name}/".startswith(f"{path}/")]:
             self.step("unlink", name)
             del self.files[name]
 
@@ -300,9 +317,11 @@ class Host:
         return ServiceState(name, activity, self.pid, self.crashes[name], workers)
 
     @hookimpl
-    def agent_validate(self, staged: Staged) -> Problem | None:
+    def agent_validate(self, resource: Resource, staged: Staged, snapshot: Snapshot) -> Problem | None:
         self.world.spend(self.world.random.uniform(0.0, 0.2))
         texts = [self.world.files.files[file.path].content for file in staged.files]
+        if resource.name == "other" and snapshot.entries:
+            self.world.inspect_stage(staged, snapshot)
         return Problem("bad") if self.refuses_all or any(b"BAD" in text for text in texts) else None
 
     @hookimpl
@@ -352,9 +371,10 @@ class Agent:
             files=world.files,
             clock=lambda: world.now,
             sleep=world.spend,
+            keep_stage=world.keeps_stage,
             on_swap=lambda name: self.scheduler.swapping(name),
         )
-        host = world.host
+        self.executor, host = executor, world.host
         executor.service_watch = ServiceWatch(executor._observer, lambda pid: host.is_up and pid == host.pid)
         self.applier = ResourceApplier(config, plugins, executor)
         self.applier._planner._renderers = lambda sources: world.renderer
@@ -424,10 +444,12 @@ class Agent:
         (done,) = ended
         assert "unexpected" not in str(done.result) and "a bug" not in str(done.result), done.result
         world.check(resource, done)
-        number = world.agent_number
+        number, edits = world.agent_number, world.edits
 
         def finish() -> None:
             if world.agent_number == number:
+                if resource.name == "other" and done.complete:
+                    world.edits_before_pass = edits
                 self.scheduler.finished(
                     resource, done.result, world.now, pending=done.pending, complete=done.complete
                 )
@@ -456,6 +478,9 @@ class World:
         self.is_slow = False
         self.gap = False
         self.hanging = False
+        self.keeps_stage = seed % 2 == 1
+        self.wrong_stages: list[dict[str, str]] = []
+        self.edits = self.edits_before_pass = 0
         self.host = Host(self)
         self.files = MemoryFiles(self.host.step)
         self.config = configuration()
@@ -484,6 +509,11 @@ class World:
     def text(self, resource: Resource) -> str:
         state = self.files.read(resource.templates[0].dest)
         return state.content.decode() if state else ""
+
+    def each_files(self) -> dict[str, str]:
+        files = self.files.files
+        names = (f"{EACH}a", f"{EACH}b")
+        return {path: files[path].content.decode() for path in names if path in files}
 
     def wanted(self, resource: Resource) -> str | None:
         """The text for the keys that have reached the agent; None before the first have."""
@@ -527,7 +557,7 @@ class World:
     def mishap(self) -> None:
         """A random fault or change."""
         random = self.random
-        match random.randrange(18):
+        match random.randrange(20):
             case 0 | 1 | 2 | 3:
                 self.write(random.choice(KEYS), self.value())
             case 4:
@@ -560,8 +590,37 @@ class World:
                 self.agent.scheduler.wake(name, goes_back=True)
             case 16:
                 self.restart()
+            case 17:
+                self.edit_by_hand()
+            case 18:  # a key changes just after a start has read the files
+                self.host.stop()
+                self.host.begin_start()
+                self.write(random.choice(KEYS[2:]), self.value())
             case _:
                 self.replace_store()
+
+    def edit_by_hand(self) -> None:
+        """A file is edited or deleted, and then a key changes that it does not depend on."""
+        if self.files.files.pop(f"{EACH}a", None) and self.random.random() < 0.7:
+            self.files.files[f"{EACH}a"] = FileState(EDITED.encode(), 0o644, 0, 0)
+        self.edits += 1
+        self.write("/p/other/b", self.value())
+
+    def inspect_stage(self, staged: Staged, snapshot: Snapshot) -> None:
+        """A check finds exactly the files of its keys, whatever an earlier one has done to the stage."""
+        files, keys = self.files.files, texts(snapshot.entries)
+        wanted = {"/out/other": expected("other", keys), **expected_each(keys)}
+        dests = {file.path: file.dest for file in staged.files}
+        inside = (path for path in files if path.startswith(f"{staged.directory}/"))
+        found = {dests.get(path, path): files[path].content.decode() for path in inside}
+        if found != wanted:
+            self.wrong_stages.append(found)
+        if self.keeps_stage and self.random.random() < 0.3:
+            path = self.random.choice(staged.files).path + self.random.choice(["", ".orig"])
+            files[path] = FileState(b"from the check", 0o600, 0, 0)
+
+    def stop_keeping_the_stage(self) -> None:
+        self.keeps_stage = self.agent.executor._keep_stage = False
 
     def replace_store(self) -> None:
         """For a while, use an old copy of the store, or another cluster."""
@@ -604,6 +663,11 @@ class World:
                 loaded = self.host.running.get(resource.name) if self.host.is_up else text
                 found = (text, loaded, self.wanted(resource))
                 assert len(set(found)) == 1, f"{resource.name} is APPLIED with file, service and keys {found}"
+                if resource.name == "other" and self.edits == self.edits_before_pass:
+                    snapshot = self.agent.sources.reader(resource, cast(Store, None))()
+                    assert snapshot and self.each_files() == expected_each(texts(snapshot.entries)), (
+                        f"other is APPLIED with the files {self.each_files()}"
+                    )
                 assert not (self.host.is_up and "SICK" in text), f"{resource.name} is APPLIED, but unhealthy"
                 assert not any(each.away for each in self.watchers), (
                     f"{resource.name} is APPLIED without a store"
@@ -616,6 +680,10 @@ class World:
         assert text == "" or text in self.renderings(resource), (
             f"{resource.name}: {text!r} was never rendered"
         )
+        assert not self.wrong_stages, f"a check has found {self.wrong_stages}"
+        if resource.name == "other":
+            values = {each.split()[0] for each in self.each_files().values()} - {EDITED}
+            assert values <= set(text.split()), f"old and new files: {self.each_files()} beside {text!r}"
         result = done.result
         if isinstance(result, PassOutcome) and result.kind == "applied" and not done.went_back:
             before = self.applied_revision.get(resource.name, 0)
@@ -650,14 +718,23 @@ def expected(name: str, keys: Mapping[str, str]) -> str:
     return "".join(f"{value} " for value in values) + "end"
 
 
+def expected_each(keys: Mapping[str, str]) -> dict[str, str]:
+    """The files that ``other`` has for its keys, beside its main file."""
+    files = {f"{EACH}{name}": keys[f"/p/other/{name}"] for name in "ab" if f"/p/other/{name}" in keys}
+    if f"{EACH}b" in files:
+        files[f"{EACH}b"] += f" {'/p/other/a' in keys}"
+    return files
+
+
 def configuration() -> AgentConfig:
     def resource(name: str, keys: tuple[str, ...], **more: Any) -> Resource:
+        each = Template("each", EACH + "{{ item.name }}", for_each="/other/*", prune=True)
         return Resource(
             name=name,
             source=f"{name}.toml",
             prefix="/p",
             keys=keys,
-            templates=(Template(name, f"/out/{name}"),),
+            templates=(Template(name, f"/out/{name}"), *([each] if name == "other" else [])),
             health=Health(retries=1, interval_s=0.5),
             **more,
         )

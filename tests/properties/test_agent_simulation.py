@@ -4,7 +4,8 @@ The invariants: APPLIED is reported only while files and service agree with the 
 keys are applied within the backoff, without another change. Files are rendered from one revision. Within a
 cluster revisions do not decrease, and another cluster is only used after it was accepted. Reloads keep their
 minimum interval, and none is lost. A dependent resource is not newer than the ones it requires. No pass is
-repeated without a reason.
+repeated without a reason. Although unchanged files are not rendered, read or staged again, checks find all
+files as they would be, and an edit by hand is repaired.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import evidence, observer, plan
+from etcd_agent.apply import evidence, observer, plan, render_cache
 from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.render import Renderer
@@ -37,6 +38,7 @@ from tests.properties.agent_world import (
     RETRY,
     TEMPLATES,
     Cluster,
+    MemoryFiles,
     World,
     expected,
     texts,
@@ -71,6 +73,7 @@ def simulate(seed: int, renderer: Renderer) -> World:
     world.is_away = world.hanging = world.host.refuses_all = False
     world.files.fuse, world.host.fuses, world.host.reloads_to_ignore = -1, [], 0
     world.host.start()
+    world.stop_keeping_the_stage()
     for watcher in list(world.watchers):
         watcher.relist()
     while any(since <= began for since in world.agent.scheduler.running.values()):
@@ -143,6 +146,7 @@ def test_a_hundred_changes_in_a_second_cause_few_reloads(
 ) -> None:
     monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
     world = World(1, renderer)
+    world.stop_keeping_the_stage()
     world.run(100.0)
     for name in ("base", "other"):
         world.host.reloaded_at[name].clear()
@@ -198,6 +202,19 @@ def test_another_cluster_is_used_only_after_it_was_accepted(
     assert world.host.running["base"] == "99999"
 
 
+def _blind_below(top: str, signatures: Callable[..., Any] = MemoryFiles.signatures) -> Callable[..., Any]:
+    return lambda files, paths: {
+        path: ("same",) if each and path.startswith(top) else each
+        for path, each in signatures(files, paths).items()
+    }
+
+
+def _names_without_litter(
+    files: MemoryFiles, path: str, names: Callable[..., list[str]] = MemoryFiles.names
+) -> list[str]:
+    return [name for name in names(files, path) if not name.endswith(".orig")]
+
+
 PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     "an old copy of the store is taken": (
         (plan, "guard_revision", lambda snapshot, manifest: None),
@@ -209,6 +226,10 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
     "a start has read the new files": ((Reloading, "due", lambda self, look: Due.HEALTH_TEST),),
     "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),
+    "a file is not rendered again": ((render_cache, "subtrees_with", lambda key: [key]),),
+    "an edited file looks unchanged": ((MemoryFiles, "signatures", _blind_below("/out/")),),
+    "a check's edit stays": ((MemoryFiles, "signatures", _blind_below("/state/")),),
+    "a check's litter stays": ((MemoryFiles, "names", _names_without_litter),),
     "a failure is not tried again": (
         (Pacer, "failed", lambda self, now, **how: setattr(self, "failures", 1)),
     ),

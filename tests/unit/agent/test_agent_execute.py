@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.checks import stage_path
 from etcd_agent.disk.files import FileSystem, temporary_path
 from etcd_agent.disk.manifest import Phase
+from etcd_agent.disk.stage import stage_path
 from etcd_agent.errors import CheckError, ConfigError, FilesError, GuardError, ReloadError, RenderError
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, ROLLED_BACK, UNCHANGED, WRITTEN
 from etcd_agent.model.settings import AgentConfig

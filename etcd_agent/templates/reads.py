@@ -1,0 +1,103 @@
+"""Records what the rendering of one file reads. While none of that changes, the file stays the same.
+
+Keys are recorded as subtrees, which covers a value, a missing key, a listing and a pattern alike. Everything
+else that can change is ``volatile``: it is not compared, so a file that reads it is rendered in each pass.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import wraps
+from typing import Any
+
+from etcd_agent.store.keyspace import View
+
+_EVERY_KEY = ""
+_NOT_LITERAL = re.compile(r"[*?[\\]")
+
+LoadedTemplate = tuple[str, bytes | None]
+"""The name of a template file, and the digest of its code; None if there is no such file."""
+
+
+@dataclass(slots=True)
+class Reads:
+    """``subtrees`` are relative to the resource's prefix, and have no slash at their end."""
+
+    subtrees: set[str] = field(default_factory=set)
+    templates: set[LoadedTemplate] = field(default_factory=set)
+    is_volatile: bool = False
+
+
+_reads: ContextVar[Reads | None] = ContextVar("reads", default=None)
+
+
+@contextmanager
+def recorded() -> Iterator[Reads]:
+    """What is read within the context."""
+    reads = Reads()
+    token = _reads.set(reads)
+    try:
+        yield reads
+    finally:
+        _reads.reset(token)
+
+
+def note_template(name: str, digest: bytes | None) -> None:
+    if reads := _reads.get():
+        reads.templates.add((name, digest))
+
+
+def note_volatile() -> None:
+    if reads := _reads.get():
+        reads.is_volatile = True
+
+
+def volatile(function: Callable[..., Any]) -> Callable[..., Any]:
+    """For a function whose result does not follow from its arguments and the keys."""
+
+    @wraps(function)
+    def noted(*arguments: Any, **named: Any) -> Any:
+        note_volatile()
+        return function(*arguments, **named)
+
+    return noted
+
+
+def subtrees_with(key: str) -> Iterator[str]:
+    """The recorded subtrees that a change of ``key`` affects."""
+    while key:
+        yield key
+        key = key.rpartition("/")[0]
+    yield _EVERY_KEY
+
+
+def _note_subtree(top: str) -> str:
+    if reads := _reads.get():
+        reads.subtrees.add(top.rstrip("/"))
+    return top
+
+
+class RecordingView(View):
+    """Each method of a View that takes a key first asks whether it is watched; the others are here."""
+
+    def _watched(self, key: str) -> str:
+        return _note_subtree(super()._watched(key))
+
+    def _watched_above(self, key: str) -> str:
+        return _note_subtree(super()._watched_above(key))
+
+    def keys(self, start: str = "") -> list[str]:
+        _note_subtree(start.rpartition("/")[0])
+        return super().keys(start)
+
+    def matching(self, pattern: str) -> Sequence[str]:
+        _note_subtree(_NOT_LITERAL.split(pattern, maxsplit=1)[0].rpartition("/")[0])
+        return super().matching(pattern)
+
+    def holds(self, text: str) -> bool:
+        _note_subtree(_EVERY_KEY)
+        return super().holds(text)
