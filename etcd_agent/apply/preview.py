@@ -56,7 +56,10 @@ class Preview:
             return diff(plan)
 
         def shown(line: str, *, is_removed: bool) -> str:
-            return f"{redact.MASK}\n" if is_removed and self.hides_old else hidden.masked(line)
+            if is_removed and self.hides_old:
+                return f"{redact.MASK}\n"
+            masked = hidden.masked(line)  # a secret of several lines includes their line feeds
+            return f"{masked}\n" if line.endswith("\n") and not masked.endswith("\n") else masked
 
         return diff(plan, shown)
 
