@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import apsw
@@ -110,15 +109,6 @@ def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterator[bytes]]
     """
     load_extension(connection)
     connection.execute(_WORK_TABLES)
-    _run_for_each(connection, _COLLECT, leaves())
+    connection.executemany(_COLLECT, ((pages,) for pages in leaves()))
     connection.execute(_LINK, {"first": pack(compacted), "last": last_of(compacted)})
-    _run_for_each(connection, _WRITE, leaves())
-
-
-def _run_for_each(connection: apsw.Connection, statement: str, leaves: Iterator[bytes]) -> None:
-    """A thread reads the next pages meanwhile: SQLite runs without the interpreter lock."""
-    with ThreadPoolExecutor(1) as pool:
-        reading = pool.submit(next, leaves, b"")
-        while pages := reading.result():
-            reading = pool.submit(next, leaves, b"")
-            connection.execute(statement, (pages,))
+    connection.executemany(_WRITE, ((pages,) for pages in leaves()))

@@ -41,7 +41,7 @@ _PAGE_SIZES = tuple(1 << power for power in range(10, 17))
 """The sizes of pages that an operating system may have."""
 _MAX_PAGE_BYTES = 900 << 20
 """Limit for a page with its further ones: SQLite's blobs end at 1 GB. etcd's largest values are some MiB."""
-_STEP_BYTES = 512 * 1024
+_STEP_BYTES = 96 * 1024
 """Of the leaves that one statement reads. They are copied a few times, so they should stay in the cache."""
 _SIZE = Struct("<I")
 
