@@ -135,7 +135,9 @@ def _exchange(client: Client, name: str, old: Seen | None, urls: Sequence[str]) 
             echo(f"removed {name} ({old.member['ID']:x}); after an interruption: {again}")
         added = _patiently(client, "MemberAdd", {"peerURLs": list(urls), "isLearner": True})["member"]
     except EtcdError as error:
-        raise Failure(f"{error}; to go on: {again}") from error
+        # No member tells its --max-learners, so this cannot be checked before the removal.
+        first = "promote or remove the other learner; then, " if "too many learner" in error.text else ""
+        raise Failure(f"{error}; {first}to go on: {again}") from error
     echo(f"added the learner {added['ID']:x}")
     return int(added["ID"])
 

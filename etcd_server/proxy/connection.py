@@ -46,6 +46,7 @@ class Connection(asyncio.Protocol):
         changed: Callable[[], None],
     ) -> None:
         """report: gets news. repeat: gets a call that the member has not begun. changed: it takes no more."""
+        self._member = member
         self._options = options
         self._report = report
         self._repeat = repeat
@@ -83,12 +84,17 @@ class Connection(asyncio.Protocol):
         self._channel.taken(self._by_number[number])
 
     def cancel(self, number: int) -> None:
-        self._channel.cancel(self._by_number.pop(number))
+        if (call := self._by_number.pop(number, None)) is not None:
+            self._channel.cancel(call)
 
     def retire(self) -> None:
         """Take no further call, and close after the last one."""
         self.is_ending = True
         self._changed()
+
+    def abort(self) -> None:
+        """End all calls as after the loss of the member."""
+        self._transport.abort()
 
     def flush(self) -> None:
         if self._channel.is_ending and not self.is_ending:
@@ -106,6 +112,8 @@ class Connection(asyncio.Protocol):
         del self._by_number[number]
         if item == Failure(Cause.STOPPING):
             self._repeat(call.owner)
+        elif isinstance(item, Status) and item.text == errors.DeviceFull.text:
+            self._repeat(call.owner._replace(refused_by=(*call.owner.refused_by, str(self._member))))
         else:
             self._report(number, None if item is None else _error_of(item))
 

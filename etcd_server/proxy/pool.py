@@ -1,7 +1,7 @@
 """The connections to the members, in a thread of their own: it carries out commands and posts news.
 
-Calls go to the connected members in turn. A call is repeated only if its member has said that it has not
-begun it, so the proxy never makes a change twice.
+Calls go in turn to the members that pass the gRPC health check, or to any if none does. A call is repeated
+only if its member has said that it has not begun it, so the proxy never makes a change twice.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ import logging
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import count
 from typing import NamedTuple
 
 from etcd_server.api import errors
+from etcd_server.api.proto.health_pb2 import HealthCheckResponse
 from etcd_server.config.settings import ConfigError
 from etcd_server.proxy.connection import Connection, Options
 from etcd_server.proxy.core.calls import Cancel, Command, Item, News, Open, Send
@@ -26,6 +28,11 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.05, 2.0
 """Between attempts to connect; it doubles."""
 WAIT_LIMIT_S = 5.0
 """For a call while no member is connected."""
+CHECK_INTERVAL_S, CHECK_LIMIT_S = 1.0, 3.0
+CHECKS_BEFORE_ABORT = 5
+"""After so many failed checks the calls at a member end, so that its watches move. An election is shorter."""
+_CHECK = "/grpc.health.v1.Health/Check"
+_NOT_SERVING = HealthCheckResponse(status=HealthCheckResponse.NOT_SERVING).SerializeToString()
 
 
 class Security(NamedTuple):
@@ -37,11 +44,16 @@ class Security(NamedTuple):
 
 @dataclass(slots=True)
 class _Member:
-    """is_wanted: set when it may need a further connection."""
+    """is_wanted: set when it may need a further connection. failed_checks: in a row."""
 
     connections: list[Connection] = field(default_factory=list)
     is_wanted: asyncio.Event = field(default_factory=asyncio.Event)
-    task: asyncio.Task[None] | None = None
+    tasks: tuple[asyncio.Task[None], ...] = ()
+    failed_checks: int = 0
+
+    @property
+    def is_healthy(self) -> bool:
+        return bool(self.connections) and not self.failed_checks
 
 
 class Pool:
@@ -59,6 +71,8 @@ class Pool:
         self._turn = 0
         self._placed: dict[int, Connection] = {}
         self._waiting: dict[int, tuple[Open, float]] = {}  # with the time of arrival, oldest first
+        self._checks: dict[int, asyncio.Future[Item]] = {}
+        self._check_numbers = count(-1, -1)  # Those of calls are positive.
         self._news: list[News] = []
         self._timer: asyncio.TimerHandle | None = None
         self.connected: tuple[Endpoint, ...] = ()
@@ -91,7 +105,7 @@ class Pool:
                 else:
                     connection.taken(command.number)
         for call, _ in list(self._waiting.values()):
-            if (connection := self._choose()) is None:
+            if (connection := self._choose(call)) is None:
                 break
             del self._waiting[call.number]
             self._placed[call.number] = connection
@@ -102,8 +116,8 @@ class Pool:
         if self._waiting and self._timer is None:
             self._timer = self._loop.call_later(FIRST_PAUSE_S, self._check_waiting)
 
-    def _choose(self) -> Connection | None:
-        members = list(self._members.values())
+    def _choose(self, call: Open) -> Connection | None:
+        members = self._healthy(call.refused_by) or list(self._members.values())
         for _ in members:
             self._turn += 1
             member = members[self._turn % len(members)]
@@ -112,6 +126,10 @@ class Pool:
                     return connection
             member.is_wanted.set()
         return None
+
+    def _healthy(self, besides: Sequence[str] = ()) -> list[_Member]:
+        healthy = [(endpoint, member) for endpoint, member in self._members.items() if member.is_healthy]
+        return [member for endpoint, member in healthy if not besides or str(endpoint) not in besides]
 
     def _check_waiting(self) -> None:
         self._timer = None
@@ -123,11 +141,20 @@ class Pool:
             self._report(call.number, errors.Unhealthy())
 
     def _repeat(self, call: Open) -> None:
-        del self._placed[call.number]
-        self._waiting[call.number] = (call, self._loop.time())
-        self._loop.call_soon(self._carry_out, ())
+        if call.number < 0:
+            self._report(call.number, errors.Stopped())
+        elif call.refused_by and not self._healthy(call.refused_by):
+            self._report(call.number, errors.DeviceFull())
+        else:
+            del self._placed[call.number]
+            self._waiting[call.number] = (call, self._loop.time())
+            self._loop.call_soon(self._carry_out, ())
 
     def _report(self, number: int, item: Item) -> None:
+        if number < 0:
+            if (answer := self._checks.get(number)) is not None and not answer.done():
+                answer.set_result(item)
+            return
         if not isinstance(item, bytes):
             self._placed.pop(number, None)
         if not self._news:
@@ -143,14 +170,15 @@ class Pool:
     def _use(self, endpoints: Sequence[Endpoint]) -> None:
         for endpoint in self._members.keys() - set(endpoints):
             former = self._members.pop(endpoint)
-            assert former.task is not None
-            former.task.cancel()
+            for task in former.tasks:
+                task.cancel()
             for connection in former.connections:
                 connection.retire()
                 connection.flush()
         for endpoint in set(endpoints) - self._members.keys():
             member = self._members[endpoint] = _Member()
-            member.task = self._loop.create_task(self._keep_connected(endpoint, member))
+            jobs = (self._keep_connected(endpoint, member), self._keep_checking(endpoint, member))
+            member.tasks = tuple(map(self._loop.create_task, jobs))
         self._note_connected()
 
     def _note_connected(self) -> None:
@@ -181,6 +209,39 @@ class Pool:
                 self._note_connected()
                 self._carry_out(())
             await asyncio.sleep(pause_s)
+
+    async def _keep_checking(self, endpoint: Endpoint, member: _Member) -> None:
+        """A member whose disk hangs keeps its connections and answers pings, but no call."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            connection = next((each for each in member.connections if each.has_room), None)
+            if connection is None:
+                continue
+            has_passed = await self._passes_check(connection)
+            member.failed_checks = 0 if has_passed else member.failed_checks + 1
+            if member.failed_checks == CHECKS_BEFORE_ABORT:
+                log.warning("a member fails its health check", extra={"address": str(endpoint)})
+            if member.failed_checks and member.failed_checks % CHECKS_BEFORE_ABORT == 0 and self._healthy():
+                for each in member.connections:
+                    each.abort()
+
+    async def _passes_check(self, connection: Connection) -> bool:
+        """The check needs no user, and leaves no line in the member's logs."""
+        number = next(self._check_numbers)
+        answer = self._checks[number] = self._loop.create_future()
+        connection.open(Open(number, _CHECK, "", requires_leader=False, request=b"", is_last=True))
+        connection.flush()
+        try:
+            item = await asyncio.wait_for(answer, CHECK_LIMIT_S)
+        except TimeoutError:
+            return False
+        finally:
+            del self._checks[number]
+            connection.cancel(number)
+            connection.flush()
+        # Any other refusal, as by a server without this service, shows that the member answers.
+        is_unavailable = isinstance(item, errors.EtcdError) and item.code is errors.Code.UNAVAILABLE
+        return item != _NOT_SERVING and not is_unavailable
 
     async def _connect(self, endpoint: Endpoint, member: _Member) -> Connection:
         """Raises OSError, ConfigError."""

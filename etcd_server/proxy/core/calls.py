@@ -25,7 +25,10 @@ _TOKEN = re.compile(r"([!-~]([ -~]{0,8000}[!-~])?)?")
 
 
 class Open(NamedTuple):
-    """Begin a call with one request. is_last: no `Send` follows."""
+    """Begin a call with one request. is_last: no `Send` follows.
+
+    refused_by: the members that have not begun it because their disks are full.
+    """
 
     number: int
     path: str
@@ -34,6 +37,7 @@ class Open(NamedTuple):
     request: bytes
     is_last: bool
     note: str = ""
+    refused_by: tuple[str, ...] = ()
 
 
 class Send(NamedTuple):

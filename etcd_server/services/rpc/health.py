@@ -1,7 +1,7 @@
 """grpc.health.v1.Health: Check, List and Watch of the whole server (service ""), which is etcd's only one.
 
-The status is SERVING while the member knows a leader. A watch receives each change (etcd:
-server/etcdserver/api/v3rpc/health.go).
+The status is SERVING while the member knows a leader and can write its log. A watch receives each change
+(etcd: server/etcdserver/api/v3rpc/health.go).
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ class Health(Service):
     def _status(self, service: str) -> int:
         if service:
             return Status.SERVICE_UNKNOWN
-        return Status.SERVING if self._state.leader_id else Status.NOT_SERVING
+        state = self._state
+        is_serving = state.leader_id and not state.disk_stalled and not state.lost_entries
+        return Status.SERVING if is_serving else Status.NOT_SERVING
 
     def check(self, calls: Calls) -> None:
         for call_id, request, _ in calls:
