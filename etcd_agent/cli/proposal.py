@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from etcd_agent.apply.preview import Change
 from etcd_agent.cli.terminal import echo
 from etcd_agent.errors import ConfigError, GuardError, StoreError, printable
 from etcd_agent.fleet.plans import change_of
-from etcd_agent.model.settings import AgentConfig, Credentials
+from etcd_agent.model.settings import AgentConfig
 from etcd_client import Client, EtcdError, PermissionDenied
-from etcd_client.certificates import fields
 from etcd_client.errors import FailedPrecondition
 from etcd_client.proposals import NotOpen, Proposals
 
@@ -21,7 +18,7 @@ def proposed_change(config: AgentConfig, client: Client, number: int) -> Change:
     """Also says whose it is. Raises GuardError if it cannot be approved, ConfigError and StoreError."""
     if config.backend.type == "etcd":
         raise ConfigError('--proposal: proposals are keys of v3, and this agent has backend = "etcd"')
-    proposals = Proposals(client, _user(config.credentials))
+    proposals = Proposals(client, config.credentials.username)
     try:
         review = proposals.review(proposals.get(number))
         proposals.check_current(review)
@@ -36,10 +33,3 @@ def proposed_change(config: AgentConfig, client: Client, number: int) -> Change:
     note = f"; note: {printable(review.proposal.note)}" if review.proposal.note else ""
     echo(f"proposal {number}; proposer: {review.proposer}{note}", err=True)
     return change_of(review.proposal)
-
-
-def _user(credentials: Credentials) -> str | None:
-    """The name by which the store knows the agent."""
-    if credentials.username or not credentials.client_cert:
-        return credentials.username
-    return fields.parse(fields.blocks_of(Path(credentials.client_cert).read_bytes())[0]).common_name or None

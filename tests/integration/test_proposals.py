@@ -18,6 +18,8 @@ from etcd_client.errors import FailedPrecondition
 from etcd_client.proposal_format import MAX_KEYS, MAX_OPEN, MAX_SIZE_BYTES, encode
 from etcd_client.proposals import NotOpen, Proposals
 from tests.ctl import Done, run_ctl
+from tests.integration.test_restore_etcd import run
+from tests.live import LiveServer
 from tests.servers import available_servers, start_server
 
 ROLES = {
@@ -322,3 +324,35 @@ def test_without_authentication_the_proposer_is_said_to_be_unknown(tmp_path) -> 
         done = run_ctl(server.url, "proposal", "approve", str(made["number"]), "--yes")
         assert done.returncode == 0 and "cannot be verified: the store recorded no user" in done.stdout
         assert "of an unverified proposer" in run_ctl(server.url, "log", "/a").stdout
+
+
+def test_after_a_restore_the_digest_tells_two_proposals_with_one_number_apart(tmp_path) -> None:
+    def propose(value: str) -> dict:
+        number = run_ctl(server.url, "put", "/a", value, "--propose").stdout.split()[1]
+        return json.loads(run_ctl(server.url, "proposal", "show", number, "-w", "json").stdout)
+
+    def approve(shown: dict) -> Done:
+        return run_ctl(
+            server.url, "proposal", "approve", str(shown["number"]), "--yes", "--digest", shown["digest"]
+        )
+
+    with LiveServer(tmp_path) as server:
+        saved = propose("in the backup")
+        assert run_ctl(server.url, "snapshot", "save", str(tmp_path / "backup.db")).returncode == 0
+        lost = propose("shown")
+    (tmp_path / "restored").mkdir()
+    server = LiveServer(tmp_path / "restored")
+    place = ("--data-dir", server.data_dir, "--name", "m1", "--initial-cluster", f"m1={server.peer_url}")
+    run(
+        "snapshot",
+        "restore",
+        tmp_path / "backup.db",
+        *place,
+        "--initial-advertise-peer-urls",
+        server.peer_url,
+    )
+    with server:
+        assert propose("never shown")["number"] == lost["number"]
+        assert "nothing was written" in approve(lost).stderr
+        assert approve(saved).returncode == 0
+        assert run_ctl(server.url, "get", "/a", "--print-value-only").stdout == "in the backup\n"
