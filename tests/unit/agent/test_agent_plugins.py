@@ -332,6 +332,17 @@ def test_agent_adopt_is_answered_by_the_plugin_that_can(tmp_path: Path) -> None:
     assert load(tmp_path).provide("agent_adopt", resource=RESOURCE, keys=None, generated=()) == "web"
 
 
+def test_agent_access_gathers_all_answers_and_hides_no_exception(tmp_path: Path) -> None:
+    source = GOOD.replace("agent_event(event)", "agent_access(files)")
+    for name, body in (("a", "return 'a'"), ("b", "pass"), ("c", "return files['/c']")):
+        (tmp_path / f"{name}.py").write_text(source.replace("pass", body))
+    plugins = load(tmp_path)
+    answers = plugins.gather("agent_access", resource=RESOURCE, files={"/c": b"c"}, removed=())
+    assert set(answers) == {"a", b"c"}
+    with pytest.raises(KeyError):
+        plugins.gather("agent_access", resource=RESOURCE, files={}, removed=())
+
+
 def test_agent_event_reaches_the_others(pair: tuple[PluginSet, Answering]) -> None:
     plugins, answering = pair
     plugins.notify("agent_event", event=EVENT)
