@@ -8,8 +8,8 @@ from etcd_client.errors import EtcdError
 from etcd_client.internal_keys import AGENTS
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.cluster.examination import Scope, examine
-from etcd_ctl.cluster.findings import CRITICAL, Finding, findings, no_quorum
+from etcd_ctl.cluster.examination import Scope, examine, examine_endpoints
+from etcd_ctl.cluster.findings import CRITICAL, Finding, certificates, findings, no_quorum
 from etcd_ctl.cluster.observed import Cluster
 from etcd_ctl.commandline import Failure
 from etcd_ctl.hints import reason, told
@@ -64,7 +64,9 @@ def doctor(
     except (EtcdError, Failure) as error:
         if isinstance(error, EtcdError) and error.diagnosis:
             # A member has said that it has no leader, and without one no user can log in.
-            cluster, found = Cluster((), 0, unchecked=["all else"]), [no_quorum(error.diagnosis)]
+            cluster = Cluster((), 0, unchecked=["all else"])
+            found = [*certificates(examine_endpoints(settings)), no_quorum(error.diagnosis)]
+            found.sort(key=lambda each: each.level)
         else:
             short, long = (
                 (reason(error), told(error)) if isinstance(error, EtcdError) else [error.message] * 2

@@ -25,7 +25,7 @@ from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import all_at_once, member_list, own_version
-from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, EXPIRED, SNAPSHOT_TIME, SYNCS, record_of
+from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, EXPIRED, NO_LEADER, SNAPSHOT_TIME, SYNCS, record_of
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
@@ -59,6 +59,7 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         if by_url:
             all_at_once(lambda url: _examine_member(settings, client, cluster, by_url[url]), list(by_url))
         _measure_at_peer_ports(settings, cluster)
+        _measure_without_leader(settings, cluster)
         if scope.hashes and len(cluster.reading) > 1:
             _compare_keys(settings, client, cluster)
     cluster.unchecked += [
@@ -78,9 +79,21 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
     return cluster
 
 
+def examine_endpoints(settings: Settings) -> Cluster:
+    """For a cluster that cannot list its members. Their metrics need neither a leader nor a login."""
+    seen = [Seen({"name": settings.url(each)}) for each in settings.listed()]
+    for each in seen:
+        with suppress(Failure):
+            each.metrics = metrics.read(settings, each.name, metrics.series)
+    return Cluster(seen, time.time())
+
+
 def _how_to_ask(seen: Seen) -> str:
-    is_refused = "certificate" in seen.error
-    return "check its certificate and --cacert" if is_refused else "add its address to --endpoints"
+    if "certificate" in seen.error:
+        return "check its certificate and --cacert"
+    if "handshake" in seen.error or "closed" in seen.error:
+        return "it may be out of file descriptors; see docs/sick-members.md"
+    return "add its address to --endpoints"
 
 
 def _members(client: Client) -> list[Message]:
@@ -135,6 +148,14 @@ def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
         for url in seen.member["peerURLs"][:1]:
             with suppress(Failure, _OtherMember):
                 _measure(impatient, seen, url)
+
+
+def _measure_without_leader(settings: Settings, cluster: Cluster) -> None:
+    """Such a member logs nobody in, but its metrics may show the cause: an expired peer certificate."""
+    for seen in cluster.members:
+        if seen.status is None and NO_LEADER in seen.error:
+            with suppress(Failure, _OtherMember):
+                _measure(settings, seen, seen.member["clientURLs"][0])
 
 
 def _outlast_election(client: Client, seen: Seen) -> None:

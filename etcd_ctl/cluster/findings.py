@@ -27,7 +27,7 @@ _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
 EXPIRED = "the server's certificate expired"
-_NO_LEADER = "the cluster has no leader"
+NO_LEADER = "the cluster has no leader"
 _LOST_WRITES = "lost committed writes"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
@@ -55,7 +55,7 @@ def findings(cluster: Cluster) -> list[Finding]:
     """The critical ones first."""
     checks = (
         _quorum, _members, _versions, _hashes, _alarms, _quota, _compaction, _disks, _descriptors, _clocks,
-        _certificates, _archives, _snapshots, _access, _agents, _rollouts,
+        certificates, _archives, _snapshots, _access, _agents, _rollouts,
     )  # fmt: skip
     # Names come from members and agents. A line break in one would end the comment of a command.
     found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
@@ -104,7 +104,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                 f"anything: only {name} has these writes; see docs/recovery.md"
             )
             yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
-        elif status is None and cluster.reading and _NO_LEADER in each.error:
+        elif status is None and cluster.reading and NO_LEADER in each.error:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
                 f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
@@ -280,7 +280,7 @@ def _clocks(cluster: Cluster) -> Iterator[Finding]:
             yield Finding(WARNING, "clock", text, f"timedatectl set-ntp true  # on {name}")
 
 
-def _certificates(cluster: Cluster) -> Iterator[Finding]:
+def certificates(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         fix = (
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"

@@ -19,6 +19,7 @@ from etcd_client import Client
 from etcd_client.admin.gateway import call
 from etcd_client.errors import NoSpace
 from etcd_ctl.cluster import findings, replace
+from tests.certificates.make import LOOPBACK, authority, make
 from tests.ctl import run_ctl
 from tests.integration.doctor_support import PASSWORD, Patient
 from tests.integration.fleet_support import AgentFleet
@@ -280,6 +281,22 @@ def test_a_certificate_expires(single: Patient, tmp_path: Path) -> None:
     single.expect("warning certificate")
     single.follow(single.finding("certificate")["fix"])
     single.expect()
+
+
+def test_an_expired_certificate_is_named_although_nobody_can_log_in(tmp_path: Path) -> None:
+    expired = make("server", make("CA", None, authority()), LOOPBACK, days=(-10, -1))
+    (tmp_path / "server.crt").write_bytes(expired.pem)
+    (tmp_path / "server.key").touch(0o600)
+    (tmp_path / "server.key").write_bytes(expired.key_pem())
+    with Patient(tmp_path, 2) as cluster:
+        member, other = cluster.members
+        member.add_flags("--cert-file", f"{tmp_path}/server.crt", "--key-file", f"{tmp_path}/server.key")
+        member.add_flags("--listen-client-urls", f"{member.url},https://{free_address()}")
+        cluster.start()
+        cluster.protect()
+        other.kill()
+        cluster.expect("critical certificate", "critical quorum", options=IMPATIENT)
+        assert cluster.report["findings"][0]["text"].endswith("server.crt has expired")
 
 
 def test_agents(tmp_path: Path) -> None:
