@@ -259,7 +259,7 @@ class ToV3(Migration[Event]):
         for first in range(0, len(files), _MOST_OPERATIONS):
             some = files[first : first + _MOST_OPERATIONS]
             while not self._put(some, keeps_values):
-                self._on_trouble(NotNow("a lease has ended before its keys were written"))
+                self._on_trouble(NotNow("a lease has expired before its keys were written"))
             self._known.update(self._new_key(file.key) for file in some)
             self.written += 0 if keeps_values else len(some)
 

@@ -118,7 +118,7 @@ class Replay:
             return
         except NotFound:
             raise InputError(
-                f"a lease of revision {number} has ended at the destination: {NEW_SNAPSHOT}"
+                f"a lease of revision {number} has expired at the destination: {NEW_SNAPSHOT}"
             ) from None
         if found:
             self._confirm(revisions, number, found)

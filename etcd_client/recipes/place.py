@@ -135,7 +135,7 @@ class Place(Scope):
             self._lose()
 
     def _loss(self) -> LeaseLost:
-        return LeaseLost(f"{self._what}: the lease has ended while waiting")
+        return LeaseLost(f"{self._what}: the lease expired or was revoked while waiting")
 
     def _lose(self) -> None:
         self.lost.set()

@@ -99,7 +99,7 @@ def test_the_end_of_a_lease(client: Client) -> None:
         waiting.join(WAIT_S)
         client.existing_lease(own.lease).revoke()
         assert lock.lost.wait(WAIT_S)
-    assert str(errors[0]) == "lock job: the lease has ended while waiting"
+    assert str(errors[0]) == "lock job: the lease expired or was revoked while waiting"
 
 
 # --- the command line ---------------------------------------------------------------------------------------

@@ -51,8 +51,8 @@ class Metrics:
             "promhttp_metric_handler_requests_total",
             "promhttp_metric_handler_requests_in_flight",
         )
-        lines += _lines(pages, "counter", "Pages by HTTP status.", [("", {"code": "200"}, self._pages)])
-        lines += _lines(in_flight, "gauge", "Pages that are being made.", [("", {}, 1)])
+        lines += _lines(pages, "counter", "Scrapes by HTTP status.", [("", {"code": "200"}, self._pages)])
+        lines += _lines(in_flight, "gauge", "Scrapes in progress.", [("", {}, 1)])
         return ("\n".join(lines) + "\n").encode()
 
 
