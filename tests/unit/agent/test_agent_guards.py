@@ -98,10 +98,10 @@ def test_an_unexpected_exception_fails_only_its_resource(
 ) -> None:
     read = FileSystem.read
 
-    def broken(self: FileSystem, path: str) -> object:
+    def broken(self: FileSystem, path: str, **options: bool) -> object:
         if path.endswith("a.out"):
             raise ZeroDivisionError("a bug")
-        return read(self, path)
+        return read(self, path, **options)
 
     monkeypatch.setattr(FileSystem, "read", broken)
     status, said = once(two(tmp_path, "x"), snapshot({"/a": "1"}), monkeypatch, capsys)
