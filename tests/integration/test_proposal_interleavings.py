@@ -24,7 +24,7 @@ from tests.integration.test_proposals import Team, started_team
 from tests.waiting import WAIT_S
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("PROPOSAL_SEEDS", "0..2").split(".."))
-KEYS, ROUNDS = 12, 8
+ACTORS, KEYS, ROUNDS = 5, 12, 8
 
 
 class Turns:
@@ -63,6 +63,8 @@ class Turns:
 class Story:
     def __init__(self, team: Team, seed: int) -> None:
         self.team, self.random = team, Random(seed)
+        self.turns = Turns(self.random, ACTORS)
+        self.on_screen: list[bytes] = []
         self.top = f"/shop/seed{seed}/".encode()
         self.keys = [b"%b%d" % (self.top, n) for n in range(KEYS)]
         # Every third seed has proposals with more keys than a txn can compare one by one.
@@ -73,6 +75,10 @@ class Story:
 
     def value(self) -> bytes:
         return b"%d" % self.random.getrandbits(48)
+
+    def pause(self, most_turns: int) -> None:
+        for _ in range(self.random.randint(0, most_turns)):
+            self.turns.before_request()
 
     def open_numbers(self, user: str) -> list[int]:
         kvs = self.team.clients[user].get_prefix(b"/_proposals" + self.top, keys_only=True).kvs
@@ -103,21 +109,25 @@ class Story:
             client.put(kvs[0].key, encode(changes, ""))
 
     def write(self, user: str) -> None:
-        key = self.random.choice(self.keys)
+        """Mostly a key that an approver is looking at: that is the race that the guards are for."""
+        self.pause(40)
+        key = self.random.choice(
+            self.on_screen if self.on_screen and self.random.random() < 0.7 else self.keys
+        )
         operation = ops.delete(key) if self.random.random() < 0.3 else ops.put(key, self.value())
         self.team.clients[user].txn(success=[operation], note="direct")
-        for _ in range(self.random.randint(0, 12)):
-            self.open_numbers(user)
 
     def approve(self, user: str) -> None:
         """Shows a proposal. Approves that review, or like a script only its number."""
         while not (numbers := self.open_numbers(user)) and self.random.random() < 0.9:
-            continue
+            self.pause(10)
         proposals = Proposals(self.team.clients[user], user)
         for number in numbers[-1:] if self.random.random() < 0.7 else numbers[:1]:
             try:
                 review = proposals.review(proposals.get(number))
                 shown = {each.key: (each.old_value, each.value) for each in review.changes}
+                self.on_screen = sorted(shown.keys() & set(self.keys))
+                self.pause(20)
                 if self.random.random() < 0.3:
                     review = proposals.review(proposals.get(number))
                 self.approvals[proposals.approve(review)] = number, user, shown
@@ -130,6 +140,7 @@ class Story:
     def actor(self, user: str, *actions: Callable[[str], None]) -> Callable[[], None]:
         def run() -> None:
             for _ in range(ROUNDS):
+                self.pause(15)
                 self.random.choice(actions)(user)
 
         return run
@@ -162,7 +173,7 @@ def run_story(team: Team, seed: int) -> Counter[str]:
         story.actor("ops2", story.approve),
         story.actor("root", story.write),
     ]
-    turns = Turns(story.random, len(actors))
+    turns = story.turns
 
     def in_turn(request):
         def send(*arguments, **options):
