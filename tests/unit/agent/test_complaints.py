@@ -262,7 +262,7 @@ def test_12_wait_does_not_delay_the_first_start_and_is_shown(
 ) -> None:
     store = MemoryStore()
     store.put({"/app/value": "one", "/other/value": "1"})
-    config = several(tmp_path, head=FAST + '[wait]\nmin = "1h"\nmax = "3h"\n')
+    config = several(tmp_path, head='interval = "24h"\n' + FAST + '[wait]\nmin = "1h"\nmax = "3h"\n')
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED)
         store.put({"/app/value": "two"})
