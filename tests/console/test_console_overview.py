@@ -148,6 +148,14 @@ def test_the_findings_are_those_of_doctor(browser: Browser, tmp_path: Path) -> N
                 expect(page.get_by_text(each["fix"], exact=True).first).to_be_visible()
 
 
+def test_health_is_not_called_good_when_no_member_answers(site: Site) -> None:
+    page = site.new_page()
+    page.route("**/v3/maintenance/status", lambda route: route.fulfill(status=500, json={"code": 13}))
+    site.open("overview", page=page)
+    expect(page.get_by_text("Voters that answer: 0 of 1")).to_be_visible()
+    assert page.get_by_text("No findings").count() == 0
+
+
 def test_a_halt_is_a_finding_and_its_error_stands_once(site: Site, client: Client) -> None:
     error, top = "health check failed: 502 from the upstream", "/_agents/rollout/web"
     incident = json.dumps({"host": "web1", "resource": "app", "revision": 3, "error": error, "at": 1})

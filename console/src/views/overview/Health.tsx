@@ -56,7 +56,9 @@ function Findings({ cluster, hasFleet }: { cluster: Cluster; hasFleet: boolean }
   return (
     <>
       <p>
-        {!findings.length && <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>}{" "}
+        {!findings.length && running.length > 0 && (
+          <Badge tone={unchecked.length ? "plain" : "good"}>{t("No findings")}</Badge>
+        )}{" "}
         {t(
           "Voters that answer: {running} of {total}; failures that the cluster survives: {survives}.",
           numbers,
