@@ -5,18 +5,41 @@
 #   SIGN_AS  a secret key of the user's GnuPG
 #   RPMS     the folder of the RPMs, by default build/rpm/repository
 #   DEBS     the folder of the Debian packages, by default build/deb/repository if that exists
+# With `none` for RPMS or DEBS nothing is added, and that repository is only indexed and signed again.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 if [ -z "${TO:-}" ] || [ -z "${BASEURL:-}" ] || [ -z "${SIGN_AS:-}" ]; then
     echo "publish: expected make publish TO=FOLDER BASEURL=URL SIGN_AS=KEY; see docs/publishing.md" >&2
     exit 2
 fi
-url=${BASEURL%/}
-debs=${DEBS:-$here/../build/deb/repository}
-
-BASEURL=$url/rpm "$here/rpm/repository.sh" "$TO/rpm" "${RPMS:-$here/../build/rpm/repository}"/*.rpm
-echo "publish: for yum, $url/rpm/etcd-py.repo" >&2
-if [ -n "${DEBS:-}" ] || [ -d "$debs" ]; then
-    BASEURL=$url/deb "$here/deb/repository.sh" "$TO/deb" "$debs"/*.deb
-    echo "publish: for apt, $url/deb/etcd-py.sources" >&2
+if ! printf '%s\n' "$BASEURL" | grep -Eqx '(https?|ftp|file)://[^[:space:]]+'; then
+    echo "publish: BASEURL: expected a URL such as https://packages.example.com/etcd-py, not $BASEURL" >&2
+    exit 1
 fi
+url=${BASEURL%/}
+# Some shells do not expand the ~ in make's argument TO=~/www.
+expanded() { case $1 in \~/*) printf '%s\n' "$HOME/${1#??}" ;; *) printf '%s\n' "$1" ;; esac; }
+to=$(expanded "$TO")
+rpms=$(expanded "${RPMS:-$here/../build/rpm/repository}")
+debs=$(expanded "${DEBS:-$here/../build/deb/repository}")
+[ -n "${DEBS:-}" ] || [ -d "$debs" ] || debs=none
+
+# update rpm|deb FOLDER: adds the packages of the folder to that repository.
+update() {
+    if [ "$2" != none ]; then
+        BASEURL=$url/$1 "$here/$1/repository.sh" "$to/$1" "$2"/*."$1"
+    elif [ -d "$to/$1" ]; then
+        BASEURL=$url/$1 "$here/$1/repository.sh" "$to/$1"
+    fi
+}
+
+if [ "$rpms $debs" = "none none" ] && [ ! -d "$to/rpm" ] && [ ! -d "$to/deb" ]; then
+    echo "publish: $to has no repository, and no packages are to be added" >&2
+    exit 1
+fi
+# So that a refusal of the Debian packages does not come after the RPMs are published.
+(export CHECK_ONLY=1 && update deb "$debs")
+update rpm "$rpms"
+update deb "$debs"
+[ ! -d "$to/rpm" ] || echo "publish: for yum, $url/rpm/etcd-py.repo" >&2
+[ ! -d "$to/deb" ] || echo "publish: for apt, $url/deb/etcd-py.sources" >&2

@@ -30,6 +30,8 @@ begin_signing() {
     command -v gpg >/dev/null || fail "gpg is missing: apt-get install gnupg, or dnf install gnupg2"
     trap 'rm -rf "${staged:-}"' EXIT
     trap 'exit 1' HUP INT TERM
+    # gpg asks for a passphrase on the terminal of its standard input, which is a pipe here.
+    if [ -z "${GPG_TTY:-}" ] && [ -t 0 ]; then GPG_TTY=$(tty) && export GPG_TTY; fi
     [ -n "${SIGN_AS:-}" ] || use_test_key
     case $(secret_keys | grep -c ^sec) in
         0) fail "SIGN_AS: gpg has no secret key $SIGN_AS; see gpg --list-secret-keys" ;;
@@ -38,8 +40,12 @@ begin_signing() {
     esac
     [ "$(secret_keys | first_key 2)" != e ] ||
         fail "the key $SIGN_AS has expired; extend it: gpg --quick-set-expire $fingerprint never"
-    said=$(echo | gpg --quiet --local-user "$fingerprint" --detach-sign 2>&1 >/dev/null) ||
-        fail "the key $SIGN_AS cannot sign: $said"
+    said=$(echo | gpg --status-fd 2 --quiet --local-user "$fingerprint" --detach-sign 2>&1 >/dev/null) ||
+        fail "the key $SIGN_AS cannot sign: $(echo "$said" | grep -v '^\[GNUPG')"
+    # 1 is RSA. The signature may come from a subkey of another kind.
+    if [ "$(secret_keys | first_key 4)" != 1 ] || ! echo "$said" | grep -q 'SIG_CREATED D 1 '; then
+        fail "SIGN_AS: expected an RSA key, because rpm of EL 8 cannot check the signatures of $SIGN_AS"
+    fi
     if [ -e "$2" ]; then
         earlier=$(gpg --quiet --with-colons --show-keys "$2" | first_key fpr)
         [ "$earlier" = "$fingerprint" ] ||
@@ -47,7 +53,7 @@ begin_signing() {
     fi
     # A web server must be able to read the files.
     umask 022
-    mkdir -p "$1"
+    mkdir -p "${1%/*}"
     staged=$(mktemp -d "$1.new-XXXXXX")
 }
 
@@ -58,10 +64,21 @@ stage_new() {
     shift
     for package; do
         [ -f "$package" ] || fail "$package: no such package; run make rpm or make deb first"
-        if [ -e "$folder/${package##*/}" ]; then
-            printf 'repository: %s has %s already, and keeps that file\n' "$folder" "${package##*/}" >&2
+        [ -e "$folder/${package##*/}" ] || install -m 644 "$package" "$staged"
+    done
+}
+
+# add_staged REPOSITORY PACKAGE...: moves the staged ones of these packages into the repository, and tells which.
+add_staged() {
+    folder=$1
+    shift
+    mkdir -p "$folder"
+    for package; do
+        if [ -e "$staged/${package##*/}" ]; then
+            mv "$staged/${package##*/}" "$folder"
+            printf 'repository: adds %s to %s\n' "${package##*/}" "$folder" >&2
         else
-            install -m 644 "$package" "$staged"
+            printf 'repository: %s has %s already, and keeps that file\n' "$folder" "${package##*/}" >&2
         fi
     done
 }

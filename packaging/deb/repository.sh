@@ -1,6 +1,7 @@
 #!/bin/sh
-# repository.sh FOLDER DEB...: adds the packages to the apt repository in FOLDER, and signs its metadata. Earlier
+# repository.sh FOLDER [DEB]...: adds the packages to the apt repository in FOLDER, and signs its metadata. Earlier
 # packages stay. BASEURL is the URL of the folder, for the .sources file; packaging/signing.sh describes SIGN_AS.
+# With CHECK_ONLY=1 it only checks the key and the packages.
 set -eu
 . "$(dirname "$0")/../signing.sh"
 command -v apt-ftparchive >/dev/null || fail "apt-ftparchive is missing: apt-get install apt-utils"
@@ -8,7 +9,12 @@ repository=$(realpath -m "$1")
 shift
 begin_signing "$repository" "$repository/etcd-py.asc"
 stage_new "$repository" "$@"
-find "$staged" -name '*.deb' -exec mv -t "$repository" {} +
+# apt-ftparchive would leave a damaged package out, and succeed.
+for package in "$staged"/*.deb; do
+    [ ! -e "$package" ] || dpkg-deb --fsys-tarfile "$package" >/dev/null || fail "${package##*/} is damaged"
+done
+[ -z "${CHECK_ONLY:-}" ] || exit 0
+add_staged "$repository" "$@"
 
 cd "$repository"
 gpg --quiet --armor --export "$fingerprint" >etcd-py.asc

@@ -1,5 +1,5 @@
 #!/bin/sh
-# repository.sh FOLDER RPM...: adds the packages to the yum repository in FOLDER, and signs them and its metadata. Earlier
+# repository.sh FOLDER [RPM]...: adds the packages to the yum repository in FOLDER, and signs them and its metadata. Earlier
 # packages stay. BASEURL is the URL of the folder, for the .repo file; packaging/signing.sh describes SIGN_AS.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
@@ -18,7 +18,7 @@ for package in "$staged"/*.rpm; do
     said=$(rpmsign --define "__gpg $(command -v gpg)" --define "_gpg_name $fingerprint" --resign "$package" 2>&1) ||
         fail "${package##*/} cannot be signed with the key $SIGN_AS: $said"
 done
-find "$staged" -name '*.rpm' -exec mv -t "$repository" {} +
+add_staged "$repository" "$@"
 gpg --armor --export "$fingerprint" >"$repository/RPM-GPG-KEY-etcd-py"
 
 # The metadata is made beside the old one, which clients may be reading; its files have their hashes as names.
