@@ -313,7 +313,7 @@ class SnapshotFiles:
             return Rejection(UNUSABLE, ENCRYPTED_ONLY) if self._encrypted_only else None
         if is_available():
             return None
-        text = f"this member cannot read encrypted snapshots; run on its host: {how_to_install()}"
+        text = f"this member cannot read encrypted snapshots; restart it after running: {how_to_install()}"
         return Rejection(UNUSABLE, text)
 
     def received(self, file_id: int, size_bytes: int, sha256: str) -> None:

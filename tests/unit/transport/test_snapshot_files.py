@@ -185,7 +185,7 @@ def test_members_with_and_without_a_data_key(setting: Setting) -> None:
     if not is_available():
         files.asked(1, [*headers(), *encrypted.to_headers()[-1:]])
         [(name, _, status, text)] = outside.take()
-        assert (name, status) == ("refuse_file", 422) and "apsw-sqlite3mc" in text
+        assert (name, status) == ("refuse_file", 422) and "apsw-sqlite3mc" in text and "restart it" in text
     with_key = SnapshotFiles(
         outside, outside, setting.engine, OWN, lambda handshake: None, encrypted_only=True
     )
