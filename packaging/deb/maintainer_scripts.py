@@ -21,6 +21,9 @@ FIRST_STEP = {
     "etcd-py": "edit /etc/etcd-py/etcd-py.conf, then run: systemctl enable --now etcd-py",
     "etcd-py-agent": "run `etcd-py-agent init`, then: systemctl enable --now etcd-py-agent",
 }
+REMOVAL_WARNING = {
+    "etcd-py-encryption": "without this package, a member with encrypted data cannot start or save snapshots",
+}
 RETENTION = Path(__file__).resolve().parents[1] / "retention"
 """The scripts by which an existing member keeps its history; the RPM has the same."""
 PURGE = {
@@ -82,6 +85,8 @@ def maintainer_scripts(name: str, files: Sequence[File]) -> dict[str, str]:
         configure.append(f'if [ -n "$2" ] && {BOOTED}; then {restart}; fi')
     if name in FIRST_STEP:
         configure.append(f"""[ -n "$2" ] || echo '{name}: not started; {FIRST_STEP[name]}'""")
+    if name in REMOVAL_WARNING:
+        stop.append(f"echo '{name}: {REMOVAL_WARNING[name]}' >&2")
     if name in PURGE:
         purge.append(PURGE[name])
     return {

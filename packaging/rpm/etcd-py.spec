@@ -243,6 +243,11 @@ fi
 %post encryption
 %{select_python}
 
+%preun encryption
+if [ $1 -eq 0 ]; then
+    echo 'etcd-py-encryption: without this package, a member with encrypted data cannot start or save snapshots' >&2
+fi
+
 %postun encryption
 %{select_python}
 

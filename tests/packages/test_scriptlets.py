@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import shutil
 import subprocess
 
@@ -36,3 +37,15 @@ def test_removing_the_agent_ends_its_instances(tmp_path):
     assert not (tmp_path / "stopped").exists()
     assert enabled_after(script, "removal", "0") == []
     assert (tmp_path / "stopped").read_text() == "etcd-py-agent@*.service\n"
+
+
+def test_removing_encryption_warns_but_upgrading_it_does_not():
+    def said(script, action):
+        done = subprocess.run(["sh", "-c", script, "sh", action], capture_output=True, text=True, check=True)
+        return done.stderr
+
+    rpm = re.search(r"^%preun encryption\n(.*?)^%", read("packaging/rpm/etcd-py.spec"), re.M | re.S)[1]
+    scripts = runpy.run_path(str(ROOT / "packaging/deb/maintainer_scripts.py"))["maintainer_scripts"]
+    deb = scripts("etcd-py-encryption", [])["prerm"]
+    assert "encrypted data cannot start" in said(rpm, "0") == said(deb, "remove")
+    assert said(rpm, "1") == said(deb, "upgrade") == ""
