@@ -55,7 +55,16 @@ class _Loader(jinja2.FileSystemLoader):
     def get_source(
         self, environment: jinja2.Environment, template: str
     ) -> tuple[str, str, Callable[[], bool]]:
-        source, path, is_current = super().get_source(environment, template)
+        source, path, _ = super().get_source(environment, template)
+
+        def is_current() -> bool:
+            """Jinja2 compares only the mtime, which `cp -p`, `rsync` and `tar` can keep."""
+            try:
+                with open(path, encoding=self.encoding) as file:
+                    return file.read() == source
+            except OSError:
+                return False
+
         try:
             return textfiles.decode(source.encode("latin-1")), path, is_current
         except textfiles.TextError as error:
@@ -88,9 +97,7 @@ class Renderer:
         self._host_id = host_id
         self._labels = dict(labels or {})
         self._error_on_missing_key = error_on_missing_key
-        packaged = {
-            name: jinja2.FileSystemLoader(each.directory) for name, each in (plugin_templates or {}).items()
-        }
+        packaged = {name: _Loader(each.directory) for name, each in (plugin_templates or {}).items()}
         syntaxes = {
             f"{name}:{file}": syntax
             for name, each in (plugin_templates or {}).items()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 from dataclasses import replace
 from random import Random
@@ -48,12 +47,11 @@ class Renderings:
         self.folder, self.resource = folder, resource
         self.renderer, self.cache, self.functions = Renderer(str(folder)), RenderCache(), {}
         self.entries = {"/p/k/a": Entry(b"0", 1), "/p/k/b": Entry(b"0", 1)}
-        self.times = itertools.count(1)
         self.rendered = []
 
     def write(self, name, text):
         (self.folder / name).write_text(text)
-        os.utime(self.folder / name, (next(self.times),) * 2)
+        os.utime(self.folder / name, (1, 1))  # as after `cp -p`: the time shows no change
 
     def _render(self, resource, snapshot, offers):
         answers = self.renderer.render_changes(resource, snapshot, self.functions, offers)
