@@ -469,6 +469,8 @@ export const CHINESE = {
   Proposer: "提案人",
   "cannot be verified": "无法核实",
   invalid: "无效",
+  outdated: "已过时",
+  "{name} was deleted at revision {revision} by {who}.": "{name} 已被 {who} 删除，修订号 {revision}。",
   Review: "审阅",
   Approve: "批准",
   Reject: "驳回",

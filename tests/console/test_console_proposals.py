@@ -132,6 +132,21 @@ def test_an_approver_approves_what_is_shown_or_nothing(site: Site, team: Team) -
     expect(row(page, f"approved proposal {large} of dev: all")).to_contain_text("ops")
 
 
+def test_outdated_and_deleted_proposals_are_called_so(site: Site, team: Team) -> None:
+    team.propose("dev", "put", "~/a", "1", "-m", "overtaken")
+    team.put("a", "0")
+    number = team.propose("dev", "put", "~/b", "1")
+    page = opened(site, "ops")
+    expect(row(page, "overtaken")).to_contain_text("outdated")
+    expect(page.get_by_text("outdated", exact=True)).to_have_count(1)
+    review(page, number)
+    team.ctl("dev", "proposal", "withdraw", number)
+    button(page, "Approve").click()
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(
+        f"{number} was deleted at revision"
+    )
+
+
 def test_ones_own_and_invalid_proposals(site: Site, team: Team) -> None:
     own = team.propose("ops", "put", "~/a", "1")
     outside = encode([team.change("/bank/limit", b"0")], "<b>urgent</b>")

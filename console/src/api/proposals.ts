@@ -22,7 +22,7 @@ import { count } from "../model/units";
 import { t } from "../strings";
 import { changedKeys, KeysChanged, stored, write } from "./changeSet";
 import { call } from "./gateway";
-import type { Change } from "./generated";
+import type { Change, KeyValue } from "./generated";
 import { user } from "./identity";
 import { readable, readKey } from "./keys";
 import { authorsOf, latestChanges } from "./log";
@@ -102,7 +102,11 @@ export async function propose(changes: KeyChange[], note: string): Promise<bigin
 /** `made`: the change that wrote it; undefined if that is compacted. */
 export interface Open extends Proposal {
   made?: Change;
+  isOutdated?: boolean;
 }
+
+const outdatedKeys = ({ changes }: Proposal, present: Map<Bytes, KeyValue>) =>
+  changes.filter(({ key, seen }) => (present.get(key)?.mod_revision ?? 0n) !== seen).map(({ key }) => key);
 
 const madeBy = async ({ key, number }: Proposal) => (await authorsOf(key, number, number)).get(number);
 
@@ -120,7 +124,12 @@ export async function openProposals(known: Open[]): Promise<{ open: Open[]; tota
       if (proposal) open.push({ ...proposal, made: await madeBy(proposal) });
     }
   }
-  return { open, total: kvs.length };
+  const present = await stored(
+    [...new Set(open.flatMap(({ changes }) => changes.map(({ key }) => key)))],
+    true,
+  );
+  const marked = open.map((each) => ({ ...each, isOutdated: outdatedKeys(each, present).length > 0 }));
+  return { open: marked, total: kvs.length };
 }
 
 /** `changes` have the present values as `old`. `outdated`: who has changed which keys since; "" if nobody has. */
@@ -131,12 +140,11 @@ export interface Review extends Open {
 
 export async function reviewOf(proposal: Proposal): Promise<Review> {
   const present = await stored(proposal.changes.map(({ key }) => key));
-  const changed = proposal.changes.filter(({ key, seen }) => (present.get(key)?.mod_revision ?? 0n) !== seen);
   return {
     ...proposal,
     made: await madeBy(proposal),
     changes: proposal.changes.map((change) => ({ ...change, old: present.get(change.key)?.value })),
-    outdated: await lastChanges(changed.map(({ key }) => key)),
+    outdated: await lastChanges(outdatedKeys(proposal, present)),
     leased: proposal.changes.flatMap(({ key, value }) =>
       value !== undefined && present.get(key)?.lease ? [key] : [],
     ),
@@ -147,7 +155,10 @@ async function lastChange(key: Bytes, name = escaped(key)): Promise<string> {
   const [change] = await latestChanges([single(key)], 1);
   if (!change) return t("{name} has changed.", { name });
   const who = (change.user || "?") + (change.note && ` (${change.note})`);
-  return t("{name} was changed at revision {revision} by {who}.", { name, revision: change.revision, who });
+  const facts = { name, revision: change.revision, who };
+  return change.events[0]?.type === "DELETE"
+    ? t("{name} was deleted at revision {revision} by {who}.", facts)
+    : t("{name} was changed at revision {revision} by {who}.", facts);
 }
 
 async function lastChanges(keys: Bytes[]): Promise<string> {

@@ -60,11 +60,12 @@ export function Proposals() {
   );
 }
 
-function ProposedKeys({ proposal: { changes, folder } }: { proposal: Open }) {
+function ProposedKeys({ proposal: { changes, folder, isOutdated } }: { proposal: Open }) {
   return (
     <div class="stack">
       <Literal of={changes[0]?.key ?? folder} />
       {!changes.length && <Badge tone="bad">{t("invalid")}</Badge>}
+      {isOutdated && <Badge tone="warn">{t("outdated")}</Badge>}
       {changes.length > 1 && (
         <span class="quiet">{t("and {count} more", { count: count(changes.length - 1) })}</span>
       )}
