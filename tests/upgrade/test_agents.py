@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from contextlib import ExitStack
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,7 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
         all_get("first")
         # A host without files needs no slot for its reload.
         wait_until(lambda: all(("stop", name) in fleet.events for name in fleet.names), "the first reloads")
-        before = len(fleet.events)
+        before = first_reloads = len(fleet.events)
         client.put("/app/value", "BAD")
         wait_until(lambda: client.get("/_agents/rollout/web/halt"), "the halt")
         wait_until(lambda: b'"halted"' in client.get("/_agents/rollout/web/state/app").value, "its state")
@@ -47,4 +48,5 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
             client.put("/app/value", value)
             all_get(value)
             assert fleet.events[before] == ("start", fleet.canary)
-        assert fleet.most_at_once() <= 2
+        steps = [1 if kind == "start" else -1 for kind, _ in fleet.events[first_reloads:]]
+        assert max(accumulate(steps)) <= 2
