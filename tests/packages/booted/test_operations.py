@@ -128,6 +128,8 @@ def test_watching(packaged: Computer) -> None:
 
 
 def test_encrypting(packaged: Computer) -> None:
+    # "Installing from packages" has replaced etcd-py.conf by the settings of another etcd.
+    packaged.shell("rm /etc/systemd/system/etcd-py.service.d/etcd-conf.conf && systemctl daemon-reload")
     follow(packaged, "Encrypting the data")
     assert packaged.shell("etcdctl get --print-value-only /motd") == "hello\n"
     packaged.refuses("grep -r hello /var/lib/etcd-py")
