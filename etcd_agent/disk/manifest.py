@@ -89,7 +89,7 @@ class Content:
         """Kept, because it grows with the keys and is saved six times in two applies."""
         # By hand, because `json.dumps` takes four times as long with a call for each record.
         files = [
-            f'{quoted(dest)}: {{"sha256": "{each.sha256}", "mode": {each.mode}, "uid": {each.uid}, '
+            f'{quoted(dest)}: {{"sha256": {quoted(each.sha256)}, "mode": {each.mode}, "uid": {each.uid}, '
             f'"gid": {each.gid}, "template": {each.template}}}'
             for dest, each in self.files.items()
         ]

@@ -10,7 +10,7 @@ mkdir -p "$guest"
 root=$guest/root
 mirror=$(apt-get indextargets --format '$(SITE)' | grep -v security | head -n 1)
 boot=linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,dbus,procps,iproute2,netbase
-selinux=selinux-policy-default,policycoreutils,policycoreutils-python-utils,selinux-utils,python3-setools
+selinux="selinux-policy-default,policycoreutils,policycoreutils-python-utils,selinux-utils,python3-setools"
 services=python3,adduser,curl,nginx-light,haproxy
 mmdebstrap --quiet --variant=apt --include="$boot,$selinux,$services" \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
