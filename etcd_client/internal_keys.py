@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from etcd_common import prefixes
+
 AGENTS = "/_agents"
 """Reports, plans and rollouts."""
 LAST_GOOD = "/_last_good"
 """Copies of the keys that rollouts can return to."""
-PROPOSALS = "/_proposals"
-"""Changes that wait for approval."""
+PROPOSALS = prefixes.PROPOSALS
 SCHEMAS = "/_schemas"
 SECRETS = "/_secrets"
 DISCOVERY = "/_etcd/registry"

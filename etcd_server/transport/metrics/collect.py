@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Protocol
 
-from etcd_client.internal_keys import PROPOSALS
-from etcd_client.types import prefix_range_end
+from etcd_common.prefixes import PROPOSALS
+from etcd_server.api.keys import prefix_end
 from etcd_server.machine.alarms import name_of
 from etcd_server.machine.watch.hub import WatchStatistics
 from etcd_server.services.member.engine import Engine
@@ -222,7 +222,7 @@ class Collector:
             ranges=operations.ranges,
             txns=operations.txns,
             keys=operations.keys.total,
-            proposals=machine.count_keys(_PROPOSALS, prefix_range_end(_PROPOSALS)),
+            proposals=machine.count_keys(_PROPOSALS, prefix_end(_PROPOSALS)),
             put_bytes=operations.put_bytes,
             compacted=operations.compacted,
             compacted_unix_s=measured.compacted_unix_s,

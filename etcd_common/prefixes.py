@@ -1,0 +1,7 @@
+"""The internal prefixes that the server needs too. Importing the client would slow a member's start.
+
+`etcd_client.internal_keys` has the whole list.
+"""
+
+PROPOSALS = "/_proposals"
+"""Changes that wait for approval."""
