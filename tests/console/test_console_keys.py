@@ -44,7 +44,7 @@ def test_a_key_is_created_edited_and_deleted(site: Site) -> None:
     assert site.values("/one/") == {b"/one/db": written.encode()}
     lease = site.stored("/one/")[b"/one/db"]["lease"]
     expect(item(page, "/one/db")).to_be_visible()
-    expect(page.get_by_text(f"{lease:x}, ends in")).to_be_visible()
+    expect(page.get_by_text(f"{lease:x}, expires in")).to_be_visible()
     expect(editor(page)).to_contain_text('"id": 12345678901234567890,')
     page.get_by_title("Fold line").last.click()
     expect(editor(page)).not_to_contain_text("max")

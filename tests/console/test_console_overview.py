@@ -134,7 +134,7 @@ def test_the_findings_are_those_of_doctor(browser: Browser, tmp_path: Path) -> N
             client.refuse_changes()
         found = json.loads(run_ctl(first.url, "doctor", "--json").stdout)["findings"]
         checks = sorted(each["check"] for each in found)
-        assert set(checks) == {"member", "hashes", "alarm", "quota", "backup", "access"}
+        assert set(checks) == {"member", "hashes", "alarm", "quota", "access"}
         with Site(browser, [first.url]) as site:
             page = site.open("overview")
             expect(page.get_by_text("Voters that answer: 2 of 3")).to_be_visible()

@@ -66,6 +66,9 @@ class Junk:
         self._disk = disk
         self._path = disk / "junk"
 
+    def take(self, size_bytes: int) -> None:
+        self._path.write_bytes(bytes(size_bytes))
+
     def fill(self) -> None:
         """Leave no free space, although the server releases its reserve meanwhile."""
         with open(self._path, "ab", buffering=0) as file:
@@ -206,6 +209,7 @@ def scenario_large_writes_meet_the_end_of_the_disk(kind: str, folder: str) -> No
                 threading.Thread(target=write, args=(number, ledger))
                 for number, ledger in enumerate(ledgers, 1)
             ]
+            junk.take(30_000_000)  # The clients may fill all the rest, and its removal must make room.
             for thread in threads:
                 thread.start()
             junk.fill()

@@ -64,7 +64,7 @@ def once(config: AgentConfig) -> tuple[str, ...]:
         return (
             make_applier(config, PluginSet(config.plugins))
             .run(resource, read_resource(store, config.schema_prefix, resource))
-            .warnings
+            .findings.warnings
         )
 
 
