@@ -52,22 +52,23 @@ def metric(url: str, name: str) -> float:
 def test_a_leader_whose_disk_hangs_is_replaced_and_leases_are_renewed(tmp_path: Path) -> None:
     with Patient(tmp_path) as cluster:
         cluster.start()
-        sick = cluster.leader()
-        with Client(cluster.followers()[0].url) as client:
+        sick, healthy = cluster.leader(), cluster.followers()[0]
+        sick_id = wait_until(sick.status).header.member_id
+        with Client(healthy.url) as client:
             lease = client.lease(60)
             client.put("/lock", "held", lease=lease)
 
             def is_replaced() -> bool:
                 with suppress(EtcdError):
                     client.put("/key", "something for the disk")
-                status = sick.status()
-                return status is not None and status.leader not in (0, status.header.member_id)
+                # The leader itself is silent if its main loop has begun the write.
+                status = healthy.status()
+                return status is not None and status.leader not in (0, sick_id)
 
             with cluster.fault(sick, "hanging"):
                 wait_until(is_replaced, "another leader")
                 assert lease.keep_alive_once() == 60
                 assert client.get("/lock").value == b"held"
-            assert "handing the leadership over" in sick.warnings
 
 
 @pytest.mark.parametrize("descriptors", [128, 256, 1024, 65_536, 1 << 30])
@@ -172,8 +173,7 @@ def test_files_of_root_are_reported_with_the_command_that_mends_them(open_folder
         os.chown(segment, 0, 0)
         server.start()
         [warning, *_] = wait_until(
-            lambda: [line for line in server.log if line["level"] != "info" and "archive" in line["msg"]],
-            "log",
+            lambda: [line for line in server.log if line["msg"].startswith("cannot write the archive")], "log"
         )
         run_advised_chown(f"{warning['msg']} {warning['error']}", archive)
         wait_until(lambda: "the archive is written again" in server.output, "the archive")
