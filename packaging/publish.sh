@@ -37,6 +37,16 @@ if [ "$rpms $debs" = "none none" ] && [ ! -d "$to/rpm" ] && [ ! -d "$to/deb" ]; 
     echo "publish: $to has no repository, and no packages are to be added" >&2
     exit 1
 fi
+# The indexers would sign for a damaged package, or leave it out, and succeed.
+for package in "$to"/rpm/*.rpm "$to"/deb/*.deb; do
+    [ -e "$package" ] || continue
+    case $package in
+        *.rpm) rpm --checksig --nosignature "$package" ;;
+        *) dpkg-deb --fsys-tarfile "$package" ;;
+    esac >/dev/null && continue
+    echo "publish: $package is damaged; restore it from a backup or delete it, and publish again" >&2
+    exit 1
+done
 # So that a refusal of the Debian packages does not come after the RPMs are published.
 (export CHECK_ONLY=1 && update deb "$debs")
 update rpm "$rpms"

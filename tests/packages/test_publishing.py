@@ -128,6 +128,19 @@ def test_a_package_that_is_cut_off_changes_nothing(builds, tmp_path, pattern):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize("pattern", ["rpm/*.rpm", "deb/*.deb"])
+def test_a_published_package_that_is_cut_off_is_not_indexed_again(builds, tmp_path, pattern):
+    publish(builds[1], tmp_path)
+    [package] = tmp_path.glob(pattern)
+    package.write_bytes(package.read_bytes()[:-20])
+    before = contents(tmp_path)
+    assert f"{package} is damaged" in publish(builds[2], tmp_path, status=1)
+    assert contents(tmp_path) == before
+    package.unlink()
+    publish(builds[1], tmp_path)
+    assert package.exists()
+
+
 @pytest.mark.parametrize(
     ("setting", "said"),
     [
