@@ -231,7 +231,9 @@ class Backup:
     def _write(self, file: BinaryIO, reports: int) -> int:
         """Write the state to the file; returns its size without the trailer. Raises StorageError, OSError."""
         descriptor = file.fileno()
-        path = [str(Path(etcd_server.__file__).parents[1]), *sys.path]
+        # The order must stay: the packages put the apsw that can encrypt before the folder of the server.
+        own = str(Path(etcd_server.__file__).parents[1])
+        path = sys.path if own in sys.path else [own, *sys.path]
         arguments = [self._directory.state_path, str(descriptor), self._version, *path]
         with self._starting:
             if self._is_stopped:

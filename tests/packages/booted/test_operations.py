@@ -133,6 +133,7 @@ def test_encrypting(packaged: Computer) -> None:
     follow(packaged, "Encrypting the data")
     assert packaged.shell("etcdctl get --print-value-only /motd") == "hello\n"
     packaged.refuses("grep -r hello /var/lib/etcd-py")
+    packaged.shell("etcd-pyctl snapshot save /tmp/of-encrypted.db")
 
 
 # --- a cluster ----------------------------------------------------------------------------------------------
