@@ -43,6 +43,7 @@ class Oracle:
     def __init__(self, resource, policy):
         self.resource, self.policy = resource, policy
         self.states = []  # of the store and the templates, since the last one that all hosts ran
+        self.latest = None
         self.absent = {}  # what exposed hosts ran that may only have seemed dead when the others agreed
         self.good = []  # the states that may be the last good one
         self.earlier_good = []  # an undo can return to these
@@ -58,7 +59,8 @@ class Oracle:
     # --- what it is told ----------------------------------------------------------------------------------
 
     def saw(self, keys, templates):
-        self.states.append((keys, templates))
+        self.latest = keys, templates
+        self.states.append(self.latest)
 
     def settled(self, keys):
         """All living hosts have run these keys for a long time."""
@@ -111,6 +113,8 @@ class Oracle:
             self.exposed &= living.keys()
         if not living or any(files is None or has(files, "bad") for files in living.values()):
             return
+        if not self.states and self.exposed and self.exposed <= living.keys():
+            self.states = [self.latest]  # a host that was away when the others agreed has taken it since
         for index in reversed(range(len(self.states))):
             keys, templates = self.states[index]
             if all(self._matches(host, files, keys, templates) for host, files in living.items()):

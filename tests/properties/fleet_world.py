@@ -80,6 +80,7 @@ class World:
 
     def changed(self):
         """The keys or the templates have changed."""
+        self.converge()  # a host may have come back since the last look
         keys, templates = self.keys, {host.name: host.template for host in self.hosts}
         for oracle in self.oracles.values():
             oracle.saw(keys, templates)
