@@ -1,8 +1,8 @@
 """Masks the values of sensitive resources in every text that a person may read.
 
 ``ResourceApplier`` runs all of its work for a resource inside ``concealed``. The error or outcome that leaves
-it is masked there once; events, log lines, audit, status, pages and reports are made from that. Log lines of
-the same thread are masked when they are written.
+it is masked there once; events, log lines, audit, status, endpoints and reports are made from that. Log lines
+of the same thread are masked when they are written.
 
 A message rarely quotes a value as it is stored. It may show a password from a JSON document, the middle of a
 URL, a truncated line, or base64. So each value is split into the parts that a program would read from it, and

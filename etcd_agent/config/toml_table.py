@@ -399,7 +399,7 @@ def optional(convert: Callable[[Any], str]) -> Callable[[Any], str]:
 
 @accepts(type="string", description="A loopback address with a port, or unix:PATH.")
 def loopback(value: Any) -> str:
-    """``HOST:PORT`` of a loopback address, or ``unix:PATH``: the pages must not be reachable
+    """``HOST:PORT`` of a loopback address, or ``unix:PATH``: the endpoints must not be reachable
     from other hosts.
     """
     text = string(value)

@@ -1,4 +1,4 @@
-"""The running agent's interfaces: its HTTP pages, and the control socket for orders."""
+"""The running agent's interfaces: its HTTP endpoints, and the control socket for orders."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class RunningAgent(Protocol):
 
 
 class Endpoints:
-    """The HTTP pages and the control socket. Owned by the main loop.
+    """The HTTP endpoints and the control socket. Owned by the main loop.
 
     The handlers run in the listeners' threads; they only read the agent's state, or give it orders.
     """

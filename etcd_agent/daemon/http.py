@@ -2,7 +2,7 @@
 
 Both are the standard library's HTTP server in a thread of its own. The control socket is in the state
 directory (0700) and also accepts the orders of ``etcd-py-agent apply``, ``rollback`` and ``accept-cluster``.
-No page contains a value from the store. Other hosts can reach only ``/metrics``, on an address of its own.
+No endpoint contains a value from the store. Other hosts can reach only ``/metrics``, on its own address.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The agent's metrics in the text format of Prometheus: counted by the main loop, read by the HTTP pages."""
+"""The agent's metrics in Prometheus' text format: counted by the main loop, read by the HTTP endpoints."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ class Metrics:
                 each.remove(name)
 
     def page(self, status: AgentStatus | None) -> bytes:
-        """The page, with gauges read from ``status``."""
+        """The body of /metrics, with gauges read from ``status``."""
         if status is not None:
             counts = dict.fromkeys(State, 0)
             for each in status.resources:

@@ -364,7 +364,7 @@ class ServiceConfig:
 class AgentConfig:
     """agent.toml and all resource files, checked.
 
-    With ``srv``, ``nodes`` is empty until DNS has answered. ``listen`` is "" (no pages), HOST:PORT of a
+    With ``srv``, ``nodes`` is empty until DNS has answered. ``listen`` is "" (no endpoints), HOST:PORT of a
     loopback address, or unix:PATH; ``schema_prefix`` "" means no schemas; ``runtime_dir`` holds the files
     shared by the agents of one host. ``sync_only``: write files, without any check or reload by commands or
     plugins. ``keep_stage_file``: keep the last staged files for inspection.

@@ -1,4 +1,4 @@
-"""The HTTP pages of the gRPC proxy, with the paths of etcd's (server/proxy/grpcproxy/health.go, metrics.go).
+"""The HTTP endpoints of the gRPC proxy, with etcd's paths (server/proxy/grpcproxy/health.go, metrics.go).
 
 /metrics and /version are those of a member; the proxy's own metrics are /proxy/metrics.
 """
@@ -34,7 +34,7 @@ from etcd_server.transport.metrics.kinds import GO_CODES
 
 HEALTH_LIMIT_S = 5.0
 MAX_FETCHES = 8
-"""Requests for pages of members that are not yet answered."""
+"""Requests for endpoints of members that are not yet answered."""
 _REFUSALS_OF_A_HEALTHY_MEMBER = (errors.PermissionDenied.text, errors.UserNameEmpty.text)
 
 
@@ -80,7 +80,7 @@ METRICS = {
 
 
 class Pages:
-    """The handlers of the pages."""
+    """The handlers of the endpoints."""
 
     def __init__(
         self, relay: Relay, pool: Pool, transport: Transport, security: Security, beside: Beside
@@ -150,7 +150,7 @@ class Pages:
             exchange.respond(error_text(429, f"{MAX_FETCHES} HTTP requests to members are waiting"))
 
     def _fetch(self, path: str) -> HttpAnswer:
-        """The page of the first connected member that answers. It blocks."""
+        """The response of the first connected member that answers. It blocks."""
         problem = "no member is connected"
         for member in self._pool.connected:
             try:

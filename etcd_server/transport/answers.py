@@ -1,4 +1,4 @@
-"""HTTP requests and answers as values, and the plain-text answers that several pages share."""
+"""HTTP requests and answers as values, and the plain-text answers that several endpoints share."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -31,7 +31,7 @@ class Request(NamedTuple):
     caller_kind: CallerKind = CallerKind.GATEWAY
 
     def caller(self) -> Caller:
-        """The caller of a page that takes the token of a user."""
+        """The caller of an endpoint that takes the token of a user."""
         return self.connection.caller_with(self.caller_kind, dict(self.headers))
 
 

@@ -4,7 +4,7 @@ The wire does not know etcd's messages, and the engine does not know gRPC. This 
 groups the calls by method, and returns plain HTTP requests to the main loop. Work for a single call is kept
 to one parse, one tuple and one entry in a dict.
 
-Calls and streams have the ids that the wire assigns. The member's own calls, for example of a health page,
+Calls and streams have the ids that the wire assigns. The member's own calls, such as those of /health,
 have negative ids, and their answers are passed to a function.
 """
 

@@ -83,7 +83,7 @@ class Calls:
         self._numbers = count(1)
         self._open: dict[int, tuple[Receiver, int]] = {}  # with the size of the request
         self._pending_bytes = 0
-        self._limits_s: dict[int, float] = {}  # without a deadline: pages ask before the turn has its time
+        self._limits_s: dict[int, float] = {}  # no deadline yet: endpoints ask before the turn has its time
         self._deadlines_s: dict[int, float] = {}
         self._refused: list[News] = []
         self.commands: list[Command] = []

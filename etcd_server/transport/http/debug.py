@@ -1,4 +1,4 @@
-"""The page /debug/vars: the variables that etcd publishes with Go's expvar."""
+"""The endpoint /debug/vars: the variables that etcd publishes with Go's expvar."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _STATES = {
 
 
 def debug_variables(engine: Engine) -> HttpAnswer:
-    """The page. `memstats` has only the two fields of Go's that mean something here."""
+    """The response. `memstats` has only the two fields of Go's that mean something here."""
     with open("/proc/self/statm", encoding="ascii") as file:
         resident_pages = int(file.read().split()[1])
     variables = {

@@ -292,7 +292,7 @@ class HttpFront(Front):
     ) -> None:
         """The arguments of `Front`, and:
 
-        listener: the name of those that serve clients over HTTP; others serve only the pages for monitoring.
+        listener: the name of those that serve clients over HTTP; others serve only the monitoring endpoints.
         has_gateway: RPCs are served as JSON. keys, auth, tokens: the handlers of /v2/keys, /v2/auth and
         discovery; None: it is not served. guard: continues requests whose password was checked.
         console: None: it is not served.

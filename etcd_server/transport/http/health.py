@@ -1,8 +1,8 @@
-"""The pages /health, /livez, /readyz and /version as pure functions.
+"""The endpoints /health, /livez, /readyz and /version as pure functions.
 
-A health page can depend on reads of the store: `reads_needed` lists them, the caller performs them and fills
-a `HealthSnapshot` with their results, and `check_results` and `answer` make the page from it. Texts and
-statuses are those of etcd (server/etcdserver/api/etcdhttp, v3.6 and v3.7; /health recorded from 3.5.1).
+A health endpoint can depend on reads of the store: `reads_needed` lists them, the caller performs them and
+fills a `HealthSnapshot` with their results, and `check_results` and `answer` make the response from it. Texts
+and statuses are those of etcd (server/etcdserver/api/etcdhttp, v3.6 and v3.7; /health recorded from 3.5.1).
 /version has the additional field "etcdpy".
 """
 
@@ -31,7 +31,7 @@ class Read(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthSnapshot:
-    """The state that the health pages show.
+    """The state that the health endpoints show.
 
     is_disk_full: writes are refused because the device has no space, independently of the quota.
     alarms: names of the raised alarms ("NOSPACE", "CORRUPT") in the order of the alarm list.
@@ -61,7 +61,7 @@ class Versions:
 
 
 class CheckResult(NamedTuple):
-    """The result of one check of a page; error: None if it passed. The metrics count these."""
+    """The result of one check of an endpoint; error: None if it passed. The metrics count these."""
 
     page: str
     name: str
@@ -69,7 +69,7 @@ class CheckResult(NamedTuple):
 
 
 def reads_needed(path: str, query: Query) -> frozenset[Read]:
-    """The reads that a page depends on. path: one of CHECK_PAGES."""
+    """The reads that an endpoint depends on. path: one of CHECK_PAGES."""
     if path == HEALTH:
         return frozenset({_health_read(query)})
     names = _selected(path, query)
@@ -77,7 +77,7 @@ def reads_needed(path: str, query: Query) -> frozenset[Read]:
 
 
 def check_results(path: str, query: Query, health: HealthSnapshot) -> list[CheckResult]:
-    """The results of the checks of a page, in its order. path: one of CHECK_PAGES."""
+    """The results of the checks of an endpoint, in its order. path: one of CHECK_PAGES."""
     page = path.split("/")[1]
     if path == HEALTH:
         return [CheckResult(page, "", _health_problem(query, health))]
@@ -85,7 +85,7 @@ def check_results(path: str, query: Query, health: HealthSnapshot) -> list[Check
 
 
 def answer(path: str, query: Query, results: list[CheckResult]) -> HttpAnswer:
-    """The page with the results of its checks. path: one of CHECK_PAGES."""
+    """The response with the results of its checks. path: one of CHECK_PAGES."""
     if path == HEALTH:
         return _health(results[0].error)
     return _listed_checks(results, verbose="verbose" in query)
@@ -95,7 +95,7 @@ def answer(path: str, query: Query, results: list[CheckResult]) -> HttpAnswer:
 
 
 def version(versions: Versions) -> HttpAnswer:
-    """The page /version."""
+    """The endpoint /version."""
     fields = {
         "etcdserver": versions.etcdserver,
         "etcdcluster": versions.etcdcluster or "not_decided",
@@ -165,11 +165,11 @@ CHECK_PAGES: tuple[str, ...] = (
     *_CHECKS_BY_PAGE,
     *(f"{page}/{name}" for page, names in _CHECKS_BY_PAGE.items() for name in names),
 )
-"""The paths of all pages that consist of checks. Each check of /livez and /readyz has a page of its own."""
+"""The paths of all endpoints that consist of checks. Each check of /livez and /readyz has its own path."""
 
 
 def _selected(path: str, query: Query) -> tuple[str, ...]:
-    """The names of the checks of a page, without the excluded ones."""
+    """The names of the checks of an endpoint, without the excluded ones."""
     if path not in _CHECKS_BY_PAGE:
         return (path.rpartition("/")[2],)
     excluded = query.get("exclude", [])

@@ -1,4 +1,4 @@
-"""The handlers of all pages: they read the state of the engine and perform the calls that a page needs.
+"""The handlers of all endpoints: they read the state of the engine and perform the calls that they need.
 
 `health.py` and `v2/members.py` make the answers from it. The routes are in `front.py`.
 """
@@ -43,11 +43,11 @@ HEALTH_KEY = b"health"
 """The key that health checks read, as in etcd. It need not exist."""
 ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True, serializable=True)
 METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-"""The format of etcd's metrics page."""
+"""The format of etcd's metrics endpoint."""
 
 
 class Pages:
-    """The handlers of one member's pages."""
+    """The handlers of one member's endpoints."""
 
     def __init__(
         self,
@@ -83,8 +83,8 @@ class Pages:
         exchange.respond(health.version(versions))
 
     def metrics(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """/metrics. Another thread makes the page from the numbers, which takes milliseconds. The first
-        page waits until the keys are counted."""
+        """/metrics. Another thread makes the text from the numbers, which takes milliseconds. The first
+        response waits until the keys are counted."""
 
         def respond() -> None:
             exchange.respond_beside(self._beside, partial(self._render, self._collector.snapshot()))
@@ -116,7 +116,7 @@ class Pages:
         exchange.respond(debug_variables(self._engine))
 
     def health(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """The pages that consist of checks. Adds the reads that they need to the batch."""
+        """The endpoints that consist of checks. Adds the reads that they need to the batch."""
         query = parse_qs(request.query, keep_blank_values=True)
         needed = sorted(health.reads_needed(request.path, query), key=lambda read: read.value)
         errors: dict[Read, str | None] = {}
@@ -133,7 +133,7 @@ class Pages:
                 answer()
 
         if Read.LINEARIZABLE in needed and not self._engine.state.leader_id:
-            # The read would wait for a leader longer than the client of this page.
+            # The read would wait for a leader longer than the client of this endpoint.
             errors[Read.LINEARIZABLE] = NoLeader.text
         if len(errors) == len(needed):
             answer()

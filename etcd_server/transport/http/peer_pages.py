@@ -1,4 +1,4 @@
-"""The pages on the peer port that members and etcd's tools read, besides /members:
+"""The endpoints on the peer port that members and etcd's tools read, besides /members:
 
     GET /members/hashkv       the hash of the keys at a revision, for comparing members
     GET /downgrade/enabled    "true" or "false"

@@ -1,10 +1,10 @@
-"""The page /revisions: which revision the store had at a time, and when revisions were made.
+"""The endpoint /revisions: which revision the store had at a time, and when revisions were made.
 
     {"at": 1782907200000}      {"revision": 1200}
     {"of": [1200, 1300]}       {"times": [1782907199500, null]}
 
 Times are Unix times in milliseconds. An error has the form of the JSON gateway. etcd does not record times,
-and has no such page.
+and has no such endpoint.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Collects the numbers of all parts of a member for one metrics page."""
+"""Collects the numbers of all parts of a member for one scrape of /metrics."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Port(Protocol):
 
 @dataclass(slots=True)
 class HealthCounts:
-    """The results of the health pages since the start."""
+    """The results of the health endpoints since the start."""
 
     answers: dict[bool, int] = field(default_factory=lambda: {True: 0, False: 0})
     """Answers of /health by success."""
@@ -68,7 +68,7 @@ class HealthCounts:
     total: Counter[tuple[str, ...]] = field(default_factory=Counter)
 
     def add(self, page: str, check: str, *, succeeded: bool) -> None:
-        """A check of a page was made."""
+        """A check of an endpoint was made."""
         if page == "health":
             self.answers[succeeded] += 1
             return

@@ -1,4 +1,4 @@
-"""Renders the metrics page from the tables in `tables/`.
+"""Renders the body of /metrics from the tables in `tables/`.
 
 The Prometheus library is slow to import, so a worker thread imports this module once the member serves.
 """
@@ -27,7 +27,7 @@ FIELDS: tuple[tuple[str, str, Kind], ...] = tuple(
 
 
 class Metrics:
-    """The metrics page of one server.
+    """The metrics endpoint of one server.
 
     The text is made here, and not by the Prometheus library, which takes ten times as long: meanwhile the
     main loop has to share the interpreter.
@@ -38,7 +38,7 @@ class Metrics:
         self._pages = 0
 
     def render(self, snapshot: MetricsSnapshot) -> bytes:
-        """The page in the text format of Prometheus. Reads /proc of this process."""
+        """The metrics in the text format of Prometheus. Reads /proc of this process."""
         self._pages += 1
         lines: list[str] = []
         for table, name, kind in FIELDS:
@@ -46,7 +46,7 @@ class Metrics:
             lines += _lines(kind.name, kind.type, kind.help, samples)
         for name, of, text, value in chain(_process(self._process), _more_of_process()):
             lines += _lines(name, of, text, [("", {}, value)])
-        # The pages themselves, as client_golang counts them.
+        # The scrapes themselves, as client_golang counts them.
         pages, in_flight = (
             "promhttp_metric_handler_requests_total",
             "promhttp_metric_handler_requests_in_flight",

@@ -1,4 +1,4 @@
-"""What the runtime measures for the metrics page: durations of work on the disk, and rare events.
+"""What the runtime measures for the metrics endpoint: durations of work on the disk, and rare events.
 
 Each field is written by one thread, with the exception of `copy`. `collect.py` reads them.
 """

@@ -492,7 +492,7 @@ class Links:
         return found
 
     def metrics(self) -> LinkMetrics:
-        """The numbers for the metrics page."""
+        """The numbers for the metrics endpoint."""
         statistics = self._port.link_statistics()
         own_id = f"{self._own.member_id:x}"
         links = {f"{member_id:x}": link for member_id, link in self._links.items()}

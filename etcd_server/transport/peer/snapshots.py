@@ -214,7 +214,7 @@ class SnapshotFiles:
         return len(self._incoming)
 
     def metrics(self) -> SnapshotMetrics:
-        """The numbers for the metrics page."""
+        """The numbers for the metrics endpoint."""
         sent, received = self.sent_tally, self.received_tally
         return SnapshotMetrics(
             snapshot_apply_in_progress=self.receiving > 0,

@@ -1,1 +1,1 @@
-"""The pages of etcd's v2 API, and its discovery service."""
+"""The endpoints of etcd's v2 API, and its discovery service."""

@@ -57,7 +57,7 @@ class Call:
 
 
 def members(path: str, membership: Membership) -> HttpAnswer:
-    """The pages /v2/members and /v2/members/leader."""
+    """The endpoints /v2/members and /v2/members/leader."""
     name = _name(path)
     if not name:
         document: object = {"members": [_member(member) for member in membership.members]}
@@ -109,7 +109,7 @@ def _member(member: rpc_pb2.Member) -> dict[str, object]:
 
 
 def peer_members(membership: Membership) -> HttpAnswer:
-    """The page /members of the peer port: IDs are numbers, and empty fields are omitted."""
+    """The endpoint /members of the peer port: IDs are numbers, and empty fields are omitted."""
     members = []
     for member in membership.members:
         fields: dict[str, object] = {"id": member.ID, "peerURLs": list(member.peerURLs)}
@@ -124,7 +124,7 @@ def peer_members(membership: Membership) -> HttpAnswer:
 
 
 def machines(membership: Membership) -> HttpAnswer:
-    """The page /v2/machines: the client URLs of all members."""
+    """The endpoint /v2/machines: the client URLs of all members."""
     found = sorted(url for member in membership.members for url in member.clientURLs)
     return HttpAnswer(200, [TEXT], ", ".join(found).encode())
 

@@ -53,7 +53,7 @@ class Own:
 
 
 def of_member(own: Own, received: Traffic, sent: Traffic) -> HttpAnswer:
-    """The page /v2/stats/self."""
+    """The endpoint /v2/stats/self."""
 
     def moment(monotonic_s: float) -> str:
         return timestamp(int((own.unix_s - own.now_s + monotonic_s) * SECOND_NS))
@@ -79,7 +79,7 @@ def of_member(own: Own, received: Traffic, sent: Traffic) -> HttpAnswer:
 
 
 def of_leader(leader_id: int, followers: Mapping[int, Exchanged] | None) -> HttpAnswer:
-    """The page /v2/stats/leader. followers: None at other members."""
+    """The endpoint /v2/stats/leader. followers: None at other members."""
     if followers is None:
         return HttpAnswer(403, [JSON], dump({"message": "not current leader"}))
     document = {f"{member_id:x}": _follower(exchanged) for member_id, exchanged in followers.items()}
@@ -102,7 +102,7 @@ def _follower(exchanged: Exchanged) -> dict[str, object]:
 
 
 def of_store(counts: Mapping[str, int], watchers: int) -> HttpAnswer:
-    """The page /v2/stats/store. counts: those of V2Store."""
+    """The endpoint /v2/stats/store. counts: those of V2Store."""
     document = {}
     for begin, action in _ACTIONS.items():
         document[f"{begin}Success"] = counts.get(action, 0)

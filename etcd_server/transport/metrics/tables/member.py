@@ -160,7 +160,7 @@ class RequestMetrics:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthMetrics:
-    """The health pages, and alarms."""
+    """The health endpoints, and alarms."""
 
     health_successes: Annotated[int, Counter("etcd_server_health_success", "Successful answers of /health.")]
     health_failures: Annotated[int, Counter("etcd_server_health_failures", "Failed answers of /health.")]
@@ -170,14 +170,14 @@ class HealthMetrics:
             "etcd_server_healthcheck", "gauge", ("type", "name"), "Last result of each check; 1: success."
         ),
     ]
-    """By page ("livez", "readyz") and check."""
+    """By endpoint ("livez", "readyz") and check."""
     health_checks: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
             "etcd_server_healthchecks_total", "counter", ("type", "name", "status"), "Checks by result."
         ),
     ]
-    """By page, check and "success" or "error"."""
+    """By endpoint, check and "success" or "error"."""
     alarms: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(
