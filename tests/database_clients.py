@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from tests.waiting import SCENARIO_S, WAIT_S
+
 _PYTHON = """
 import sys
 {}
@@ -88,7 +90,7 @@ class Client:
     def answers(self, query: str, paths: Sequence[Path], home: Path) -> list[str]:
         """``home`` is an empty folder, so that no file or variable of the user has an effect."""
         done = subprocess.run(
-            [*self.command, query, *paths], capture_output=True, text=True, timeout=300, check=False,
+            [*self.command, query, *paths], capture_output=True, text=True, timeout=SCENARIO_S, check=False,
             env={"PATH": "/usr/bin:/bin", "HOME": str(home), "LANG": "C.UTF-8"},
         )  # fmt: skip
         lines = done.stdout.splitlines()
@@ -97,7 +99,7 @@ class Client:
 
 
 def _succeeds(*command: str) -> Callable[[], bool]:
-    return lambda: subprocess.run(["env", *command], capture_output=True, timeout=60).returncode == 0
+    return lambda: subprocess.run(["env", *command], capture_output=True, timeout=WAIT_S).returncode == 0
 
 
 def _python(template: str, script: str, *modules: str, driver: str = "") -> Client:

@@ -93,7 +93,7 @@ class Calls:
         """The response; raises grpc.RpcError."""
         return self.function(path)(request, timeout=timeout_s, metadata=self.metadata)
 
-    def stream(self, path: str, requests: Iterator[Message], timeout_s: float = 60.0) -> Any:
+    def stream(self, path: str, requests: Iterator[Message], timeout_s: float = WAIT_S) -> Any:
         response = METHODS[path].response.FromString
         make = self.channel.stream_stream(path, METHODS[path].request.SerializeToString, response)
         return make(requests, timeout=timeout_s, metadata=self.metadata)
@@ -251,7 +251,7 @@ def verify(data_dir: Path) -> subprocess.CompletedProcess[str]:
     command = etcd_py_command()
     assert command is not None
     return subprocess.run(
-        [*command, "verify", str(data_dir)], capture_output=True, text=True, timeout=60, check=False
+        [*command, "verify", str(data_dir)], capture_output=True, text=True, timeout=WAIT_S, check=False
     )
 
 

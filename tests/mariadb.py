@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.plugin_support import ended
 from tests.servers import free_ports
-from tests.waiting import wait_until
+from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
 SERVER = shutil.which("mariadbd", path="/usr/sbin:/usr/libexec")
 ADDRESS, OTHER_ADDRESS = "127.0.0.1", "127.0.0.2"
@@ -36,7 +36,7 @@ class MariaDB:
         subprocess.run(
             [*install, "--auth-root-authentication-method=normal"],
             check=True,
-            timeout=300,
+            timeout=SCENARIO_S,
             capture_output=True,
         )
 
@@ -55,7 +55,7 @@ class MariaDB:
 
     def _run(self, statements: str) -> subprocess.CompletedProcess[str]:
         command = ["mariadb", "--no-defaults", f"--socket={self.socket}", "--user=root"]
-        return subprocess.run(command, input=statements, capture_output=True, text=True, timeout=60)
+        return subprocess.run(command, input=statements, capture_output=True, text=True, timeout=WAIT_S)
 
     def execute(self, statements: str) -> None:
         done = self._run(statements)

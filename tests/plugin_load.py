@@ -14,7 +14,7 @@ from types import TracebackType
 from tests.plugin_support import ended
 from tests.servers import free_ports
 from tests.unit.agent.support import write_tree
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 NGINX = "/usr/sbin/nginx"
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
@@ -51,10 +51,10 @@ class HttpLoad:
     ) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(60)
+            thread.join(WAIT_S)
 
 
-def ask(port: int, timeout_s: float = 60.0) -> str:
+def ask(port: int, timeout_s: float = WAIT_S) -> str:
     """The body of one GET. Raises OSError or ValueError unless it is a complete response with status 200."""
     with socket.create_connection(("127.0.0.1", port), timeout=timeout_s) as connection:
         connection.sendall(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")

@@ -191,7 +191,7 @@ max_backoff = "500ms"
         path = [str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
         return {**os.environ, "PYTHONPATH": ":".join(filter(None, path))}
 
-    def run(self, *arguments: str, limit_s: float = 60) -> subprocess.CompletedProcess[str]:
+    def run(self, *arguments: str, limit_s: float = WAIT_S) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             self.command(*arguments), env=self.environment(), cwd=self.folder, capture_output=True, text=True,
             timeout=limit_s,
@@ -233,7 +233,7 @@ max_backoff = "500ms"
     def close(self) -> None:
         if self.process is not None:
             self.process.kill()
-            self.process.wait(60)
+            self.process.wait(WAIT_S)
 
 
 def ended(processes: Sequence[subprocess.Popen[Any]]) -> None:
@@ -242,7 +242,7 @@ def ended(processes: Sequence[subprocess.Popen[Any]]) -> None:
         process.terminate()
     for process in processes:
         try:
-            process.wait(60)
+            process.wait(WAIT_S)
         except subprocess.TimeoutExpired:
             process.kill()
-            process.wait(60)
+            process.wait(WAIT_S)

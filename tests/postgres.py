@@ -17,7 +17,7 @@ import psycopg
 
 from tests.plugin_support import ended
 from tests.servers import free_ports
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PGBOUNCER = "/usr/sbin/pgbouncer"
 SUPERUSER, PASSWORD = "tests", "root of tests"
@@ -70,14 +70,16 @@ class Cluster:
         (self.port,) = free_ports(1)
         self._process: subprocess.Popen[bytes] | None = None
         if origin is not None:
-            subprocess.run(as_account(["cp", "-r", str(origin.data), str(self.data)]), check=True, timeout=60)
+            subprocess.run(
+                as_account(["cp", "-r", str(origin.data), str(self.data)]), check=True, timeout=WAIT_S
+            )
             return
         secret = folder / "password"
         secret.write_text(PASSWORD)
         give(secret)
         initdb = [str(program("initdb")), "-D", str(self.data), "-U", SUPERUSER, "-A", "scram-sha-256", "-N"]
         initdb += [f"--pwfile={secret}", "--no-instructions", "-E", "UTF8", "--locale=C.UTF-8"]
-        subprocess.run(as_account(initdb), check=True, timeout=120, stdout=subprocess.DEVNULL, cwd=folder)
+        subprocess.run(as_account(initdb), check=True, timeout=WAIT_S, stdout=subprocess.DEVNULL, cwd=folder)
 
     def start(self) -> None:
         settings = [word for setting in _SETTINGS for word in ("-c", setting)]

@@ -11,7 +11,6 @@ import random
 import socket
 import subprocess
 import sys
-import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -20,7 +19,7 @@ from types import TracebackType
 import requests
 
 from tests.etcd_programs import programs
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 _ROOT = Path(__file__).resolve().parent.parent
 _SCRIPTS = Path(sys.executable).parent
@@ -139,7 +138,7 @@ class Server:
         """For the next start, beside those that the process has already."""
         self._environment = {**(os.environ if self._environment is None else self._environment), **variables}
 
-    def start(self, limit_s: float = WAIT_S) -> None:
+    def start(self) -> None:
         """Start the process and wait until `/health` reports true."""
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
@@ -150,16 +149,16 @@ class Server:
                 cwd=_ROOT,
                 env=self._environment,
             )
-        deadline_s = time.monotonic() + limit_s
-        while not self._healthy():
-            if self.process.poll() is not None:
-                raise RuntimeError(
-                    f"{self._command[0]} ended with {self.process.returncode}:\n{self.log_tail()}"
-                )
-            if time.monotonic() > deadline_s:
-                self.kill()
-                raise RuntimeError(f"{self._command[0]} not healthy in {limit_s} s:\n{self.log_tail()}")
-            time.sleep(0.02)
+        try:
+            wait_until(self._has_started, lambda: f"{self._command[0]} is healthy:\n{self.log_tail()}")
+        except AssertionError:
+            self.kill()
+            raise
+
+    def _has_started(self) -> bool:
+        if self.process.poll() is not None:
+            raise RuntimeError(f"{self._command[0]} ended with {self.process.returncode}:\n{self.log_tail()}")
+        return self._healthy()
 
     @property
     def running(self) -> bool:
@@ -201,7 +200,7 @@ class Server:
     def _healthy(self) -> bool:
         try:
             # A server with a full disk reports it there, but still serves reads.
-            answer = requests.get(f"{self.url}/health?exclude=DISKFULL", timeout=60)
+            answer = requests.get(f"{self.url}/health?exclude=DISKFULL", timeout=WAIT_S)
         except requests.RequestException:
             return False
         return answer.status_code == 200 and answer.json().get("health") == "true"

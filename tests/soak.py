@@ -60,7 +60,7 @@ class Traffic:
     def stop(self) -> None:
         self._over.set()
         for thread in self._threads:
-            thread.join(30.0)
+            thread.join(WAIT_S)
 
     def _run(self) -> None:
         while not self._over.is_set():
@@ -128,19 +128,21 @@ class Traffic:
         limit = {"Grpc-Timeout": "99999H"}
         with requests.Session() as session:
             for verb, body in (("put", {"key": key, "value": key}), ("range", {"key": key})):
-                answer = session.post(f"{self.server.url}/v3/kv/{verb}", json=body, headers=limit, timeout=30)
+                answer = session.post(
+                    f"{self.server.url}/v3/kv/{verb}", json=body, headers=limit, timeout=WAIT_S
+                )
                 answer.raise_for_status()
 
     def pages(self, _: Calls) -> None:
         for page in ("health", "metrics", "version", "readyz?verbose", "nothing"):
-            requests.get(f"{self.server.url}/{page}", timeout=30)
+            requests.get(f"{self.server.url}/{page}", timeout=WAIT_S)
 
     # --- clients that disconnect ------------------------------------------------------------------------
 
     def connect(self) -> socket.socket:
         """A connection that is reset when it is closed."""
         host, port = self.server.address.split(":")
-        connection = socket.create_connection((host, int(port)), timeout=30)
+        connection = socket.create_connection((host, int(port)), timeout=WAIT_S)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         return connection
 

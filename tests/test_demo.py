@@ -4,12 +4,18 @@ import subprocess
 import sys
 
 from tests.markdown import ROOT
+from tests.waiting import SCENARIO_S
 
 
 def test_the_demo() -> None:
     # On a busy machine a step takes longer than the demo would let a user wait.
     program = "import sys, scripts.demo as demo; demo.LIMIT_S = 120; sys.exit(demo.main())"
     done = subprocess.run(
-        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, timeout=360, check=False
+        [sys.executable, "-c", program],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=SCENARIO_S,
+        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr

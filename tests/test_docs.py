@@ -42,6 +42,7 @@ from etcd_server.services.member.engine import SERVED
 from etcd_server.transport.metrics.exposition import FIELDS
 from tests import markdown, servers
 from tests.markdown import ROOT, code, read, rows, section
+from tests.waiting import SCENARIO_S, WAIT_S
 
 API = read("docs/api.md")
 DOCUMENTS = tuple(
@@ -101,11 +102,11 @@ def test_the_gateway_answers_as_documented(url: str) -> None:
             # Locks and elections have no other errors than 500; this lease does not exist.
             is_lock = path.startswith(("/v3/lock/", "/v3/election/"))
             body = '{"lease": 9}' if path in ("/v3/lock/lock", "/v3/election/campaign") else "{}"
-            status = requests.post(url + path.replace("/v3/", prefix), body, timeout=60).status_code
+            status = requests.post(url + path.replace("/v3/", prefix), body, timeout=WAIT_S).status_code
             # 404: the lease does not exist.
             assert status in ((500,) if is_lock else (200, 400, 404)), path
-            assert requests.get(url + path, timeout=60).status_code == 405
-    assert requests.post(f"{url}/v3/kv/nothing", "{}", timeout=60).status_code == 404
+            assert requests.get(url + path, timeout=WAIT_S).status_code == 405
+    assert requests.post(f"{url}/v3/kv/nothing", "{}", timeout=WAIT_S).status_code == 404
 
 
 def test_the_example_of_the_gateway(url: str) -> None:
@@ -114,7 +115,7 @@ def test_the_example_of_the_gateway(url: str) -> None:
     )
     command, _, expected = block.text.removeprefix("$ ").partition("\n")
     target, body = re.findall(r"127\.0\.0\.1:2379(\S+) -d '(.*)'", command)[0]
-    assert_like(requests.post(url + target, body, timeout=60).text, expected.rstrip("\n"), command)
+    assert_like(requests.post(url + target, body, timeout=WAIT_S).text, expected.rstrip("\n"), command)
 
 
 # --- docs/api.md: errors, endpoints, limits, metrics ------------------------------------------------------
@@ -135,20 +136,20 @@ def documented_endpoints() -> set[str]:
 
 def test_every_http_endpoint(url: str) -> None:
     for page in documented_endpoints():
-        assert requests.get(url + page, timeout=60).status_code == 200, page
+        assert requests.get(url + page, timeout=WAIT_S).status_code == 200, page
     checks = {
         f"{page}/{name}"
         for page in ("/livez", "/readyz")
-        for name in re.findall(r"\[\+\](\w+) ok", requests.get(f"{url}{page}?verbose", timeout=60).text)
+        for name in re.findall(r"\[\+\](\w+) ok", requests.get(f"{url}{page}?verbose", timeout=WAIT_S).text)
     }
     others = {"/livez", "/readyz", "/health", "/version", "/metrics", "/debug/vars"}
     assert documented_endpoints() == checks | others
-    assert requests.get(f"{url}/metrix", timeout=60).status_code == 404
+    assert requests.get(f"{url}/metrix", timeout=WAIT_S).status_code == 404
 
 
 def test_the_fields_of_the_version_endpoint(url: str) -> None:
     line = next(cells[1] for cells in rows(section(API, "HTTP endpoints")) if cells[0] == "`/version`")
-    assert set(code(line)) == set(requests.get(f"{url}/version", timeout=60).json())
+    assert set(code(line)) == set(requests.get(f"{url}/version", timeout=WAIT_S).json())
 
 
 def test_the_limits_that_are_flags() -> None:
@@ -166,7 +167,7 @@ def test_every_metric(url: str) -> None:
     measured = {(code(cells[0])[0], cells[1]) for cells in rows(described.partition("\n## The agent\n")[0])}
     assert {(kind.name, kind.type) for _, _, kind in FIELDS} == measured
     assert not set(code(missing)) & {kind.name for _, _, kind in FIELDS}
-    page = requests.get(f"{url}/metrics", timeout=60).text
+    page = requests.get(f"{url}/metrics", timeout=WAIT_S).text
     shown = set(re.findall(r"^# TYPE (\S+) (\S+)$", page, re.MULTILINE))
     assert measured <= shown
     besides = {name for name, _ in shown - measured}
@@ -333,7 +334,7 @@ def test_the_exit_statuses_of_the_command_line() -> None:
 @pytest.mark.parametrize("arguments", [["--nonsense"], ["nonsense"]])
 def test_a_wrong_command_line(program: str, status: int, arguments: list[str]) -> None:
     command = [sys.executable, "-c", f"import sys; from {program} import main; sys.exit(main())", *arguments]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (status, "", 1), done.stderr
     assert done.stderr.startswith(("etcd-py", "Error: ")) and "--help" in done.stderr
 
@@ -484,7 +485,7 @@ def follow(blocks: list[markdown.Block], tmp_path: Path) -> None:
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
     )  # fmt: skip
     try:
-        printed, complaints = shell.communicate(timeout=180)
+        printed, complaints = shell.communicate(timeout=SCENARIO_S)
     except subprocess.TimeoutExpired:
         log = "".join(path.read_text() for path in tmp_path.glob("tour/server.log"))
         raise AssertionError(f"the commands did not end; the server said:\n{log}") from None

@@ -21,6 +21,7 @@ from etcd_agent.model.results import Snapshot, Staged, StagedFile
 from etcd_agent.model.settings import PluginsConfig, Resource
 from tests.markdown import ROOT, blocks, read, section
 from tests.servers import available_servers, start_server
+from tests.waiting import WAIT_S
 
 FOLDER, STORE = "/tmp/tutorial", "http://127.0.0.1:2379"
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
@@ -74,7 +75,7 @@ def test_the_tutorial(tmp_path: Path) -> None:
                     continue
                 done = subprocess.run(
                     ["sh", "-c", step.command], cwd=folder, env=environment, stdin=subprocess.DEVNULL,
-                    stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60,
+                    stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=WAIT_S,
                 )  # fmt: skip
                 assert like(text).fullmatch(done.stdout), (
                     f"$ {step.command}\n{done.stdout}\nexpected:\n{text}"
@@ -136,7 +137,7 @@ def test_the_skeleton_has_no_lint(tmp_path: Path) -> None:
         cwd=tmp_path / "demo",
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=WAIT_S,
         check=False,
     )
     assert done.returncode == 0, done.stdout

@@ -19,6 +19,7 @@ import pytest
 from etcd_agent.cli.main import MODULES
 from etcd_ctl import FAMILIES
 from etcd_ctl.formats import FORMATS
+from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = (
@@ -42,7 +43,7 @@ def repository() -> tuple[Path, ...]:
     """The files of the repository, including new ones."""
     listed = subprocess.run(
         ["git", "ls-files", "-co", "--exclude-standard"],
-        cwd=ROOT, capture_output=True, text=True, check=False, timeout=60,
+        cwd=ROOT, capture_output=True, text=True, check=False, timeout=WAIT_S,
     )  # fmt: skip
     if listed.returncode:
         pytest.skip("not a git checkout")
@@ -141,6 +142,18 @@ def test_no_path_of_one_machine() -> None:
         if any(word in line for word in FOREIGN)
     ]
     assert_none(found, "paths that exist on one machine only")
+
+
+def test_tests_share_their_time_limits() -> None:
+    """A limit of its own lets a test fail on a slow machine; `tests/waiting.py` has the generous ones."""
+    found = [
+        show(path, number)
+        for path in tracked()
+        if path.suffix == ".py" and "tests" in path.relative_to(ROOT).parts
+        for number, line in enumerate(text_of(path).splitlines(), 1)
+        if re.search(r"(?<![\w-])timeout=\d\d|\.(wait|join|result)\(\d\d", line)
+    ]
+    assert_none(found, "time limits other than WAIT_S and SCENARIO_S")
 
 
 def test_every_package_is_installed() -> None:

@@ -21,7 +21,7 @@ from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.integration.secure_support import SecureEtcd
 from tests.servers import Server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 _values = count()
 
@@ -49,7 +49,10 @@ def member_with(folder: Path, name: str) -> SecureEtcd:
 
 def client_with(folder: Path, member: Server) -> Client:
     return Client(
-        member.url, ca_file=f"{folder}/ca.crt", cert=(f"{folder}/app.crt", f"{folder}/app.key"), timeout_s=30
+        member.url,
+        ca_file=f"{folder}/ca.crt",
+        cert=(f"{folder}/app.crt", f"{folder}/app.key"),
+        timeout_s=WAIT_S,
     )
 
 
@@ -91,7 +94,7 @@ def test_by_trusting_both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         for line in creating:
             words = re.sub(r"=10\.0\.0\.\d", r"\g<0>,127.0.0.1", line.replace("new", pki)).split()
             assert run_ctl("", *words[1:]).returncode == 0
-    subprocess.run(["sh", "-c", joining], check=True, timeout=60)
+    subprocess.run(["sh", "-c", joining], check=True, timeout=WAIT_S)
     old, new, both, hosts = (tmp_path / name for name in ("old", "new", "both", "hosts"))
 
     members = [member_with(tmp_path, name) for name in ("m1", "m2", "m3")]

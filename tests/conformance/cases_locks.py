@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any
 
 from etcd_server.api.proto import election_pb2, lock_pb2, rpc_pb2
 from tests.conformance.gateway import Gateway, text64
 from tests.conformance.target import Target
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 LOCK, UNLOCK = "v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock"
 ELECTION = "v3electionpb.Election/"
@@ -35,10 +34,7 @@ def leases(t: Target) -> None:
 def await_queue(t: Target, size: int) -> None:
     """Wait until the queue "q" has this number of keys."""
     request = rpc_pb2.RangeRequest(key=b"q/", range_end=b"q0", count_only=True)
-    deadline_s = time.monotonic() + WAIT_S
-    while t._send("KV/Range", request).count != size:
-        assert time.monotonic() < deadline_s, f"the queue does not have {size} keys"
-        time.sleep(0.01)
+    wait_until(lambda: t._send("KV/Range", request).count == size, f"the queue has {size} keys")
 
 
 def begin(t: Target, method: str, request: Any, size: int) -> Callable[[], None]:

@@ -6,6 +6,7 @@ import grpc
 
 from etcd_server.api.proto import health_pb2, rpc_pb2
 from tests.conformance.target import Target, delete_op, health_request, put_op, range_op, status_text
+from tests.waiting import WAIT_S
 
 LONGEST_TTL_S = 9_000_000_000
 
@@ -155,7 +156,7 @@ def health(t: Target) -> None:
         response_deserializer=health_pb2.HealthCheckResponse.FromString,
     )
     for service in ("", "no.such.service"):
-        call = watching(health_request(service), timeout=10)
+        call = watching(health_request(service), timeout=WAIT_S)
         try:
             answer = t.text(next(call))
         except grpc.RpcError as error:

@@ -10,7 +10,6 @@ import json
 import os
 import re
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,7 @@ import requests
 from tests.conformance.target import Exchange
 from tests.etcd_programs import programs
 from tests.servers import EtcdPy, RealEtcd, Server, free_ports
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, wait_until
 
 TOKEN = "conformance"
 FIRST_MEMBERS = ("m1", "m2", "m3")
@@ -80,10 +79,9 @@ class Session:
         self._names[members.stranger[7:]] = "<peer of a stranger>"
         self.ids: dict[str, str] = {}
         """Member name -> ID in hexadecimal."""
-        deadline_s = time.monotonic() + WAIT_S
-        while self.ids.keys() != set(FIRST_MEMBERS):
-            assert time.monotonic() < deadline_s, "the members do not publish their names"
-            self.learn_ids()
+        wait_until(
+            lambda: self.learn_ids() or self.ids.keys() == set(FIRST_MEMBERS), "the names of the members"
+        )
 
     def run(self, *words: str, at: int | str = 0) -> str:
         """Run a command at the member with this number (from 0), or at the endpoints given."""
@@ -122,14 +120,14 @@ class Session:
 
     def leader(self) -> int:
         """The number of the leader, once all members agree on it."""
-        deadline_s = time.monotonic() + WAIT_S
-        while time.monotonic() < deadline_s:
+
+        def agreed() -> list[dict]:
             told = [self._status(server.url) for server in self.members.servers]
             leaders = {one.get("leader") for one in told}
-            if len(leaders) == 1 and None not in leaders:
-                return [one["header"]["member_id"] for one in told].index(leaders.pop())
-            time.sleep(0.05)
-        raise AssertionError("no leader that all know")
+            return told if len(leaders) == 1 and None not in leaders else []
+
+        told = wait_until(agreed, "a leader that all know")
+        return [one["header"]["member_id"] for one in told].index(told[0]["leader"])
 
     def settle(self) -> None:
         """Let each member apply all changes: a member answers when it has applied a change itself, the others

@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from etcd_server.api.proto import rpc_pb2
 from tests.live import Calls
 from tests.servers import available_servers, start_server
+from tests.waiting import WAIT_S
 
 REAL = [kind for kind in available_servers() if kind != "etcd-py"]
 KEYS = [b"a", b"a/b", b"b", b"key with spaces", b"\x00", b"\xff\xfe", b"k" * 300]
@@ -123,14 +124,16 @@ def test_the_hash_equals_that_of_etcd(servers: dict[str, Calls], seed: int) -> N
 def test_the_gateway_has_hash_and_hashkv(tmp_path: Path) -> None:
     """At the paths of etcd 3.5 and later; the path of HashKV in 3.4 became that of Hash."""
     with start_server("etcd-py", tmp_path) as server:
-        body = requests.post(f"{server.url}/v3/maintenance/hashkv", json={"revision": "1"}, timeout=60).json()
+        body = requests.post(
+            f"{server.url}/v3/maintenance/hashkv", json={"revision": "1"}, timeout=WAIT_S
+        ).json()
         calls = Calls(server.address)
         answer = calls.call(HASH_KV, rpc_pb2.HashKVRequest())
         whole = calls.call(HASH, rpc_pb2.HashRequest()).hash
         calls.channel.close()
         assert (body["hash"], body["hash_revision"], body["compact_revision"]) == (answer.hash, "1", "-1")
-        body = requests.post(f"{server.url}/v3/maintenance/hash", json={}, timeout=60).json()
+        body = requests.post(f"{server.url}/v3/maintenance/hash", json={}, timeout=WAIT_S).json()
         assert body["hash"] == whole
-        refused = requests.post(f"{server.url}/v3/maintenance/hashkv", json={"revision": "9"}, timeout=60)
+        refused = requests.post(f"{server.url}/v3/maintenance/hashkv", json={"revision": "9"}, timeout=WAIT_S)
         assert refused.status_code == 400
         assert refused.json()["error"] == "etcdserver: mvcc: required revision is a future revision"

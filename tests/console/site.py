@@ -20,6 +20,7 @@ from urllib.parse import urlencode
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
 from tests.servers import etcdctl_path
+from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).resolve().parents[2]
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
@@ -64,7 +65,7 @@ def certified_chromium(home: Path, authority: str, certificate: str, key: str) -
         ],
         ["pk12util", "-d", database, "-i", bundle, "-W", ""],
     ):
-        subprocess.run(command, check=True, capture_output=True, timeout=60)
+        subprocess.run(command, check=True, capture_output=True, timeout=WAIT_S)
     chosen = {"auto_select_certificate": {"https://*:*,*": {"setting": {"filters": [{}]}}}}
     (profile / "Default/Preferences").write_text(
         json.dumps({"profile": {"content_settings": {"exceptions": chosen}}})
@@ -122,7 +123,7 @@ class Site:
         command = [etcdctl_path() or "etcdctl", f"--endpoints={','.join(self.urls)}", *self.ctl_flags]
         done = subprocess.run(
             [*command, "--dial-timeout=30s", "--command-timeout=60s", *arguments],
-            input=given, capture_output=True, timeout=120, check=False,
+            input=given, capture_output=True, timeout=WAIT_S, check=False,
             env={**os.environ, "ETCDCTL_API": "3"},
         )  # fmt: skip
         assert done.returncode == 0, done.stderr

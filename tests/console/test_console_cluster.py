@@ -28,7 +28,7 @@ from tests.console.site import (
 from tests.live import LiveServer
 from tests.live_cluster import LiveCluster
 from tests.servers import free_ports
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture
@@ -108,7 +108,7 @@ def test_the_page_continues_at_another_member(browser: Browser, cluster: LiveClu
         first.kill()
         site.urls = urls[1:]
         for url in site.urls:
-            wait_until(lambda url=url: requests.get(f"{url}/health", timeout=60).ok, "a new leader")
+            wait_until(lambda url=url: requests.get(f"{url}/health", timeout=WAIT_S).ok, "a new leader")
         site.put("/app/meanwhile", "x")
         expect(editing.get_by_role("banner")).not_to_contain_text(first.address)
         expect(editing.get_by_role("alert")).to_have_count(0)

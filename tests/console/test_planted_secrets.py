@@ -17,6 +17,7 @@ from etcd_client import Client, ops
 from tests.console.site import Site, button, row, type_value
 from tests.ctl import run_ctl
 from tests.live import LiveServer
+from tests.waiting import WAIT_S
 
 SECRET = "hunter"
 NOTATIONS = {
@@ -117,7 +118,7 @@ def test_plans_of_the_agent(server: LiveServer, revision: int, tmp_path: Path) -
 
     def agent(*words: str) -> str:
         command = [sys.executable, "-m", "etcd_agent.cli", "--config", tmp_path / "agent.toml", *words]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False, input="")
+        done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False, input="")
         return done.stdout + done.stderr
 
     assert not has_secret(agent("once"))

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 from tests.convert.generator import Generator
+from tests.waiting import SCENARIO_S
 
 HERE = Path(__file__).parent
 RANDOM_TEMPLATES = 150
@@ -78,7 +79,9 @@ def _installed(program: str) -> str:
 
 def _outputs(folder: Path, command: list[str], environment: Mapping[str, str]) -> dict[str, str]:
     """A program that was built with an older Go refuses some templates, and renders the others."""
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300, check=False)
+    done = subprocess.run(
+        command, env=environment, capture_output=True, text=True, timeout=SCENARIO_S, check=False
+    )
     outputs = {path.name: path.read_bytes().decode() for path in sorted((folder / "out").iterdir())}
     assert outputs, done.stderr + done.stdout
     return outputs

@@ -21,6 +21,7 @@ from etcd_agent.convert.calls import CONFD, CONSUL_TEMPLATE
 from etcd_agent.convert.translator import translate
 from tests import servers
 from tests.markdown import blocks, code, read, rows, section
+from tests.waiting import SCENARIO_S
 
 SEPARATOR = "\x1e"
 _COMMAND = re.compile(r"^\$ (.*\n(?:> .*\n)*)((?:(?!\$ ).*\n)*)", re.MULTILINE)
@@ -74,7 +75,7 @@ def run(commands: list[str], folder: Path) -> tuple[int, list[str]]:
             stdout=printed, stderr=printed, start_new_session=True,
         )  # fmt: skip
     try:
-        status = shell.wait(300)
+        status = shell.wait(SCENARIO_S)
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(shell.pid, signal.SIGKILL)

@@ -18,7 +18,7 @@ from tests.encryption.members import MARK, legible
 from tests.live import LiveServer, assert_one_line
 from tests.live_cluster import STEADY, LiveCluster, LiveMember
 from tests.servers import etcd_py_command
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 if not is_available():
     pytest.skip(
@@ -40,7 +40,7 @@ def key_file(folder: Path, name: str) -> str:
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = etcd_py_command()
     assert command is not None
-    return subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=WAIT_S, check=False)
 
 
 def start_refused(server: LiveServer, *flags: str) -> str:
@@ -66,7 +66,7 @@ def test_one_member(tmp_path: Path) -> None:
             assert MARK in b"".join(part.blob for part in parts), "clients get a file that etcd can read"
         query = [sys.executable, "-m", "etcd_server.utl.main", "sql", "SELECT key FROM keys", "-w", "csv"]
         query += ["--data-dir", str(server.data_dir), "--data-key-file", first]
-        found = subprocess.run(query, capture_output=True, timeout=60, check=True).stdout
+        found = subprocess.run(query, capture_output=True, timeout=WAIT_S, check=True).stdout
         assert MARK in found
         assert not legible(tmp_path)
         server.signal(signal.SIGKILL)

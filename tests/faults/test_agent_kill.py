@@ -24,6 +24,7 @@ from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.model.settings import AgentConfig
 from tests.unit.agent.support import ROOT, Service, load_config, make_applier, snapshot
+from tests.waiting import WAIT_S
 
 OLD = {"/app/main": "old", "/app/sites/a": "old-a", "/app/sites/b": "old-b"}
 NEW = {"/app/main": "new", "/app/sites/a": "new-a", "/app/sites/c": "new-c"}
@@ -275,7 +276,7 @@ def test_each_system_call_that_changes_a_file_has_a_step(tmp_path: Path) -> None
     calls = ",".join(name for names in CHANGING.values() for name in names if name != "overwrite")
     command = ["strace", "-y", "-s", "300", "-e", f"trace={calls},openat,rmdir", "-o", str(trace),
                sys.executable, "-c", SCRIPT, str(tmp_path / "host")]  # fmt: skip
-    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
     if result.returncode and "PTRACE" in result.stderr + trace.read_text():
         pytest.skip("this place forbids ptrace")
     assert result.returncode == 0, result.stderr

@@ -23,7 +23,7 @@ from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
 from tests.live import Calls, LiveServer, assert_no_traceback
 from tests.unit.machine.machines import Lab
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 ROUNDS = int(os.environ.get("ARCHIVE_ROUNDS", "3"))
 SEED = int(os.environ.get("ARCHIVE_SEED", "1"))
@@ -71,7 +71,7 @@ def run_round(server: LiveServer, number: int, draw: random.Random) -> dict[byte
     server.signal(signal.SIGKILL)
     server.wait_for_exit()
     for thread in threads:
-        thread.join(30)
+        thread.join(WAIT_S)
         assert not thread.is_alive()
     return {value: made for ledger in ledgers for value, made in ledger.items()}
 
@@ -162,7 +162,7 @@ def test_a_gap_is_known_and_closed(tmp_path: Path, is_killed: bool) -> None:
         wait_until(lambda: not (archived / archive.REQUEST).exists(), "the gap is closed")
         calls.put(b"key", b"after")
         revision = last_revision(server)
-        page = requests.get(f"{server.url}/metrics", timeout=60).text
+        page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
     assert "entries are missing in the archive" in server.output
     assert "\netcdpy_archive_gaps_total 1\n" in page
     found, problems = ranges(str(archived))

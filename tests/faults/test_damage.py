@@ -18,7 +18,7 @@ import pytest
 
 from etcd_server.api.proto import rpc_pb2
 from tests.live import GRANT, PUT, Calls, LiveServer, assert_no_traceback, assert_one_line
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PAGE_BYTES = 4096
 KEYS = 400
@@ -77,7 +77,7 @@ def test_an_undamaged_copy_serves(server: LiveServer) -> None:
 
 
 def check_values(calls: Calls) -> None:
-    found = {kv.key: kv.value for kv in calls.range(key=b"key", range_end=b"kez", timeout_s=30).kvs}
+    found = {kv.key: kv.value for kv in calls.range(key=b"key", range_end=b"kez", timeout_s=WAIT_S).kvs}
     assert found == {key(number): value(number) for number in range(KEYS)}
 
 

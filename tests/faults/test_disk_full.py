@@ -22,6 +22,7 @@ from etcd_server.storage.errors import DiskFull, StateRolledBack
 from etcd_server.storage.maintenance import StateMaintenance
 from etcd_server.storage.raftlog import RaftLog
 from tests.faults.simdisk import SimulatedDisk
+from tests.waiting import WAIT_S
 
 ALL = 1 << 40
 SCHEMA = """
@@ -203,7 +204,7 @@ def test_on_a_small_file_system(scenario: Callable[[Path], None], tmp_path: Path
         ["unshare", "--mount", "--propagation", "private", "sh", "-c", script, "sh", *arguments],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=WAIT_S,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -34,7 +34,7 @@ from tests.live import (
     in_mount_namespace,
     watch_request,
 )
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 Case = tuple[Callable[[str, str], None], str]
 Outcome = tuple[grpc.StatusCode, str | None]
@@ -56,7 +56,7 @@ def mount(kind: str, folder: Path, size: str) -> Path:
 
 
 def run(*command: str) -> None:
-    subprocess.run(command, check=True, capture_output=True, timeout=60)
+    subprocess.run(command, check=True, capture_output=True, timeout=WAIT_S)
 
 
 class Junk:
@@ -127,7 +127,7 @@ class Ledger:
 
     def check(self, calls: Calls) -> None:
         """Check that every acknowledged write exists."""
-        found = {kv.key: kv.value for kv in calls.everything(timeout_s=30).kvs}
+        found = {kv.key: kv.value for kv in calls.everything(timeout_s=WAIT_S).kvs}
         assert {key: found.get(key) for key in self.acknowledged} == self.acknowledged
 
 
@@ -136,7 +136,7 @@ def check_that_reading_goes_on(server: LiveServer, calls: Calls, ledger: Ledger)
     key = next(iter(ledger.acknowledged))
     assert calls.range(key=key, serializable=True).kvs[0].value == ledger.acknowledged[key]
     for page in ("health?exclude=DISKFULL", "livez", "readyz?exclude=disk_space", "version", "metrics"):
-        assert requests.get(f"{server.url}/{page}", timeout=60).status_code == 200, page
+        assert requests.get(f"{server.url}/{page}", timeout=WAIT_S).status_code == 200, page
     assert calls.call(STATUS, rpc_pb2.StatusRequest()).leader
     stream = WatchStream(calls, watch_request(key, start_revision=2))
     stream.wait(lambda stream: stream.events)
@@ -146,7 +146,7 @@ def check_that_reading_goes_on(server: LiveServer, calls: Calls, ledger: Ledger)
 def check_that_the_disk_is_reported(server: LiveServer, calls: Calls) -> None:
     """The errors name the full disk, and not the quota."""
     told = [*calls.call(STATUS, rpc_pb2.StatusRequest()).errors]
-    told += [requests.get(f"{server.url}/{page}", timeout=60).text for page in ("health", "readyz")]
+    told += [requests.get(f"{server.url}/{page}", timeout=WAIT_S).text for page in ("health", "readyz")]
     assert len(told) == 3 and all("no space left on device" in text for text in told), told
 
 
@@ -214,7 +214,7 @@ def scenario_large_writes_meet_the_end_of_the_disk(kind: str, folder: str) -> No
                 thread.start()
             junk.fill()
             for thread in threads:
-                thread.join(60)
+                thread.join(WAIT_S)
                 assert not thread.is_alive()
             kinds = {code.name for code, _ in outcomes}
             assert kinds <= {"OK", "RESOURCE_EXHAUSTED", "UNAVAILABLE"} and NO_SPACE in outcomes, outcomes

@@ -45,6 +45,7 @@ from tests.live import (
     assert_no_traceback,
     watch_request,
 )
+from tests.waiting import WAIT_S
 
 ROUNDS = int(os.environ.get("KILL_ROUNDS", "20"))
 SEED = int(os.environ.get("KILL_SEED", "1"))
@@ -99,7 +100,7 @@ class Client:
         self._thread.start()
 
     def join(self) -> None:
-        self._thread.join(60)
+        self._thread.join(WAIT_S)
         assert not self._thread.is_alive()
 
     def _run(self) -> None:
@@ -167,7 +168,7 @@ class GatewayClient(Client):
                 key, value = self._key(), self._value()
                 body = {"key": base64.b64encode(key).decode(), "value": base64.b64encode(value).decode()}
                 try:
-                    answer = session.post(f"{self.url}/v3/kv/put", json=body, timeout=60)
+                    answer = session.post(f"{self.url}/v3/kv/put", json=body, timeout=WAIT_S)
                     revision = int(answer.json()["header"]["revision"])
                 except requests.RequestException:
                     return

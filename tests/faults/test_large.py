@@ -25,7 +25,7 @@ from tests.live import (
     assert_no_traceback,
     watch_request,
 )
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 MAX_REQUEST_BYTES = 1_572_864
 
@@ -58,7 +58,7 @@ def fill(calls: Calls, prefix: bytes, count: int, *, lease: int = 0, value: byte
             )
             for number in range(start, min(start + 100, count))
         ]
-        running.append(txn.future(rpc_pb2.TxnRequest(success=operations), timeout=60))
+        running.append(txn.future(rpc_pb2.TxnRequest(success=operations), timeout=WAIT_S))
     for each in running:
         response: rpc_pb2.TxnResponse = each.result()
         revisions.append(response.header.revision)
@@ -89,14 +89,14 @@ class Slowest:
 
     def __exit__(self, *_: object) -> None:
         self._over.set()
-        self._thread.join(60)
+        self._thread.join(WAIT_S)
         assert not self._thread.is_alive()
 
 
 def test_a_range_of_100_000_keys(server: LiveServer, calls: Calls) -> None:
     revision = fill(calls, b"many/", 100_000)
     with Slowest(server) as slowest:
-        response = calls.range(key=b"many/", range_end=b"many0", timeout_s=60)
+        response = calls.range(key=b"many/", range_end=b"many0", timeout_s=WAIT_S)
     assert response.count == len(response.kvs) == 100_000 and not response.more
     assert [kv.key for kv in response.kvs] == [b"many/%06d" % number for number in range(100_000)]
     assert slowest.count >= 10, "small reads are answered meanwhile"
@@ -105,7 +105,7 @@ def test_a_range_of_100_000_keys(server: LiveServer, calls: Calls) -> None:
     assert [kv.key for kv in page.kvs] == [b"many/%06d" % number for number in range(99_999, 99_989, -1)]
     assert page.more and page.count == 100_000
     answer = requests.post(
-        f"{server.url}/v3/kv/range", json={"key": "bWFueS8=", "range_end": "bWFueTA="}, timeout=60
+        f"{server.url}/v3/kv/range", json={"key": "bWFueS8=", "range_end": "bWFueTA="}, timeout=WAIT_S
     )
     assert len(answer.json()["kvs"]) == 100_000
     # All keys are deleted in one revision; a watch from before it gets one event for each.
@@ -174,7 +174,7 @@ def test_1_000_watchers_of_one_key(server: LiveServer) -> None:
 
 
 def metric(server: LiveServer, name: str) -> float:
-    page = requests.get(f"{server.url}/metrics", timeout=60).text
+    page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
     return float(next(line for line in page.splitlines() if line.startswith(f"{name} ")).split()[1])
 
 
@@ -234,6 +234,6 @@ def test_a_response_of_50_mb(server: LiveServer, calls: Calls) -> None:
     for number in range(50):
         calls.put(b"huge/%03d" % number, value, 30)
     with Slowest(server) as slowest:
-        response = calls.range(key=b"huge/", range_end=b"huge0", timeout_s=60)
+        response = calls.range(key=b"huge/", range_end=b"huge0", timeout_s=WAIT_S)
     assert [len(kv.value) for kv in response.kvs] == [len(value)] * 50
     assert slowest.count >= 5, "small reads are answered meanwhile"

@@ -13,7 +13,7 @@ import requests
 from etcd_server.api.proto import rpc_pb2
 from tests.faults.test_large import fill
 from tests.live import RANGE, LiveServer, WatchStream, assert_no_traceback, watch_request
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 KEYS = 20_000
 READS = 40
@@ -23,7 +23,7 @@ EVERYTHING = rpc_pb2.RangeRequest(key=b"many/", range_end=b"many0")
 
 def reads(server: LiveServer, kind: str) -> int:
     """The number of ranges that the server has started or answered."""
-    page = requests.get(f"{server.url}/metrics", timeout=60).text
+    page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
     line = next(
         line
         for line in page.splitlines()
@@ -42,7 +42,7 @@ def test_a_watch_event_does_not_wait_for_large_ranges(tmp_path: Path) -> None:
         range_ = calls.function(RANGE)
         # On a busy machine all ranges may end before this process sends its put; that proves nothing.
         for attempt in range(1, ATTEMPTS + 1):
-            running = [range_.future(EVERYTHING, timeout=60) for _ in range(READS)]
+            running = [range_.future(EVERYTHING, timeout=WAIT_S) for _ in range(READS)]
             wait_until(lambda wanted=attempt * READS: reads(server, "started") == wanted, "the ranges")
             others.put(b"event", b"v", 60)
             stream.wait(lambda stream, wanted=attempt: len(stream.events) == wanted)

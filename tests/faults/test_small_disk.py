@@ -20,7 +20,7 @@ from tests.faults.test_full_disk import (
     on_each_disk,
 )
 from tests.live import COMPACT, DELETE, Calls, in_mount_namespace
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 def fill(calls: Calls, ledger: Ledger, size: int) -> None:
@@ -74,7 +74,7 @@ def scenario_started_where_no_byte_is_left(kind: str, folder: str) -> None:
                 thread.start()
             junk.fill()
             for thread in threads:
-                thread.join(60)
+                thread.join(WAIT_S)
                 assert not thread.is_alive()
         for _ in range(4):
             server.kill()

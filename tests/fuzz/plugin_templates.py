@@ -27,6 +27,7 @@ from etcd_agent import RenderError
 from tests.fuzz import web_keys
 from tests.fuzz.frame import Fault
 from tests.plugin_support import HOST_ID, rendered, resource_of
+from tests.waiting import WAIT_S
 from tests.web_site import LOAD_STREAM
 
 MARK = "pwned"
@@ -111,7 +112,7 @@ def _reported_by(complaint: str, *command: str, head: str = "", tail: str = "") 
             file = Path(folder, "file")
             file.write_text(f"{head}{text}{tail}", errors="surrogateescape")
             done = subprocess.run(
-                [*command, str(file)], capture_output=True, text=True, errors="replace", timeout=60,
+                [*command, str(file)], capture_output=True, text=True, errors="replace", timeout=WAIT_S,
                 cwd=folder, env={"PATH": "/nowhere"},
             )  # fmt: skip
         return re.search(complaint, done.stderr + done.stdout) is not None

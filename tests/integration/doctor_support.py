@@ -16,7 +16,7 @@ from etcd_agent.cli.main import cli
 from etcd_client import Client
 from tests.ctl import Done, run_ctl
 from tests.live_cluster import LiveCluster, LiveMember
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PASSWORD = "root's password"
 SERVER = """import os, sys, time
@@ -136,6 +136,6 @@ class Patient(LiveCluster):
 def _expanded(command: str) -> list[str]:
     """The words that a shell makes of it."""
     done = subprocess.run(
-        ["sh", "-c", f"printf '%s\\n' {command}"], check=True, capture_output=True, text=True, timeout=60
+        ["sh", "-c", f"printf '%s\\n' {command}"], check=True, capture_output=True, text=True, timeout=WAIT_S
     )
     return done.stdout.splitlines()

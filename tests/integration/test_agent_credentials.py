@@ -12,6 +12,7 @@ from etcd_client import Client
 from tests.proxies import etcdctl
 from tests.servers import EtcdPy
 from tests.unit.agent.support import KEY, configure
+from tests.waiting import WAIT_S
 
 SETUP = (
     "role add writer, role grant-permission writer readwrite --prefix /, "
@@ -44,7 +45,7 @@ def put(folder, store, variables, *options, answer=""):
         input=answer,
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=WAIT_S,
         start_new_session=True,
     )
     assert "Warning" not in done.stderr and "Traceback" not in done.stderr

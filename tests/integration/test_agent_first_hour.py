@@ -17,7 +17,7 @@ from etcd_client import Client
 from tests.servers import Server, free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def client(store: Server) -> Iterator[Client]:
-    with Client(store.url, timeout_s=30.0) as made:
+    with Client(store.url, timeout_s=WAIT_S) as made:
         made.delete_prefix("/")
         yield made
 

@@ -26,7 +26,7 @@ import requests
 from etcd_client import Client, Compacted
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.unit.agent.support import ROOT, write_tree
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 NGINX = "/usr/sbin/nginx"
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
@@ -69,7 +69,7 @@ class World:
     def __init__(self, folder: Path, store: Server) -> None:
         self.folder = folder
         self.store = store
-        self.client = Client(store.url, timeout_s=30.0)
+        self.client = Client(store.url, timeout_s=WAIT_S)
         self.one, self.two = Backend("one"), Backend("two")
         self.http_port, self.marker_port = free_ports(2)
         self.agents: list[subprocess.Popen[bytes]] = []
@@ -174,7 +174,7 @@ interval = "100ms"
         path = [str(ROOT), *os.environ.get("PYTHONPATH", "").split(":")]
         return {**os.environ, "PYTHONPATH": ":".join(filter(None, path)), **more}
 
-    def agent(self, *arguments: str, limit_s: float = 60) -> subprocess.CompletedProcess[str]:
+    def agent(self, *arguments: str, limit_s: float = WAIT_S) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             self.command(*arguments), env=self.environment(), capture_output=True, text=True, timeout=limit_s
         )
@@ -189,7 +189,7 @@ interval = "100ms"
 
     def stop_agent(self, process: subprocess.Popen[bytes]) -> int:
         process.terminate()
-        return process.wait(60)
+        return process.wait(WAIT_S)
 
     @property
     def log(self) -> str:
@@ -204,7 +204,7 @@ interval = "100ms"
 
     def answer(self) -> str:
         try:
-            return requests.get(f"http://127.0.0.1:{self.http_port}/", timeout=30).text
+            return requests.get(f"http://127.0.0.1:{self.http_port}/", timeout=WAIT_S).text
         except requests.RequestException as error:
             return type(error).__name__
 
@@ -233,10 +233,10 @@ interval = "100ms"
         for process in self.agents:
             if process.poll() is None:
                 process.kill()
-            process.wait(60)
+            process.wait(WAIT_S)
         if self.nginx is not None:
             self.nginx.terminate()
-            self.nginx.wait(60)
+            self.nginx.wait(WAIT_S)
         self.client.close()
         self.one.close()
         self.two.close()
@@ -310,7 +310,7 @@ def test_no_request_fails_while_traffic_moves(world: World) -> None:
             wait_until(lambda name=backend.name: answers[-1:] == [name], f"the load reaches {backend.name}")
     finally:
         stop.set()
-        thread.join(60)
+        thread.join(WAIT_S)
     assert set(answers) == {"one", "two"}, "all responses come from the backends"
 
 
@@ -424,7 +424,7 @@ def test_a_killed_agent_resumes(world: World, delay_s: float) -> None:
         world.client.put("/demo/nginx/upstreams/app/servers/a", wanted.address)
         time.sleep(delay_s + 0.03 * round_number)
         agent.kill()
-        agent.wait(60)
+        agent.wait(WAIT_S)
         text = world.output.read_text()
         assert (world.one.address in text) != (world.two.address in text), "all old or all new"
         agent = world.start_agent()
@@ -451,7 +451,7 @@ def test_a_pending_reload_is_run_at_the_next_start_without_the_store(world: Worl
     wait_until(lambda: pid_file.exists() and pid_file.read_text().strip(), "the reload waits")
     assert world.two.address in world.output.read_text()
     agent.kill()
-    agent.wait(60)
+    agent.wait(WAIT_S)
     world.store.kill()
     # The reload command of the killed agent must not do the work of the restarted one.
     os.killpg(int(pid_file.read_text()), signal.SIGKILL)
@@ -566,5 +566,5 @@ def notify_socket(folder: Path) -> Iterator[tuple[str, list[str]]]:
             yield address, messages
         finally:
             done.set()
-            thread.join(60)
+            thread.join(WAIT_S)
             os.unlink(address)

@@ -19,7 +19,7 @@ import pytest
 from etcd_client import Client
 from tests.servers import Server, available_servers, start_server
 from tests.unit.agent.support import ROOT, write_tree
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
 pytestmark = pytest.mark.skipif(not STORES, reason="no store to run against")
@@ -72,7 +72,7 @@ max_backoff = "500ms"
 
     def run(self, *arguments: str, answer: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            self.command(*arguments), cwd=ROOT, capture_output=True, text=True, timeout=60, input=answer
+            self.command(*arguments), cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, input=answer
         )
 
     def start(self) -> subprocess.Popen[bytes]:
@@ -93,7 +93,7 @@ max_backoff = "500ms"
         for process in self.agents:
             if process.poll() is None:
                 process.kill()
-            process.wait(60)
+            process.wait(WAIT_S)
 
 
 @pytest.fixture(params=STORES)
@@ -107,7 +107,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 @pytest.fixture
 def client(store: Server) -> Iterator[Client]:
-    with Client(store.url, timeout_s=30.0) as made:
+    with Client(store.url, timeout_s=WAIT_S) as made:
         yield made
 
 
@@ -162,7 +162,7 @@ def test_a_write_between_preview_and_put_is_noticed(host: Host, client: Client) 
             )  # fmt: skip
         wait_until(lambda said=said: "Write these keys?" in said.read_text(), "the question")
         disturb()
-        process.communicate("y\n", timeout=60)
+        process.communicate("y\n", timeout=WAIT_S)
         assert process.returncode == 3 and "written since the preview" in said.read_text()
         assert client.get(KEY).value == b"one"  # type: ignore[union-attr]
 
@@ -190,7 +190,7 @@ def test_values_must_match_their_schema(host: Host, client: Client) -> None:
     client.delete("/_schemas/prod/app")
     wait_until(lambda: host.value == "much-too-long", "another schema is news, too")
     agent.terminate()
-    assert agent.wait(60) == 0
+    assert agent.wait(WAIT_S) == 0
 
 
 def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
@@ -200,7 +200,7 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
     second = start_server("3.4" if "3.4" in STORES else STORES[0], tmp_path / "new")
     host = Host(tmp_path, first.url)
     try:
-        with Client(first.url, timeout_s=30.0) as old, Client(second.url, timeout_s=30.0) as new:
+        with Client(first.url, timeout_s=WAIT_S) as old, Client(second.url, timeout_s=WAIT_S) as new:
             old.put(KEY, "one")
             new.put(KEY, "foreign")
         assert host.run("once").returncode == 0
@@ -234,7 +234,7 @@ def test_two_agents_never_write_one_file(host: Host, client: Client, tmp_path: P
     assert f"{host.file} is written by another agent of this host" in result.stderr
     assert "other" not in host.text
     agent.send_signal(signal.SIGTERM)
-    assert agent.wait(60) == 0
+    assert agent.wait(WAIT_S) == 0
     assert other.run("once").returncode == 0 and "other" in host.text
 
 
@@ -246,7 +246,9 @@ def test_a_user_with_two_ranges_is_enough(tmp_path: Path) -> None:
 
     def etcdctl(*arguments: str) -> None:
         environment = {**os.environ, "ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": server.url}
-        subprocess.run(["etcdctl", *arguments], env=environment, check=True, capture_output=True, timeout=60)
+        subprocess.run(
+            ["etcdctl", *arguments], env=environment, check=True, capture_output=True, timeout=WAIT_S
+        )
 
     (tmp_path / "password").write_text("s3cret\n")
     (tmp_path / "password").chmod(0o600)
@@ -278,7 +280,7 @@ def test_a_user_with_two_ranges_is_enough(tmp_path: Path) -> None:
         etcdctl("--user", "root:root", "put", KEY, "three")
         wait_until(lambda: host.value == "three", "and still")
         agent.terminate()
-        assert agent.wait(60) == 0
+        assert agent.wait(WAIT_S) == 0
         log = (tmp_path / "agent.log").read_text()
         assert "the user may not watch all of /prod" in log and "s3cret" not in log
     finally:

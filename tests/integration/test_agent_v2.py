@@ -34,7 +34,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=30.0) as client:
+    with Client(server.url, timeout_s=WAIT_S) as client:
         yield client
 
 
@@ -145,7 +145,7 @@ def test_a_quiet_directory_does_not_fall_behind(client: Client, keys: KeysV2) ->
 
 
 def test_the_server_is_away_and_back(tmp_path: Path) -> None:
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=30.0) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
         keys = client.keys_v2()
         index = keys.request("PUT", "/a", value=1).node.modified_index
         watch = WatchV2(client.pages(), "/a", start_index=index + 1)
@@ -177,14 +177,14 @@ def test_tls_and_a_user(kind: str, tmp_path: Path) -> None:
     settings = f'client_cakeys = "{issuer.ca}"\nusername = "root"\npassword_file = "{password}"'
     path = configuration(tmp_path, server, f'{settings}\nbackend = "etcd"')
     path.write_text(path.read_text().replace(server.url, url))
-    with server, Client(server.url, timeout_s=30.0) as client:
+    with server, Client(server.url, timeout_s=WAIT_S) as client:
         client.keys_v2().request("PUT", "/site", value="1")
         pages = client.pages()
         root = {"user": "root", "password": "secret"}
         assert pages.fetch("PUT", "/v2/auth/users/root", root).status == 201
         assert pages.fetch("PUT", "/v2/auth/enable").status == 200
         rights = {"kv": {"read": ["/*"], "write": ["/*"]}}
-        with Client(server.url, timeout_s=30.0, user="root", password="secret") as as_root:
+        with Client(server.url, timeout_s=WAIT_S, user="root", password="secret") as as_root:
             guest = {"role": "guest", "revoke": rights}
             assert as_root.pages().fetch("PUT", "/v2/auth/roles/guest", guest).status == 200
         store = Store(load(str(path)))

@@ -19,7 +19,7 @@ from etcd_client import Client
 from etcd_client.admin.gateway import call
 from tests.servers import Server, available_servers, start_server
 from tests.unit.agent.live import LiveAgent
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +70,7 @@ def once(config: AgentConfig) -> tuple[str, ...]:
 
 def test_each_resource_follows_the_api_that_has_its_keys(server: Server, tmp_path: Path) -> None:
     top = f"/{tmp_path.name}"
-    with Client(server.url, timeout_s=30.0) as client:
+    with Client(server.url, timeout_s=WAIT_S) as client:
         v2 = client.keys_v2()
         v2.request("PUT", f"{top}/both/a", value="v2")
         client.put(f"{top}/both/a", "v3")

@@ -9,6 +9,7 @@ import requests
 from etcd_client import Client, NotFound
 from etcd_client.capabilities import Capability, supports
 from tests.servers import available_servers, start_server
+from tests.waiting import WAIT_S
 
 _PLAIN, _JSON = (404, b"Not Found\n"), (404, b'{"code":5,"message":"Not Found"}')
 _NO_PAGE = (404, b"404 page not found\n")
@@ -32,7 +33,7 @@ def client(request):
     with ThreadingHTTPServer(("127.0.0.1", 0), Recorded) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
-            with Client(f"127.0.0.1:{server.server_port}", timeout_s=60) as found:
+            with Client(f"127.0.0.1:{server.server_port}", timeout_s=WAIT_S) as found:
                 yield found
         finally:
             server.shutdown()
@@ -50,7 +51,7 @@ def test_the_record_is_what_the_programs_answer(kind: str, tmp_path) -> None:
     with start_server(kind, tmp_path) as server, Client(server.url) as client:
         assert {supports(client, each) for each in Capability} == {kind == "etcd-py"}
         for each in Capability if kind in ANSWERS else ():
-            answer = requests.post(server.url + each.value, "{}", timeout=60)
+            answer = requests.post(server.url + each.value, "{}", timeout=WAIT_S)
             status, body = ANSWERS[kind][not each.value.startswith("/v3/")]
             # etcd 3.7 varies the spaces of its JSON on purpose.
             assert (answer.status_code, answer.content.replace(b" ", b"")) == (

@@ -21,7 +21,7 @@ from tests.ctl import run_ctl
 from tests.live_cluster import LiveCluster
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.unit.agent.command import run as run_agent
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 FAST = ("--heartbeat-interval=20", "--election-timeout=200")
 WAY_OUT = "--force-new-cluster"
@@ -29,7 +29,7 @@ NEVER_STARTED = "(added, never started); start it with --initial-cluster-state e
 
 
 def has_no_leader(server: Server) -> bool:
-    return "\netcd_server_has_leader 0" in requests.get(f"{server.url}/metrics", timeout=60).text
+    return "\netcd_server_has_leader 0" in requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
 
 
 def waiting_for_a_second_member(kind: str, folder: Path) -> Iterator[Server]:
@@ -84,7 +84,7 @@ def test_a_watch_says_why_it_waits(alone: Server, caplog: pytest.LogCaptureFixtu
 
 
 def test_a_silent_watch_of_v2_finds_the_cause(alone: Server) -> None:
-    with Client(alone.url, timeout_s=60) as client:
+    with Client(alone.url, timeout_s=WAIT_S) as client:
         watch = WatchV2(client.pages(), "/a", start_index=1, idle_timeout_s=0.1)
         threading.Thread(target=next, args=(watch, None), daemon=True).start()
         try:
@@ -149,7 +149,7 @@ def test_members_die_one_after_the_other(tmp_path: Path, monkeypatch: pytest.Mon
         first.kill()
         health = run_ctl(last.url, "--timeout=60s", "cluster-health", ETCDCTL_API="2")
         assert (health.returncode, health.stdout.splitlines()[-1]) == (5, "cluster is degraded")
-        with Client(last.url, timeout_s=60) as client:
+        with Client(last.url, timeout_s=WAIT_S) as client:
             Users(client).add_user("root", "secret")
             Users(client).enable()
         second.kill()
@@ -191,7 +191,7 @@ def test_curly_quotes_are_named(tmp_path: Path) -> None:
 
         def send(page: str, body: bytes) -> requests.Response:
             method, kind = "PUT" if "auth" in page else "POST", {"Content-Type": "application/json"}
-            return requests.request(method, f"{server.url}/{page}", data=body, headers=kind, timeout=60)
+            return requests.request(method, f"{server.url}/{page}", data=body, headers=kind, timeout=WAIT_S)
 
         for page in pages:
             for body in (text.encode(code) for text in bodies for code in ("utf-8", "cp1252")):

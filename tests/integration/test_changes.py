@@ -26,7 +26,7 @@ from tests.integration.test_restore_etcd import run
 from tests.live import LiveServer
 from tests.live_cluster import STEADY, LiveCluster
 from tests.servers import available_servers, start_server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 _numbers = count()
 ROOT, APP = ({"user": name, "password": f"{name}'s password"} for name in ("root", "app"))
@@ -201,7 +201,7 @@ def test_busy_keys_between_those_of_a_large_apply(store: Store, tmp_path: Path) 
         assert "500 changes made" in store.ctl("apply", store.file(tmp_path, 500, "1"), "--yes").stdout
     finally:
         is_over.set()
-        thread.join(30)
+        thread.join(WAIT_S)
 
 
 def test_grep_finds_names_and_lines_on_all_pages(store: Store, tmp_path: Path) -> None:
@@ -281,7 +281,7 @@ def test_a_long_note_is_refused(store: Store) -> None:
         store.client.put(f"{store.top}a", "2", note="é" * 501)
     assert "at most 1000" in store.ctl("put", "~/a", "2", "-m", "x" * 1001, status=1).stderr
     answer = requests.post(
-        f"{store.url}/v3/kv/put", '{"key": "YQ=="}', headers={NOTE: "x" * 1001}, timeout=30
+        f"{store.url}/v3/kv/put", '{"key": "YQ=="}', headers={NOTE: "x" * 1001}, timeout=WAIT_S
     )
     assert answer.status_code == (400 if store.is_ours else 200) and store.values() == {"a": "1"}
 

@@ -299,7 +299,7 @@ def test_a_store_restored_from_a_backup(kind: str, tmp_path: Path) -> None:
     running = start_server(kind, tmp_path)
     backup = tmp_path / "backup"
     try:
-        with Client(running.url, timeout_s=30) as client, Client(running.url, timeout_s=30) as writer:
+        with Client(running.url, timeout_s=WAIT_S) as client, Client(running.url, timeout_s=WAIT_S) as writer:
             writer.put("/app/a", "1")
             running.stop()
             shutil.copytree(running.data_dir, backup)

@@ -20,7 +20,7 @@ from etcd_server.api.proto import rpc_pb2
 from tests.live import GRANT, WATCH, WatchStream, assert_no_traceback, systemd_socket, watch_request
 from tests.live_cluster import STEADY, LiveCluster, LiveMember, Writer
 from tests.servers import etcdctl_path
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 steady = pytest.mark.parametrize("cluster", [STEADY], indirect=True, ids=["steady"])
@@ -44,7 +44,7 @@ def count(member: LiveMember, prefix: bytes) -> int:
 
 
 def metrics(member: LiveMember) -> str:
-    return requests.get(f"{member.url}/metrics", timeout=60).text
+    return requests.get(f"{member.url}/metrics", timeout=WAIT_S).text
 
 
 def test_a_put_at_one_member_is_read_at_the_others(cluster: LiveCluster) -> None:
@@ -60,7 +60,7 @@ def test_a_put_at_one_member_is_read_at_the_others(cluster: LiveCluster) -> None
         assert sorted(urls) == [
             (f"infra{n}", [one.peer_url], [one.url]) for n, one in enumerate(cluster.members)
         ]
-    versions = [requests.get(f"{member.url}/version", timeout=60).json() for member in cluster.members]
+    versions = [requests.get(f"{member.url}/version", timeout=WAIT_S).json() for member in cluster.members]
     assert {version["etcdcluster"] for version in versions} == {"3.6.0"}
 
 
@@ -95,7 +95,7 @@ def test_etcdctl_sees_one_leader_and_two_followers(cluster: LiveCluster) -> None
 
     def run(*words: str) -> str:
         done = subprocess.run(
-            [*command, *words], capture_output=True, text=True, timeout=60, env={"ETCDCTL_API": "3"}
+            [*command, *words], capture_output=True, text=True, timeout=WAIT_S, env={"ETCDCTL_API": "3"}
         )
         assert done.returncode == 0, done.stderr
         return done.stdout + done.stderr
@@ -135,7 +135,7 @@ def test_a_leader_killed_under_load_is_replaced_and_no_acknowledged_write_is_los
     for writer in writers:
         writer.is_over = True
     for thread in threads:
-        thread.join(60)
+        thread.join(WAIT_S)
     assert new is not old
     for member in cluster.members:
         with member.calls() as calls:
@@ -183,15 +183,15 @@ def test_a_member_alone_reports_that_it_waits_for_a_quorum(tmp_path: Path) -> No
 
             wait_until(lambda: "STATUS=waiting for quorum 1/3" in told(), "the status")
             wait_until(lambda: told().count("EXTEND_TIMEOUT_USEC=30000000") >= 2, "more time")
-            health = requests.get(f"{first.url}/health", timeout=60)
+            health = requests.get(f"{first.url}/health", timeout=WAIT_S)
             assert (health.status_code, health.json()["reason"]) == (503, "RAFT NO LEADER")
-            assert requests.get(f"{first.url}/readyz", timeout=60).status_code == 503
-            assert requests.get(f"{first.url}/livez", timeout=60).status_code == 200
+            assert requests.get(f"{first.url}/readyz", timeout=WAIT_S).status_code == 503
+            assert requests.get(f"{first.url}/livez", timeout=WAIT_S).status_code == 200
             assert "etcd_server_has_leader 0" in metrics(first)
             assert "READY=1" not in told()
             cluster.start(second)
             wait_until(lambda: "READY=1" in told(), "readiness")
-            assert requests.get(f"{first.url}/readyz", timeout=60).status_code == 200
+            assert requests.get(f"{first.url}/readyz", timeout=WAIT_S).status_code == 200
 
 
 @steady
@@ -223,9 +223,9 @@ def test_a_watch_that_requires_a_leader_ends_without_one(tmp_path: Path) -> None
 
             def ask() -> Iterator[Any]:
                 yield watch_request(b"k")
-                over.wait(60)
+                over.wait(WAIT_S)
 
-            stream = make(ask(), metadata=[("hasleader", "true")], timeout=60)
+            stream = make(ask(), metadata=[("hasleader", "true")], timeout=WAIT_S)
             assert next(stream).created
             for member in cluster.members:
                 if member is not follower:

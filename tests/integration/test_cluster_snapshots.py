@@ -15,7 +15,7 @@ import requests
 from etcd_server.api.proto import rpc_pb2
 from tests.live import Calls, WatchStream, assert_no_traceback, watch_request
 from tests.live_cluster import STEADY, LiveCluster, LiveMember
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PUT = "/etcdserverpb.KV/Put"
 FLAGS = ("--snapshot-count", "1000", "--snapshot-catchup-entries", "500", *STEADY)
@@ -39,7 +39,7 @@ def put(calls: Calls, count: int, name: str = "key") -> None:
     under_way: deque[Any] = deque()
     for number in range(count):
         request = rpc_pb2.PutRequest(key=b"%s/%05d" % (name.encode(), number % 20_000), value=b"%d" % number)
-        under_way.append(function.future(request, timeout=60))
+        under_way.append(function.future(request, timeout=WAIT_S))
         if len(under_way) >= IN_FLIGHT:
             under_way.popleft().result()
     for one in under_way:
@@ -48,7 +48,7 @@ def put(calls: Calls, count: int, name: str = "key") -> None:
 
 def metric(member: LiveMember, name: str) -> float:
     """The sum over all labels."""
-    text = requests.get(f"{member.url}/metrics", timeout=60).text
+    text = requests.get(f"{member.url}/metrics", timeout=WAIT_S).text
     lines = [line for line in text.splitlines() if line.startswith((f"{name} ", f"{name}{{"))]
     return sum(float(line.rsplit(" ", 1)[1]) for line in lines)
 

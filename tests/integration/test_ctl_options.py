@@ -16,6 +16,7 @@ from etcd_common.display import progress
 from tests.ctl import run_ctl
 from tests.markdown import ROOT
 from tests.servers import Server, start_server
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +42,7 @@ def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path
     program = f'"{sys.executable}" -c "from etcd_ctl import main; main()" --endpoints {server.url}'
     done = subprocess.run(
         f"{program} txn {redirection}", shell=True, cwd=tmp_path, stdin=subprocess.DEVNULL,
-        capture_output=True, text=True, timeout=60, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, check=False,
         env=os.environ | {"PYTHONIOENCODING": "utf-8:strict", "PYTHONPATH": str(ROOT)},
     )  # fmt: skip
     assert "Traceback" not in done.stderr
@@ -62,7 +63,7 @@ def test_closed_streams_and_any_bytes(server: Server, redirection: str, tmp_path
 def test_each_program_reports_output_to_a_full_disk(module: str, option: str) -> None:
     command = [sys.executable, "-c", f"import sys; from {module} import main; sys.exit(main())", option]
     with open("/dev/full", "wb") as full:
-        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=60, check=False)
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=WAIT_S, check=False)
     assert done.returncode == 1
     assert done.stderr.count(b"\n") == 1 and b"No space left on device" in done.stderr
 
@@ -89,4 +90,4 @@ def test_a_long_request_is_announced_on_a_terminal(
     )
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     with progress.waiting("reading"):
-        assert shown.wait(10)
+        assert shown.wait(WAIT_S)

@@ -33,7 +33,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=30.0) as made:
+    with Client(server.url, timeout_s=WAIT_S) as made:
         made.delete_prefix("/_agents/")
         yield made
 

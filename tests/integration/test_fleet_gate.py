@@ -160,7 +160,7 @@ class Host:
                 return PassOutcome(WAITING, 1, detail=reasons.append(reason) or reason)
             self.outcomes[name] = outcomes
             answers.put([None])
-            return outcomes.get(timeout=10 * WAIT_S)
+            return outcomes.get(timeout=FOREVER_S)
 
         def run() -> None:
             try:

@@ -16,6 +16,7 @@ from etcd_client.connection.runtime import finish
 from etcd_client.layers import readable_layers
 from tests.integration.secure_support import protect
 from tests.live import LiveServer
+from tests.waiting import WAIT_S
 
 LABEL = "预发布"
 ENCODED = quote(LABEL)
@@ -48,7 +49,7 @@ def once(server: LiveServer, folder: Path, label: str, layers: list[str]) -> tup
         f"contents = \"{{{{ getv('/db') }}}} {{{{ getv('/port') }}}}\"\ndest = \"{folder}/shop.conf\"\n"
     )
     command = [sys.executable, "-m", "etcd_agent.cli", "--config", folder / "agent.toml", "once"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert done.returncode == 0, done.stderr
     return (folder / "shop.conf").read_text(), done.stderr
 

@@ -15,7 +15,7 @@ from etcd_server.api.proto import rpc_pb2
 from tests import metrics_of_etcd as etcd
 from tests.live import COMPACT, DELETE, GRANT, TXN, LiveServer, watch_request
 from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 FLAGS = ["--metrics=extensive", "--feature-gates=InitialCorruptCheck=true"]
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -93,16 +93,17 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         calls.call(HASH_KV, rpc_pb2.HashKVRequest())
         calls.call(HASH, rpc_pb2.HashRequest())
         key_v2 = f"{server.url}/v2/keys/k"
-        index = requests.put(f"{key_v2}?value=1&ttl=1", timeout=60).json()["node"]["modifiedIndex"]
+        index = requests.put(f"{key_v2}?value=1&ttl=1", timeout=WAIT_S).json()["node"]["modifiedIndex"]
         assert (
-            requests.get(f"{key_v2}?wait=true&waitIndex={index + 1}", timeout=60).json()["action"] == "expire"
+            requests.get(f"{key_v2}?wait=true&waitIndex={index + 1}", timeout=WAIT_S).json()["action"]
+            == "expire"
         )
         assert (
-            requests.get(key_v2, timeout=60).status_code
-            == requests.delete(key_v2, timeout=60).status_code
+            requests.get(key_v2, timeout=WAIT_S).status_code
+            == requests.delete(key_v2, timeout=WAIT_S).status_code
             == 404
         )
-        yield requests.get(f"{server.url}/metrics", timeout=60).text
+        yield requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
         stream.cancel()
     server.stop()
 
@@ -154,14 +155,14 @@ def test_values(page: str) -> None:
 
 
 def test_the_durations_of_snapshots_and_of_released_space(tmp_path: Path) -> None:
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=60) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
         client.put("large", bytes(1_000_000))
         client.compact(client.put("large", "").revision, physical=True)
         call(client, "Defragment")
         client.snapshot(io.BytesIO())
 
         def are_measured() -> bool:
-            page = requests.get(f"{server.url}/metrics", timeout=60).text
+            page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
             sums = {name: value for name, _, value in etcd.samples(page)}
             return all(sums[f"{name}_sum"] for name in EMPTY if "rebalance" in name or "marshalling" in name)
 
@@ -170,14 +171,14 @@ def test_the_durations_of_snapshots_and_of_released_space(tmp_path: Path) -> Non
 
 def test_the_basic_page_has_no_durations_of_rpcs(tmp_path_factory: pytest.TempPathFactory) -> None:
     with start_server("etcd-py", tmp_path_factory.mktemp("member")) as server:
-        page = requests.get(f"{server.url}/metrics", timeout=60).text
+        page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
         assert "grpc_server_handling_seconds_bucket" not in page
 
 
 def test_the_variables(tmp_path_factory: pytest.TempPathFactory) -> None:
     flags = ["--discovery-user=name", "--discovery-password=secret"]
     with start_server("etcd-py", tmp_path_factory.mktemp("member"), flags=flags) as server:
-        variables = requests.get(f"{server.url}/debug/vars", timeout=60).json()
+        variables = requests.get(f"{server.url}/debug/vars", timeout=WAIT_S).json()
     assert variables.keys() == {"cmdline", "file_descriptor_limit", "memstats", "raft.status"}
     assert "--discovery-password=***" in variables["cmdline"]
     status = variables["raft.status"]

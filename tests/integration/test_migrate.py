@@ -23,7 +23,7 @@ from tests.ctl import run_ctl
 from tests.integration.test_mirror import values
 from tests.live import Calls
 from tests.servers import Server, available_servers, start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
 KINDS = [kind for kind in ("3.4", "etcd-py") if kind in available_servers()]
 
@@ -37,7 +37,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
-    with Client(server.url, timeout_s=30.0) as client:
+    with Client(server.url, timeout_s=WAIT_S) as client:
         yield client
 
 
@@ -161,7 +161,7 @@ def test_a_lost_history_is_read_again(client: Client, monkeypatch: pytest.Monkey
     migration = ToV3(client, client, prefix="/lost")
 
     def delayed(follow: FollowV2) -> Any:
-        assert not migration.position or may_follow.wait(10 * WAIT_S)
+        assert not migration.position or may_follow.wait(FOREVER_S)
         return read(follow)
 
     monkeypatch.setattr(FollowV2, "__next__", delayed)
@@ -199,7 +199,7 @@ def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
     troubles: list[EtcdError] = []
     with (
         start_server("etcd-py", tmp_path) as server,
-        Client(server.url, timeout_s=30.0) as client,
+        Client(server.url, timeout_s=WAIT_S) as client,
         Calls(server.address) as calls,
     ):
 
@@ -220,13 +220,13 @@ def test_a_full_destination_is_waited_for(tmp_path: Path) -> None:
 
 def test_the_server_is_away_and_back(tmp_path: Path) -> None:
     troubles: list[EtcdError] = []
-    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=30.0) as client:
+    with start_server("etcd-py", tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
         to_v3 = ToV3(client, client, prefix="/v2", on_trouble=troubles.append)
         with running(to_v3), running(ToV2(client, client, prefix="/v3")):
             server.kill()
             wait_until(lambda: bool(troubles))
             server.start()
-            with Client(server.url, timeout_s=30.0) as other:
+            with Client(server.url, timeout_s=WAIT_S) as other:
                 other.keys_v2().request("PUT", "/v2/a", value="2")
                 other.put("/v3/a", "3")
                 wait_until(lambda: values(other, "/v2") == {b"/v2/a": b"2"})

@@ -20,6 +20,7 @@ from etcd_server.storage.verify import verify
 from tests.live import ROOT
 from tests.stored.packing import unpack
 from tests.stored.test_fixtures import BETWEEN, ENCRYPTION, ENDS, RELEASES, WITH_ALL_FEATURES, files_of
+from tests.waiting import WAIT_S
 
 PROGRAMS = Path(sys.executable).parent
 DIRECTORIES = [
@@ -43,7 +44,7 @@ def run(program, *arguments, given="", **options):
         env={**os.environ, "PYTHONPATH": str(ENCRYPTION)},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=WAIT_S,
         **options,
     )
     assert done.returncode == 0, done.stdout + done.stderr

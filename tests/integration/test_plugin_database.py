@@ -26,7 +26,7 @@ from tests import postgres
 from tests.plugin_support import AgentProcess, plugin_module, rendered, resource_of
 from tests.postgres import Cluster, Pgbouncer
 from tests.servers import Server, free_ports, start_server, stores_of_plugins
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 QUERIES = 10_000
 STORES = stores_of_plugins()
@@ -70,7 +70,7 @@ class World:
         self.folder = folder
         self.store = store
         self.clusters = dict(zip(("one", "two"), clusters, strict=True))
-        self.client = Client(store.url, timeout_s=30.0)
+        self.client = Client(store.url, timeout_s=WAIT_S)
         (self.port,) = free_ports(1)
         self.agent = AgentProcess(folder)
         self.run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
@@ -224,7 +224,7 @@ class Queries:
     def __exit__(self, *_: object) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(60)
+            thread.join(WAIT_S)
 
 
 def test_no_query_of_ten_thousand_fails_while_traffic_moves_and_passwords_rotate(world: World) -> None:
@@ -326,7 +326,7 @@ def test_psql_and_pgbouncer_read_the_files(clusters: tuple[Cluster, Cluster], tm
         )
         shown = subprocess.run(
             ["psql", "-X", "-w", "-At", "-d", bare, "-c", "SELECT current_user, current_database()"],
-            env={**os.environ, "PGPASSFILE": str(passfile)}, capture_output=True, text=True, timeout=60,
+            env={**os.environ, "PGPASSFILE": str(passfile)}, capture_output=True, text=True, timeout=WAIT_S,
         )  # fmt: skip
         assert shown.stdout == f"{each.user}|{each.database}\n", shown.stderr
     run = Path(tempfile.mkdtemp(prefix="etcd-py-pgbouncer-"))
@@ -528,7 +528,7 @@ def test_pgbouncer_follows_patroni(
         )
     with ExitStack() as stack:
         store = stack.enter_context(start_server(STORES[-1], tmp_path, flags=["--enable-v2"]))
-        client = stack.enter_context(Client(store.url, timeout_s=30.0))
+        client = stack.enter_context(Client(store.url, timeout_s=WAIT_S))
 
         def write(key: str, value: str | None) -> None:
             if backend == "etcd":

@@ -22,13 +22,13 @@ from tests.integration.test_snapshot_rpc import add_users, content, fill, log_in
 from tests.live import STATUS, Calls, LiveServer
 from tests.servers import Server
 from tests.unit.server.test_restore import rows
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 def run(*words: object, status: int = 0) -> str:
     """Run `etcd-pyutl`; returns its output, or its complaint, which is one line."""
     command = [sys.executable, "-m", "etcd_server.utl.main", *map(str, words)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert done.returncode == status, done.stderr
     if status:
         assert done.stdout == "" and done.stderr.count("\n") == 1 and done.stderr.startswith("Error: ")

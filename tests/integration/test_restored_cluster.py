@@ -16,7 +16,7 @@ from tests.integration.test_snapshot_rpc import save
 from tests.live import Calls, assert_one_line
 from tests.live_cluster import LiveCluster, LiveMember
 from tests.servers import Server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 def as_printed(cluster: LiveCluster, member: LiveMember, source: Path) -> list[str]:
@@ -59,7 +59,7 @@ def assert_refused(stranger: LiveMember, member: LiveMember, *texts: str) -> Non
         return any(all(text in error for text in texts) for error in errors)
 
     wait_until(lambda: has_told(stranger) and has_told(member), f"both log {texts}")
-    assert requests.get(f"{stranger.url}/health", timeout=60).status_code == 503
+    assert requests.get(f"{stranger.url}/health", timeout=WAIT_S).status_code == 503
     assert value(member) == b"late"
     stranger.kill()
 

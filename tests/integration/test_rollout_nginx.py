@@ -20,7 +20,7 @@ from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet, run_agent
 from tests.plugin_load import NGINX
 from tests.servers import free_ports, start_server, stores_of_plugins
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 pytestmark = pytest.mark.skipif(not os.path.exists(NGINX), reason="needs nginx")
 
@@ -101,7 +101,7 @@ class Site:
 
     def answers(self, path=""):
         urls = (f"http://127.0.0.1:{self.ports[name]}/{path}" for name in self.fleet.pids)
-        return sorted(requests.get(url, timeout=10).text for url in urls)
+        return sorted(requests.get(url, timeout=WAIT_S).text for url in urls)
 
     def serve(self, *answers, path=""):
         try:
@@ -132,7 +132,7 @@ def test_a_bad_day(kind, tmp_path):
         site = Site(fleet, server.url, stack)
         for words in USERS.split(", "):
             assert run_ctl(server.url, *words.split()).returncode == 0
-        client = stack.enter_context(Client(server.url, user="root", password="secret", timeout_s=30))
+        client = stack.enter_context(Client(server.url, user="root", password="secret", timeout_s=WAIT_S))
         backends = {name: client.lease(600) for name in "abc"}
         for name, lease in backends.items():
             client.put(f"/services/{name}", "", lease=lease)
@@ -154,7 +154,7 @@ def test_a_bad_day(kind, tmp_path):
             shown.returncode == 6 and "next     etcd-py-agent rollout undo web --resource app" in shown.stdout
         )
         pages = "".join(
-            requests.get(f"http://127.0.0.1:{site.metrics[each]}/metrics", timeout=30).text
+            requests.get(f"http://127.0.0.1:{site.metrics[each]}/metrics", timeout=WAIT_S).text
             for each in fleet.pids
         )
         assert 'etcd_agent_rollout_state{group="web",resource="app",state="halted"} 1.0' in pages

@@ -16,7 +16,7 @@ from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 class Day:
@@ -24,11 +24,11 @@ class Day:
         self.server, self.fleet = server, fleet
 
     def put(self, value, key="/app/value"):
-        with Client(self.server.url, timeout_s=30) as client:
+        with Client(self.server.url, timeout_s=WAIT_S) as client:
             client.put(key, value)
 
     def write_other_keys(self):
-        with Client(self.server.url, timeout_s=30) as client:
+        with Client(self.server.url, timeout_s=WAIT_S) as client:
             for _ in range(200):
                 client.put("/other", "")
 
@@ -64,7 +64,7 @@ def by_snapshot(server, folder):
     members = ["--initial-cluster", f"m1={server.peer_url}", "--initial-advertise-peer-urls", server.peer_url]
     where = ["--data-dir", str(server.data_dir), "--name", "m1", *members]
     utl = Path(sys.executable).with_name("etcd-pyutl")
-    subprocess.run([utl, "snapshot", "restore", folder / "backup", *where], check=True, timeout=120)
+    subprocess.run([utl, "snapshot", "restore", folder / "backup", *where], check=True, timeout=WAIT_S)
     server.start()
     yield
 

@@ -32,7 +32,7 @@ from tests.live import (
     verify,
     watch_request,
 )
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 STOPPED = "etcdserver: server stopped"
 
@@ -192,7 +192,7 @@ class Writer:
 
     def join(self) -> None:
         self._over.set()
-        self._thread.join(60)
+        self._thread.join(WAIT_S)
         assert not self._thread.is_alive()
 
 
@@ -201,7 +201,7 @@ def test_a_stop_under_load(server: LiveServer, number: signal.Signals) -> None:
     server.make_patient()
     server.start()
     session = requests.Session()
-    assert session.get(f"{server.url}/version", timeout=60).ok
+    assert session.get(f"{server.url}/version", timeout=WAIT_S).ok
     with server.calls() as calls, server.calls() as watching:
         streams = [WatchStream(watching, watch_request(b"w", range_end=b"x")) for _ in range(20)]
         for stream in streams:
@@ -210,12 +210,12 @@ def test_a_stop_under_load(server: LiveServer, number: signal.Signals) -> None:
 
         def keep_alive() -> Iterator[rpc_pb2.LeaseKeepAliveRequest]:
             yield rpc_pb2.LeaseKeepAliveRequest(ID=1)
-            lease_requests.wait(60)
+            lease_requests.wait(WAIT_S)
 
         keep = watching.stream("/etcdserverpb.Lease/LeaseKeepAlive", keep_alive())
         assert next(keep).ID == 1
         web = requests.post(
-            f"{server.url}/v3/watch", data='{"create_request":{"key":"dw=="}}', stream=True, timeout=60
+            f"{server.url}/v3/watch", data='{"create_request":{"key":"dw=="}}', stream=True, timeout=WAIT_S
         )
         lines = web.iter_lines()
         assert json.loads(next(lines))["result"]["created"]
@@ -243,7 +243,7 @@ def test_a_stop_under_load(server: LiveServer, number: signal.Signals) -> None:
     assert verify(server.data_dir).returncode == 0
     server.start()
     with server.calls() as calls:
-        found = {kv.key for kv in calls.range(key=b"w", range_end=b"x", keys_only=True, timeout_s=20).kvs}
+        found = {kv.key for kv in calls.range(key=b"w", range_end=b"x", keys_only=True, timeout_s=WAIT_S).kvs}
     acknowledged = {key for writer in writers for key in writer.acknowledged}
     assert acknowledged <= found
     # An unanswered write may have succeeded: at most one for each writer.
@@ -280,7 +280,7 @@ def watchers(server: LiveServer) -> float:
 
 
 def metric(server: LiveServer, name: str) -> float:
-    page = requests.get(f"{server.url}/metrics", timeout=60).text
+    page = requests.get(f"{server.url}/metrics", timeout=WAIT_S).text
     return float(next(line for line in page.splitlines() if line.startswith(f"{name} ")).split()[1])
 
 

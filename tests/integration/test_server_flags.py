@@ -7,6 +7,7 @@ from pathlib import Path
 import requests
 
 from tests.live import LiveServer, verify
+from tests.waiting import WAIT_S
 
 
 def test_the_log_in_a_directory_of_its_own(tmp_path: Path) -> None:
@@ -38,6 +39,6 @@ def test_no_sync_and_no_gateway(tmp_path: Path) -> None:
     server.start()
     with server.calls() as calls:
         calls.put(b"k", b"v")
-    assert requests.post(f"{server.url}/v3/kv/range", "{}", timeout=60).status_code == 404
-    assert requests.get(f"{server.url}/version", timeout=60).status_code == 200
+    assert requests.post(f"{server.url}/v3/kv/range", "{}", timeout=WAIT_S).status_code == 404
+    assert requests.get(f"{server.url}/version", timeout=WAIT_S).status_code == 200
     assert server.stop() == 0

@@ -15,7 +15,7 @@ import requests
 from etcd_client import Client
 from etcd_client.past import times_of
 from tests import servers
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +42,7 @@ def member(tmp_path_factory: pytest.TempPathFactory, audit_log: Path) -> Iterato
             ("user/grant", {"user": "eve", "role": "r"}),
             ("enable", {}),
         ):
-            answer = requests.post(f"{member.url}/v3/auth/{path}", json=body, timeout=60)
+            answer = requests.post(f"{member.url}/v3/auth/{path}", json=body, timeout=WAIT_S)
             assert answer.status_code == 200, answer.text
         yield member
 
@@ -53,14 +53,14 @@ def text64(text: str) -> str:
 
 def token(member: servers.Server, user: str) -> str:
     body = {"name": user, "password": user}
-    answer = requests.post(f"{member.url}/v3/auth/authenticate", json=body, timeout=60)
+    answer = requests.post(f"{member.url}/v3/auth/authenticate", json=body, timeout=WAIT_S)
     return str(answer.json()["token"])
 
 
 def test_the_gateway(member: servers.Server) -> None:
     def put(key: str, **headers: str) -> tuple[int, Any]:
         body = {"key": text64(key)}
-        answer = requests.post(f"{member.url}/v3/kv/put", json=body, headers=headers, timeout=60)
+        answer = requests.post(f"{member.url}/v3/kv/put", json=body, headers=headers, timeout=WAIT_S)
         return answer.status_code, answer.json().get("message")
 
     assert put("r") == (400, "etcdserver: user name is empty")
@@ -72,7 +72,7 @@ def test_the_gateway(member: servers.Server) -> None:
 
 def test_the_times_of_revisions_need_a_user(member: servers.Server) -> None:
     def ask(**headers: str) -> tuple[int, Any]:
-        answer = requests.post(f"{member.url}/revisions", json={"of": []}, headers=headers, timeout=60)
+        answer = requests.post(f"{member.url}/revisions", json={"of": []}, headers=headers, timeout=WAIT_S)
         return answer.status_code, answer.json().get("message")
 
     assert ask() == (400, "etcdserver: user name is empty")
@@ -85,15 +85,15 @@ def test_the_times_of_revisions_need_a_user(member: servers.Server) -> None:
 def test_pages_that_change_something(member: servers.Server) -> None:
     """Anyone may look at the pages; only root may change the members."""
     for page in ("/health", "/metrics", "/version", "/v2/members"):
-        assert requests.get(member.url + page, timeout=60).status_code == 200, page
+        assert requests.get(member.url + page, timeout=WAIT_S).status_code == 200, page
 
     def add(**headers: str) -> tuple[int, Any]:
         body = {"peerURLs": ["no URL"]}
-        answer = requests.post(f"{member.url}/v2/members", json=body, headers=headers, timeout=60)
+        answer = requests.post(f"{member.url}/v2/members", json=body, headers=headers, timeout=WAIT_S)
         return answer.status_code, answer.json()["message"]
 
     def remove(**headers: str) -> tuple[int, Any]:
-        answer = requests.delete(f"{member.url}/v2/members/abc", headers=headers, timeout=60)
+        answer = requests.delete(f"{member.url}/v2/members/abc", headers=headers, timeout=WAIT_S)
         return answer.status_code, answer.json()["message"]
 
     assert add()[0] == 400
@@ -104,14 +104,14 @@ def test_pages_that_change_something(member: servers.Server) -> None:
 
 def test_failed_logins_are_counted(member: servers.Server) -> None:
     def failed_logins() -> float:
-        page = requests.get(f"{member.url}/metrics", timeout=60).text
+        page = requests.get(f"{member.url}/metrics", timeout=WAIT_S).text
         return next(
             float(line.split()[1]) for line in page.splitlines() if line.startswith("etcdpy_failed_logins")
         )
 
     before = failed_logins()
     body = {"name": "eve", "password": "wrong"}
-    assert requests.post(f"{member.url}/v3/auth/authenticate", json=body, timeout=60).status_code == 400
+    assert requests.post(f"{member.url}/v3/auth/authenticate", json=body, timeout=WAIT_S).status_code == 400
     assert failed_logins() == before + 1
 
 
@@ -123,7 +123,7 @@ def test_the_audit_log_names_the_users(member: servers.Server, audit_log: Path) 
     body = {"key": text64("x"), "value": text64("hidden")}
     for key in ("x", "r/audit"):
         body["key"] = text64(key)
-        requests.post(f"{member.url}/v3/kv/put", json=body, headers=headers, timeout=60)
+        requests.post(f"{member.url}/v3/kv/put", json=body, headers=headers, timeout=WAIT_S)
     last = wait_until(lambda: [one for one in records() if one.get("keys") == ["r/audit"]], "the line")[0]
     assert (last["user"], last["rpc"], last["revision"] > 1) == ("eve", "KV/Put", True)
     refused = [one for one in records() if one.get("keys") == ["x"]]
@@ -140,7 +140,7 @@ def test_etcdctl(member: servers.Server) -> None:
     def run(*arguments: str, user: str = "eve:eve") -> str:
         command = [program, "--endpoints", member.address, "--user", user, *arguments]
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=60, check=False, env={"ETCDCTL_API": "3"}
+            command, capture_output=True, text=True, timeout=WAIT_S, check=False, env={"ETCDCTL_API": "3"}
         )
         return (done.stdout + done.stderr).strip()
 

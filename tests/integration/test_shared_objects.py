@@ -12,7 +12,7 @@ from etcd_server.api.proto import rpc_pb2
 from tests.live import assert_no_traceback
 from tests.live_cluster import STEADY, LiveCluster
 from tests.markdown import code, read, rows, section
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 FLAGS = ("--snapshot-count", "20", "--snapshot-catchup-entries", "5", "--bcrypt-cost", "4", *STEADY)
 ALWAYS_SLOW = ("--warning-apply-duration", "1ns")
@@ -31,8 +31,8 @@ def use_every_thread(cluster: LiveCluster) -> None:
         calls.call("/etcdserverpb.Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="a", password="b"))
     with Client(leader.url) as client:
         assert len(client.get_prefix("key1", limit=10).kvs) == 10
-    requests.get(f"{leader.url}/metrics", timeout=60).raise_for_status()
-    requests.post(f"{leader.url}/revisions", json={"of": [2]}, timeout=60).raise_for_status()
+    requests.get(f"{leader.url}/metrics", timeout=WAIT_S).raise_for_status()
+    requests.post(f"{leader.url}/revisions", json={"of": [2]}, timeout=WAIT_S).raise_for_status()
     cluster.start(away)
     with away.calls() as calls:
         wait_until(lambda: calls.range(key=b"key199", serializable=True).count, "the snapshot is installed")

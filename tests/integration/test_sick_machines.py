@@ -21,7 +21,7 @@ from etcd_server.runtime.descriptors import connection_limits
 from tests.integration.doctor_support import Patient
 from tests.live import LiveServer, assert_one_line
 from tests.live_cluster import LiveCluster, LiveMember
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 MEMBER_LIST, MEMBER_ADD = "/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Cluster/MemberAdd"
 WITH_FEW_DESCRIPTORS = """
@@ -43,7 +43,7 @@ sys.exit(etcd_server.cli.main(sys.argv[1:]))
 
 
 def metric(url: str, name: str) -> float:
-    with urllib.request.urlopen(f"{url}/metrics", timeout=30) as page:
+    with urllib.request.urlopen(f"{url}/metrics", timeout=WAIT_S) as page:
         found = re.search(rf"^{name} (\S+)$", page.read().decode(), re.MULTILINE)
     assert found is not None
     return float(found[1])

@@ -19,7 +19,7 @@ from etcd_server.api.proto import rpc_pb2
 from tests.etcd_programs import Programs, releases
 from tests.live import COMPACT, DELETE, GRANT, LEASES, PUT, Calls, LiveServer
 from tests.servers import Server
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 HASH_KV = "/etcdserverpb.Maintenance/HashKV"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
@@ -76,7 +76,7 @@ def save(calls: Calls) -> list[Any]:
     make = calls.channel.unary_stream(
         SNAPSHOT, rpc_pb2.SnapshotRequest.SerializeToString, rpc_pb2.SnapshotResponse.FromString
     )
-    return list(make(rpc_pb2.SnapshotRequest(), timeout=60, metadata=calls.metadata))
+    return list(make(rpc_pb2.SnapshotRequest(), timeout=WAIT_S, metadata=calls.metadata))
 
 
 @pytest.fixture(scope="module")
@@ -127,9 +127,9 @@ def test_the_stream_is_that_of_etcd(member: LiveServer) -> None:
 
 def test_the_gateway_streams_it_too(member: LiveServer) -> None:
     account = {"name": "root", "password": "secret"}
-    token = requests.post(f"{member.url}/v3/auth/authenticate", json=account, timeout=60).json()["token"]
+    token = requests.post(f"{member.url}/v3/auth/authenticate", json=account, timeout=WAIT_S).json()["token"]
     headers = {"Authorization": token}
-    answer = requests.post(f"{member.url}/v3/maintenance/snapshot", json={}, headers=headers, timeout=60)
+    answer = requests.post(f"{member.url}/v3/maintenance/snapshot", json={}, headers=headers, timeout=WAIT_S)
     blobs = [base64.b64decode(json.loads(line)["result"]["blob"]) for line in answer.text.splitlines()]
     assert blobs[-1] == hashlib.sha256(b"".join(blobs[:-1])).digest()
 
@@ -153,7 +153,7 @@ def test_a_crash_leaves_neither_a_process_nor_a_file(tmp_path: Path) -> None:
         for number in range(60):
             calls.put(b"%d" % number, bytes(1_000_000))
         make = calls.channel.unary_stream(SNAPSHOT, rpc_pb2.SnapshotRequest.SerializeToString, bytes)
-        running = make(rpc_pb2.SnapshotRequest(), timeout=60)
+        running = make(rpc_pb2.SnapshotRequest(), timeout=WAIT_S)
         assert server.process is not None
         threads = Path(f"/proc/{server.process.pid}/task")
 
@@ -176,7 +176,7 @@ def test_a_client_that_reads_nothing_holds_little(tmp_path: Path) -> None:
         # gRPC would otherwise widen its window on a fast stream, and buffer the whole file itself.
         channel = grpc.insecure_channel(server.address, [("grpc.http2.bdp_probe", 0)])
         make = channel.unary_stream(SNAPSHOT, rpc_pb2.SnapshotRequest.SerializeToString, bytes)
-        running = [make(rpc_pb2.SnapshotRequest(), timeout=60) for _ in range(2)]
+        running = [make(rpc_pb2.SnapshotRequest(), timeout=WAIT_S) for _ in range(2)]
         assert all(next(each) for each in running)
         with pytest.raises(grpc.RpcError, match="too many requests"):
             save(calls)

@@ -22,7 +22,7 @@ from etcd_ctl import main as ctl
 from etcd_server.utl.main import main as utl
 from tests.ctl import run_ctl
 from tests.live import LiveServer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 NAME = "中x\x1b]0;t\x07\x1b[8m\x9b2J\u202e\r\nFORGED"
 KEY = f"/app/{NAME}"
@@ -88,7 +88,7 @@ def on_terminal(main: Callable[[list[str]], Any], arguments: list[str]) -> str:
             patch.setattr("logging.root.handlers", [])
             patch.setattr("signal.signal", lambda *_: None)
             main(arguments)
-        return shown.result(60).decode()
+        return shown.result(WAIT_S).decode()
 
 
 COMMANDS = [

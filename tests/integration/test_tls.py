@@ -40,7 +40,7 @@ class SecureServer(LiveServer):
 
     def get(self, url: str = "", identity: Identity | None = None) -> requests.Response:
         identity = identity or self.client
-        return requests.get(f"{url or self.url}/health", cert=identity, verify=self.issuer.ca, timeout=60)
+        return requests.get(f"{url or self.url}/health", cert=identity, verify=self.issuer.ca, timeout=WAIT_S)
 
     def _healthy(self) -> bool:
         try:

@@ -12,6 +12,7 @@ from etcd_server.api.proto import rpc_pb2
 from etcd_server.utl.main import main
 from tests.integration.test_snapshot_rpc import content
 from tests.live import LiveServer
+from tests.waiting import WAIT_S
 
 
 @pytest.fixture
@@ -86,6 +87,6 @@ def test_etcd_pyctl_passes_commands_for_files_on(tmp_path: Path) -> None:
     program = Path(sys.executable).with_name("etcd-pyctl")
     for words in (("backup", "verify"), ("-w", "json", "snapshot", "status")):
         done = subprocess.run(
-            [program, *words, tmp_path / "none"], capture_output=True, text=True, timeout=60, check=False
+            [program, *words, tmp_path / "none"], capture_output=True, text=True, timeout=WAIT_S, check=False
         )
         assert (done.returncode, done.stderr.count("\n")) == (1, 1) and "No such file" in done.stderr

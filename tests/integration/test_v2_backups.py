@@ -13,6 +13,7 @@ from etcd_client import Client
 from tests.ctl import run_ctl
 from tests.integration.test_restore_etcd import run
 from tests.servers import EtcdPy, RealEtcd, Server, etcdctl_path
+from tests.waiting import WAIT_S
 
 PROGRAM = [sys.executable, "-c", "from etcd_ctl import main; main()"]
 V2 = {"ETCDCTL_API": "2"}
@@ -22,7 +23,7 @@ def test_a_member_starts_from_each_kind(tmp_path: Path) -> None:
     """`backup` reads the directory of a killed member, whose last change may only be in the log."""
     saved = tmp_path / "saved.db"
     restored, copied = EtcdPy(tmp_path, name="default"), EtcdPy(tmp_path, name="copied")
-    with EtcdPy(tmp_path) as server, Client(server.url, timeout_s=30) as client:
+    with EtcdPy(tmp_path) as server, Client(server.url, timeout_s=WAIT_S) as client:
         client.put("of v3", "3")
         client.keys_v2().request("PUT", "/a/b", value="1", ttl=1000)
         assert run_ctl(server.url, "snapshot", "save", str(saved), "--command-timeout=60s").returncode == 0
@@ -31,11 +32,11 @@ def test_a_member_starts_from_each_kind(tmp_path: Path) -> None:
     run("snapshot", "restore", saved, "--data-dir", restored.data_dir)
     subprocess.run(
         [*PROGRAM, "backup", "--data-dir", server.data_dir, "--backup-dir", copied.data_dir],
-        env=os.environ | V2, timeout=60, check=True,
+        env=os.environ | V2, timeout=WAIT_S, check=True,
     )  # fmt: skip
     copied.add_flags("--force-new-cluster")  # as the instructions for etcd say
     for member, value, index in ((restored, "1", 4), (copied, "2", 5)):
-        with member, Client(member.url, timeout_s=30) as client:
+        with member, Client(member.url, timeout_s=WAIT_S) as client:
             found = client.keys_v2().request("GET", "/a/b")
             assert (found.node.value, found.index) == (value, index)
             assert 0 < found.node.ttl_s <= 1000
@@ -55,7 +56,9 @@ def test_backup_prints_and_keeps_what_that_of_etcdctl_does(tmp_path: Path) -> No
         found: list[object] = []
         for source, target in ((server.data_dir, copy.data_dir), (tmp_path / "none", server.folder / "x")):
             command = [*program, "backup", "--with-v3", "--data-dir", source, "--backup-dir", target]
-            done = subprocess.run(command, env=os.environ | V2, capture_output=True, timeout=60, check=False)
+            done = subprocess.run(
+                command, env=os.environ | V2, capture_output=True, timeout=WAIT_S, check=False
+            )
             # etcdctl has the log of its libraries there, in JSON.
             found.append((done.returncode, [line for line in done.stdout.splitlines() if line[:1] != b"{"]))
         copy.add_flags("--force-new-cluster")

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 
 from tests.live import ROOT
-from tests.waiting import SCENARIO_S
+from tests.waiting import SCENARIO_S, WAIT_S
 
 _APART = (
     *("unshare", "--mount", "--propagation", "private", "--net"),
@@ -33,7 +33,7 @@ def why_not() -> str:
     try:
         done = subprocess.run(
             [*_APART, sys.executable, "-c", _PROBE],
-            capture_output=True, text=True, timeout=60, check=False, cwd=ROOT,
+            capture_output=True, text=True, timeout=WAIT_S, check=False, cwd=ROOT,
         )  # fmt: skip
     except FileNotFoundError:
         return "there is no unshare"

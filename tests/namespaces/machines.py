@@ -143,7 +143,7 @@ class Machines(LiveCluster):
         for machine in self.machines:
             assert machine.process is not None
             try:
-                status = machine.process.wait(60)
+                status = machine.process.wait(WAIT_S)
             except subprocess.TimeoutExpired:
                 raise AssertionError(f"{machine.name} does not stop\n{machine.log_tail()}") from None
             machine.process = None

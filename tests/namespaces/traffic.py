@@ -102,7 +102,7 @@ class Traffic:
             for one in list(self.history.operations)
         )
 
-    def wait_for_answers(self, count: int, limit_s: float = 60.0) -> None:
+    def wait_for_answers(self, count: int, limit_s: float = WAIT_S) -> None:
         """Wait until `count` more calls, sent from now on, have been answered."""
         since_s = self.now()
         wait_until(lambda: self.answered(since_s) >= count, f"{count} answers: {self.counts}", limit_s)

@@ -19,6 +19,7 @@ from etcd_ctl import commands as ctl
 from etcd_server.config.flags import FLAGS, HONOURED
 from etcd_server.proxy.flags import COMMANDS as PROXIES
 from etcd_server.utl.main import commands as utl
+from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -29,7 +30,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     paths = (ROOT, ROOT / "packaging/firewall", ROOT / "packaging/manual")
     subprocess.run(
         [sys.executable, ROOT / "packaging/manual/pages.py", made],
-        env={**os.environ, "PYTHONPATH": ":".join(map(str, paths))}, check=True, timeout=60,
+        env={**os.environ, "PYTHONPATH": ":".join(map(str, paths))}, check=True, timeout=WAIT_S,
     )  # fmt: skip
     return made
 
@@ -93,7 +94,7 @@ def test_every_setting_of_the_agent(folder: Path, tmp_path: Path, monkeypatch: p
 def test_troff_accepts_the_pages(folder: Path) -> None:
     for path in folder.glob("man*/*"):
         done = subprocess.run(
-            ["groff", "-man", "-ww", "-z", path], cwd=folder, capture_output=True, timeout=60, check=True
+            ["groff", "-man", "-ww", "-z", path], cwd=folder, capture_output=True, timeout=WAIT_S, check=True
         )
         assert done.stderr == b"", path.name
 
@@ -103,7 +104,7 @@ def test_completions(folder: Path) -> None:
     for name in (*ours, "etcdctl", "etcdutl"):
         assert name in (folder / "zsh" / f"_{name}").read_text()
         assert name in (folder / "fish" / f"{name}.fish").read_text()
-        subprocess.run(["bash", "-n", folder / "bash" / name], check=True, timeout=60)
+        subprocess.run(["bash", "-n", folder / "bash" / name], check=True, timeout=WAIT_S)
     script = f". {folder}/bash/etcd-py; complete -p etcd-py"
-    said = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True, timeout=60)
+    said = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True, timeout=WAIT_S)
     assert "--data-dir" in said.stdout and "verify" in said.stdout

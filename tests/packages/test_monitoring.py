@@ -25,7 +25,7 @@ from tests.live_cluster import LiveCluster
 from tests.markdown import ROOT, code, read, rows, section
 from tests.servers import free_ports
 from tests.tls import Issuer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 FOLDER = ROOT / "packaging/monitoring"
 ALERTS = {
@@ -45,7 +45,9 @@ ONLY_AFTER_FAULTS = {"etcd_debugging_server_alarms", "etcdpy_internal_errors_tot
 
 
 def promtool(*arguments: str | Path) -> None:
-    done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(
+        ["promtool", *arguments], capture_output=True, text=True, timeout=WAIT_S, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -83,12 +85,12 @@ class Watched(NamedTuple):
     def query(self, expression: str) -> list[Any]:
         """The series of an expression that have a number. The variables of Grafana are filled in."""
         filled = expression.replace("$__rate_interval", "5m").replace("$cluster", "main")
-        answer = requests.get(f"{self.url}/api/v1/query", {"query": filled}, timeout=60).json()
+        answer = requests.get(f"{self.url}/api/v1/query", {"query": filled}, timeout=WAIT_S).json()
         assert answer["status"] == "success", (expression, answer)
         return [each for each in answer["data"]["result"] if each["value"][1] != "NaN"]
 
     def rules(self) -> list[Any]:
-        groups = requests.get(f"{self.url}/api/v1/rules", timeout=60).json()["data"]["groups"]
+        groups = requests.get(f"{self.url}/api/v1/rules", timeout=WAIT_S).json()["data"]["groups"]
         return [rule for group in groups for rule in group["rules"]]
 
 
@@ -103,7 +105,7 @@ def configuration(members: list[str], agent: str) -> str:
 
 def is_ready(url: str) -> bool:
     try:
-        return requests.get(f"{url}/-/ready", timeout=60).ok
+        return requests.get(f"{url}/-/ready", timeout=WAIT_S).ok
     except requests.ConnectionError:
         return False
 

@@ -14,6 +14,7 @@ import pytest
 from etcd_server.config.settings import load, parse_command_line
 from tests.markdown import ROOT
 from tests.packages.test_configuration import environment
+from tests.waiting import WAIT_S
 
 MONTH_S = 30 * 86_400
 GENERATOR = runpy.run_path(str(ROOT / "packaging/configuration.py"))
@@ -29,7 +30,7 @@ def install(root: Path, *, replaces: bool = True) -> None:
     def run(script: str, *arguments: str) -> None:
         command = ["sh", "-c", SCRIPTS("etcd-py", [])[script], script, *arguments]
         variables = {"PATH": os.environ["PATH"], "DPKG_ROOT": str(root)}
-        subprocess.run(command, env=variables, check=True, timeout=60, capture_output=True)
+        subprocess.run(command, env=variables, check=True, timeout=WAIT_S, capture_output=True)
 
     run("preinst", "upgrade" if (root / "etc").exists() else "install")
     if replaces:
@@ -96,7 +97,9 @@ def test_the_rpm_runs_the_same_scripts(tmp_path: Path) -> None:
     macros = (f"_sourcedir {tmp_path}", "ver 1", "rel 1", "day Fri Jan 01 2100", "pythons 3.11")
     macros += ("machine x86_64", "rust_version 1")
     command = ["rpmspec", "--parse", *(f"--define={each}" for each in macros), "packaging/rpm/etcd-py.spec"]
-    spec = subprocess.run(command, cwd=ROOT, check=True, timeout=60, capture_output=True, text=True).stdout
+    spec = subprocess.run(
+        command, cwd=ROOT, check=True, timeout=WAIT_S, capture_output=True, text=True
+    ).stdout
     for section, name in (("pre", "before.sh"), ("post", "after.sh")):
         scriptlet = re.search(rf"^%{section}\n(.*?)^%", spec, re.M | re.S)[1]
         lines = (tmp_path / "retention" / name).read_text().splitlines()

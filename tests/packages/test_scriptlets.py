@@ -11,6 +11,7 @@ import subprocess
 import pytest
 
 from tests.markdown import ROOT, read
+from tests.waiting import WAIT_S
 
 SYSTEMCTL = shutil.which("systemctl")
 OFFLINE = """#!/bin/sh
@@ -29,7 +30,7 @@ def test_removing_the_agent_ends_its_instances(tmp_path):
 
     def enabled_after(*command):
         variables = {"TOP": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
-        subprocess.run(["sh", "-c", *command], env=variables, check=True, timeout=60, capture_output=True)
+        subprocess.run(["sh", "-c", *command], env=variables, check=True, timeout=WAIT_S, capture_output=True)
         return [path.name for path in (tmp_path / "etc").rglob("*") if path.is_symlink()]
 
     assert len(enabled_after("systemctl enable etcd-py-agent.service etcd-py-agent@web.service")) == 2

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import WAIT_S
+
 ROOT = Path(__file__).resolve().parents[2]
 UNITS = tuple(sorted(path for path in (ROOT / "systemd").iterdir() if path.suffix in (".service", ".timer")))
 EXPOSURE = {
@@ -24,7 +26,11 @@ pytestmark = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason=
 
 def analyze(*arguments: str) -> str:
     done = subprocess.run(
-        ["systemd-analyze", "--no-pager", *arguments], capture_output=True, text=True, timeout=60, check=False
+        ["systemd-analyze", "--no-pager", *arguments],
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+        check=False,
     )
     return done.stdout + done.stderr
 

@@ -15,6 +15,7 @@ import pytest
 
 from etcd_server.storage.directory.files import connect, copy_journal
 from etcd_server.storage.extensions.rows import coalesce_next_checkpoint, yield_while_reading
+from tests.waiting import WAIT_S
 
 PUT = "INSERT OR REPLACE INTO rows VALUES (?, ?)"
 
@@ -130,7 +131,7 @@ connection.wal_checkpoint()
 def test_the_process_ends_if_the_last_write_of_a_checkpoint_fails(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     command = [sys.executable, "-c", CHECKPOINT_BEYOND_THE_LIMIT, str(path)]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert ended.returncode == 1
     reason = "File too large (os error 27)"
     assert (

@@ -8,6 +8,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from tests.waiting import WAIT_S
+
 _SETTINGS = """\
 nodes = ["{url}"]
 state_dir = "{folder}/state"
@@ -65,7 +67,7 @@ class Agent:
             env=self.environment,
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=WAIT_S,
             check=False,
         )
         assert bool(done.returncode) == fails, (arguments, done.returncode, done.stdout, done.stderr)

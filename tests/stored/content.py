@@ -8,6 +8,8 @@ from typing import Any
 
 import requests
 
+from tests.waiting import WAIT_S
+
 PASSWORDS = {"root": "root's password", "reader": "pässword"}
 """Of the users in the fixtures, in both APIs."""
 
@@ -30,7 +32,7 @@ class Api:
     def send(self, path: str, **fields: Any) -> requests.Response:
         """Bytes among the fields are sent in base64."""
         body = {name: encoded(value) if isinstance(value, bytes) else value for name, value in fields.items()}
-        return self._session.post(f"{self._url}/v3/{path}", json=body, timeout=60)
+        return self._session.post(f"{self._url}/v3/{path}", json=body, timeout=WAIT_S)
 
     def call(self, path: str, **fields: Any) -> Any:
         answer = self.send(path, **fields)
@@ -44,7 +46,7 @@ class Api:
 
     def v2(self, method: str, path: str, **options: Any) -> Any:
         url = f"{self._url}/v2/{path}"
-        answer = requests.request(method, url, auth=("root", PASSWORDS["root"]), timeout=60, **options)
+        answer = requests.request(method, url, auth=("root", PASSWORDS["root"]), timeout=WAIT_S, **options)
         assert answer.ok, (path, answer.text)
         return answer.json(object_hook=_without_ttl) if answer.content else None
 

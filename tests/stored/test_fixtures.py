@@ -26,7 +26,7 @@ from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import FIXTURES, unpack
 from tests.stored.waves import Group
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PROGRAMS = Path(sys.executable).parent
 ENCRYPTION = ROOT / ".venv" / "encryption"
@@ -69,7 +69,7 @@ def put(server: LiveServer, expected: Any, value: bytes) -> None:
 
 def utility(*arguments: str | Path) -> None:
     done = subprocess.run(
-        [PROGRAMS / "etcd-pyutl", *arguments], capture_output=True, text=True, timeout=120, check=False
+        [PROGRAMS / "etcd-pyutl", *arguments], capture_output=True, text=True, timeout=WAIT_S, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
 

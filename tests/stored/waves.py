@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 HOSTS = ("a", "b", "c")
 _SETTINGS = """\
@@ -53,12 +53,12 @@ class Group:
 
     def _is_ready(self, host: str) -> bool:
         command = [self._program, "--config", str(self._folder / host / "agent.toml"), "status", "--json"]
-        status = json.loads(subprocess.run(command, capture_output=True, timeout=120).stdout or "{}")
+        status = json.loads(subprocess.run(command, capture_output=True, timeout=WAIT_S).stdout or "{}")
         return bool(status.get("alive") and status["ready"])
 
     def rollout(self, command: str) -> str:
         words = [self._program, "rollout", command, "web", "--endpoints", self._url]
-        return subprocess.run(words, capture_output=True, text=True, timeout=120, check=False).stdout
+        return subprocess.run(words, capture_output=True, text=True, timeout=WAIT_S, check=False).stdout
 
     def values(self) -> list[str]:
         """What the hosts' files contain, sorted."""

@@ -21,7 +21,7 @@ from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.packing import EXPECTED, pack
 from tests.stored.waves import HOSTS, Group
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 CENTURY_S = 100 * 365 * 86400
 LEASE = 0x1234
@@ -107,7 +107,7 @@ def write_encrypted(programs: Path, folder: Path, features: Collection[str]) -> 
     server.add_environment(environment)
     shutil.copytree(folder / "plain/stopped", server.data_dir)
     rekey = [programs / "etcd-py", "rekey", server.data_dir, "--new-data-key-file", key]
-    subprocess.run(rekey, env=environment, check=True, timeout=120)
+    subprocess.run(rekey, env=environment, check=True, timeout=WAIT_S)
     with server:
         api = Api(server.url)
         api.log_in("root")
@@ -164,7 +164,7 @@ def write_waves(programs: Path, folder: Path) -> None:
 
 def has_waves(programs: Path) -> bool:
     asked = [programs / "etcd-py-agent", "rollout", "promote", "--help"]
-    return subprocess.run(asked, capture_output=True, timeout=120, check=False).returncode == 0
+    return subprocess.run(asked, capture_output=True, timeout=WAIT_S, check=False).returncode == 0
 
 
 def main(programs: Path, name: str) -> None:

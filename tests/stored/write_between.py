@@ -13,6 +13,7 @@ from pathlib import Path
 
 from tests.live import ROOT
 from tests.stored.packing import EXPECTED, pack, unpack
+from tests.waiting import WAIT_S
 
 _MIGRATE = """
 import sys
@@ -29,12 +30,16 @@ print(STATE_SCHEMA_VERSION)
 def main(commit: str) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         work, fixture = Path(temporary), Path(temporary, "fixture")
-        subprocess.run(["git", "archive", "-o", work / "code.tar", commit], cwd=ROOT, check=True, timeout=60)
-        subprocess.run(["tar", "xf", "code.tar", "etcd_server"], cwd=work, check=True, timeout=60)
+        subprocess.run(
+            ["git", "archive", "-o", work / "code.tar", commit], cwd=ROOT, check=True, timeout=WAIT_S
+        )
+        subprocess.run(["tar", "xf", "code.tar", "etcd_server"], cwd=work, check=True, timeout=WAIT_S)
         expected = unpack("7cd90b6", work / "first")
         (fixture / "plain").mkdir(parents=True)
         data_dir = (work / "first/plain/killed").rename(fixture / "plain/stopped")
-        version = subprocess.check_output([sys.executable, "-c", _MIGRATE, data_dir], cwd=work, timeout=60)
+        version = subprocess.check_output(
+            [sys.executable, "-c", _MIGRATE, data_dir], cwd=work, timeout=WAIT_S
+        )
         (fixture / EXPECTED).write_text(json.dumps({name: expected[name] for name in ("features", "plain")}))
         print(pack(fixture, f"state-{int(version)}-{commit}"))
 

@@ -15,6 +15,7 @@ from benchmarks.delay import delayed
 from benchmarks.loads import Sample, Scale
 from benchmarks.rows import CORES, ROWS, Row, Target
 from benchmarks.servers import BenchError, Binary, Server, running
+from tests.waiting import WAIT_S
 
 SCALE = Scale(1.0, 1, 10, 1)
 
@@ -75,9 +76,9 @@ def test_three_members_are_measured_as_one(tmp_path: Path) -> None:
 
 def test_the_relay_delays_both_directions_and_passes_the_end_on() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, delayed(listener.getsockname()[1], 0.05) as port:
-        listener.settimeout(30)
+        listener.settimeout(WAIT_S)
         with socket.create_connection(("127.0.0.1", port), 30) as near, listener.accept()[0] as far:
-            far.settimeout(30)
+            far.settimeout(WAIT_S)
             started_s = time.monotonic()
             near.sendall(b"?")
             far.sendall(far.recv(1) + b"!")

@@ -18,6 +18,7 @@ from packaging.version import Version
 from etcd_server.version import VERSION
 from scripts.version import MODULE, STAMP, forms
 from tests.markdown import ROOT
+from tests.waiting import SCENARIO_S, WAIT_S
 
 NOON_S = 1_800_014_400
 
@@ -25,7 +26,7 @@ NOON_S = 1_800_014_400
 def git(folder: Path, *arguments: str | Path, time_s: int = NOON_S) -> str:
     variables = {"PATH": os.environ["PATH"], "GIT_COMMITTER_DATE": f"{time_s} +0200"}
     command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.invalid", *arguments]
-    return subprocess.check_output(command, cwd=folder, env=variables, text=True, timeout=60)
+    return subprocess.check_output(command, cwd=folder, env=variables, text=True, timeout=WAIT_S)
 
 
 def copy(names: list[str], folder: Path) -> None:
@@ -86,14 +87,15 @@ def build(hook: str, source: Path, **variables: str) -> subprocess.CompletedProc
     """Call a hook of the build backend as pip does, without a terminal; the result is beside the source."""
     return subprocess.run(
         [sys.executable, "-c", f"import setuptools.build_meta as backend; backend.{hook}('..')"],
-        cwd=source, env=os.environ | variables, capture_output=True, text=True, timeout=300, check=False,
+        cwd=source, env=os.environ | variables, capture_output=True, text=True, timeout=SCENARIO_S,
+        check=False,
         start_new_session=True,
     )  # fmt: skip
 
 
 @pytest.fixture(scope="module")
 def tracked() -> list[str]:
-    listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True, timeout=60)
+    listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True, timeout=WAIT_S)
     return [name for name in listed.split("\0") if (ROOT / name).is_file()]
 
 

@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.waiting import WAIT_S
+
 PLAIN_CLIENT = "from etcd_ctl.settings import Settings; Settings().client()"
 HEAVY = {
     "requests",
@@ -25,7 +27,7 @@ def imported(code: str) -> set[str]:
     """The modules that `code` imports, without those of an empty program."""
     shown = "import sys; before = set(sys.modules)\n{}\nprint(*(sys.modules.keys() - before))"
     done = subprocess.run(
-        [sys.executable, "-c", shown.format(code)], capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", shown.format(code)], capture_output=True, text=True, timeout=WAIT_S, check=True
     )
     return set(done.stdout.split())
 

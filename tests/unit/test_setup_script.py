@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.markdown import ROOT
+from tests.waiting import WAIT_S
 
 TOOLS = ("cut", "dirname", "grep", "paste", "sed", "sort")
 
@@ -28,7 +29,7 @@ def setup(folder: Path, **programs: str) -> str:
         program.chmod(0o755)
     done = subprocess.run(
         [folder / "scripts/setup.sh", "demo"], env={"PATH": str(folder / "bin"), "HOME": str(folder)},
-        capture_output=True, text=True, timeout=60, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert done.returncode == 1
     assert not (folder / ".venv").exists()
@@ -68,5 +69,5 @@ def test_the_checks_use_the_node_js_that_the_setup_has_installed(tmp_path: Path)
         program.write_text(f'#!/bin/sh\necho {name} "$@"\n')
         program.chmod(0o755)
     command = ["make", "--old-file", "setup-test", "check"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S, check=False)
     assert "node/bin/npm run --silent check" in done.stdout, done.stderr

@@ -12,7 +12,7 @@ import pytest
 from etcd_client import Client
 from tests.integration.fleet_support import AgentFleet
 from tests.live import LiveServer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.mark.parametrize("canary_is_old", [False, True])
@@ -20,7 +20,7 @@ def test_a_mixed_group_keeps_its_limits(earlier: list[str], tmp_path: Path, cana
     with ExitStack() as stack:
         (tmp_path / "hosts").mkdir()
         server = stack.enter_context(LiveServer(tmp_path))
-        client = stack.enter_context(Client(server.url, timeout_s=30))
+        client = stack.enter_context(Client(server.url, timeout_s=WAIT_S))
         fleet = stack.enter_context(AgentFleet(tmp_path / "hosts", 8, [server.url]))
         client.put("/app/value", "first")
         old = fleet.names[not canary_is_old :: 2]

@@ -21,7 +21,7 @@ from etcd_agent import RenderError
 from tests.plugin_support import plugin_module
 from tests.servers import free_ports
 from tests.service_support import running
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 HARD = [
     "plain", "p@ss:w/ord?#&=%+", "it's", 'say "hi"', "back\\slash", "\\", "'", '"', "''", "$HOME `id` ${x}",
@@ -109,7 +109,7 @@ def test_mysql_reads_its_option_file(tmp_path: Path) -> None:
         path.write_text(formats().my_cnf(made))
         shown = subprocess.run(
             [program, f"--defaults-file={path}", "client", "mysql"],
-            capture_output=True, text=True, timeout=60, check=True,
+            capture_output=True, text=True, timeout=WAIT_S, check=True,
         ).stdout  # fmt: skip
         assert shown.splitlines() == [
             "--host=db.example", "--port=5432", f"--user=u{text}", f"--ssl-key=/{text}", f"--password={text}",
@@ -137,7 +137,7 @@ def test_java_reads_its_properties(tmp_path: Path) -> None:
         paths[-1].write_text(formats().jdbc_properties(made), encoding="latin-1")
         expected.append([f"u{text}", text, formats().jdbc_url(made), "3"])
     result = subprocess.run(
-        [program, tmp_path / "Read.java", *paths], capture_output=True, text=True, timeout=100, check=True
+        [program, tmp_path / "Read.java", *paths], capture_output=True, text=True, timeout=WAIT_S, check=True
     )
     assert [line.split("\1") for line in result.stdout.splitlines()] == expected
 
@@ -182,7 +182,7 @@ def test_php_reads_its_array(tmp_path: Path) -> None:
         expected.append([made.user, text, made.database])
     script = 'foreach (array_slice($argv, 1) as $p) echo json_encode(include $p), "\\n";'
     result = subprocess.run(
-        [program, "-r", script, "--", *paths], capture_output=True, text=True, timeout=60, check=True
+        [program, "-r", script, "--", *paths], capture_output=True, text=True, timeout=WAIT_S, check=True
     )
     for line, (user, password, name) in zip(result.stdout.splitlines(), expected, strict=True):
         read = json.loads(line)
@@ -201,7 +201,7 @@ def test_shells_read_the_environment_file(tmp_path: Path) -> None:
     (tmp_path / "all.sh").write_text(script)
     for shell in ("sh", "bash"):
         result = subprocess.run(
-            [need(shell), tmp_path / "all.sh"], capture_output=True, timeout=60, check=True, cwd=tmp_path
+            [need(shell), tmp_path / "all.sh"], capture_output=True, timeout=WAIT_S, check=True, cwd=tmp_path
         )
         read = [part.split("\1") for part in result.stdout.decode().split("\0")[:-1]]
         assert read == [[each.password, each.user] for each in made]
@@ -255,7 +255,7 @@ def test_ruby_reads_the_file_as_rails_does(tmp_path: Path) -> None:
         expected.append(
             {"production": {**fields, "username": "u" + text, "password": text, "sslmode": "require"}}
         )
-    read = subprocess.check_output([need("ruby"), "-e", RUBY, *paths], timeout=60)
+    read = subprocess.check_output([need("ruby"), "-e", RUBY, *paths], timeout=WAIT_S)
     assert [json.loads(line) for line in read.splitlines()] == expected
 
 
@@ -302,7 +302,7 @@ def test_redis_accepts_its_url(tmp_path: Path) -> None:
     def info(password: str) -> str:
         made = database(password, user="a@b", name="3", engine="redis", hosts=(("127.0.0.1", port),))
         command = [need("redis-cli"), "-u", formats().redis_url(made), "client", "info"]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
+        return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S).stdout
 
     with running(need("redis-server"), tmp_path / "conf"):
         wait_until(lambda: info("plain"), "Redis answers")

@@ -29,6 +29,7 @@ from tests.plugin_support import (
     view_of,
 )
 from tests.unit.agent.support import load_config
+from tests.waiting import WAIT_S
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 APPLIED = Applied(7, ("/x",), ("/x",))
@@ -202,7 +203,7 @@ def test_a_slow_program_does_not_delay_other_passes(tmp_path: Path) -> None:
 
     workers.submit(slow)
     workers.submit(gate.touch)
-    assert ended.wait(60)
+    assert ended.wait(WAIT_S)
 
 
 def test_a_program_is_started_only_for_its_listed_hooks() -> None:

@@ -30,6 +30,7 @@ from tests.plugin_support import (
     resource_of,
     view_of,
 )
+from tests.waiting import WAIT_S
 
 PARTS = st.text(
     st.characters(exclude_categories=["Cc", "Cs"], exclude_characters="/"), min_size=1, max_size=8
@@ -139,7 +140,7 @@ def test_dotenv_reads_each_secret_that_is_written(value: str) -> None:
 def test_a_shell_reads_an_environment_file() -> None:
     values = {"/a/b": 'it\'s $HOME `x` \\ "q"\nsecond line', "/c-d": "", "/e": "plain"}
     script = call("tree_env", values) + 'printf \'%s|%s|%s\' "$A_B" "$C_D" "$E"'
-    shown = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=60, check=True)
+    shown = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=WAIT_S, check=True)
     assert shown.stdout == f"{values['/a/b']}||plain"
 
 

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from etcd_agent import RenderError
 from tests.plugin_support import plugin_module, rendered, resource_of, view_of
+from tests.waiting import WAIT_S
 
 HAPROXY = "/usr/sbin/haproxy"
 BASE = {
@@ -68,7 +69,7 @@ def test_a_small_site_is_a_configuration_for_haproxy(tmp_path: Path) -> None:
     assert "backend unused\n" in text, "another file of HAProxy may name it"
     path = tmp_path / "ha.cfg"
     path.write_text(text)
-    checked = subprocess.run([HAPROXY, "-c", "-f", path], capture_output=True, text=True, timeout=60)
+    checked = subprocess.run([HAPROXY, "-c", "-f", path], capture_output=True, text=True, timeout=WAIT_S)
     assert checked.returncode == 0, checked.stderr
     assert "WARNING" not in checked.stderr
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.plugin_support import plugin_module, rendered, resource_of
 from tests.unit.agent.support import write_tree
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 from tests.web_site import HAPROXY, site_of
 
 BLOG = {"/backends/blog/servers/a": "10.0.0.2:80"}
@@ -80,7 +80,7 @@ def test_an_own_frontend_answers_503_and_the_others_follow_their_keys(tmp_path: 
 
         def status(path: str) -> int:
             try:
-                with urllib.request.urlopen(f"http://{site.address}{path}", timeout=30) as answer:
+                with urllib.request.urlopen(f"http://{site.address}{path}", timeout=WAIT_S) as answer:
                     return int(answer.status)
             except urllib.error.HTTPError as error:
                 error.close()

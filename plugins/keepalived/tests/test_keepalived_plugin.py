@@ -17,7 +17,7 @@ from etcd_agent.model.settings import Resource, Template
 from tests.namespaces.isolation import why_not
 from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 from tests.service_support import install, needs, reloads, running, settings_of
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 KEEPALIVED = "/usr/sbin/keepalived"
 pytestmark = needs(KEEPALIVED)
@@ -142,7 +142,9 @@ def hosts() -> Iterator[dict[str, int]]:
             batch = (
                 f"{links if number == 1 else ''}address add 10.0.0.{number}/24 dev eth0\nlink set eth0 up\n"
             )
-            subprocess.run(inside(pid, "ip", "-batch", "-"), input=batch, text=True, check=True, timeout=60)
+            subprocess.run(
+                inside(pid, "ip", "-batch", "-"), input=batch, text=True, check=True, timeout=WAIT_S
+            )
         yield pids
 
 

@@ -20,6 +20,7 @@ from tests.plugin_support import (
     plugin_module,
 )
 from tests.service_support import install, needs, settings_of
+from tests.waiting import WAIT_S
 
 LOGROTATE = "/usr/sbin/logrotate"
 ACCOUNT = f"{pwd.getpwuid(os.getuid()).pw_name} {grp.getgrgid(os.getgid()).gr_name}"
@@ -100,7 +101,7 @@ def test_logrotate_rotates(kind: str, tmp_path: Path) -> None:
             write(tmp_path, {"/logs/app": entry})
         # The second rotation of a dated file fails, because its name is taken.
         command = [LOGROTATE, "--force", "--state", "/dev/null", f"{tmp_path}/conf"]
-        subprocess.run(command, check=not entry.get("dateext"), timeout=60)
+        subprocess.run(command, check=not entry.get("dateext"), timeout=WAIT_S)
     found = sorted(str(path.relative_to(logs)) for path in logs.rglob("*") if path.is_file())
     assert re.fullmatch(expected, " ".join(found + ([f"ran={ran.stat().st_size}"] if ran.exists() else [])))
 

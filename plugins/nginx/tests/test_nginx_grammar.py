@@ -11,6 +11,7 @@ import pytest
 
 from tests.plugin_load import NGINX
 from tests.plugin_support import plugin_module
+from tests.waiting import WAIT_S
 
 grammar = plugin_module("nginx.grammar")
 PIECES = (*"\"'#{};$\\ \t\r\n()a\xa0\x0b", "${", "\\\\", '\\"', "b", "c", ";", " ", " ")
@@ -58,7 +59,9 @@ def test_nginx_includes_the_same_files(tmp_path: Path) -> None:
         lines = (f"env {chance.choice(('a', ''))}{each}; include {at};\n" for at, each in enumerate(noise, 1))
         text = f"pid {tmp_path}/pid; error_log stderr; events {{}}\n{''.join(lines)}"
         conf.write_bytes(text.encode())
-        done = subprocess.run([NGINX, "-T", "-q", "-c", conf], capture_output=True, timeout=60, check=False)
+        done = subprocess.run(
+            [NGINX, "-T", "-q", "-c", conf], capture_output=True, timeout=WAIT_S, check=False
+        )
         ours = [words[1] for words in read(text) if words[0] == "include"]
         if done.returncode == 0:
             assert ours == [name for name in "123" if f"file {tmp_path}/{name}:".encode() in done.stdout], (

@@ -15,7 +15,7 @@ from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import SECTIONS, Readme, plugin_module
 from tests.servers import free_ports
 from tests.service_support import install, needs, reloads, running, settings_of
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 RSYSLOGD = "/usr/sbin/rsyslogd"
 pytestmark = needs(RSYSLOGD)
@@ -139,7 +139,7 @@ def test_rsyslogd_routes(kind: str, tmp_path: Path) -> None:
 
     with running(RSYSLOGD, "-n", "-iNONE", "-f", tmp_path / "main"):
         wait_until(lambda: listens(first) and listens(second), "rsyslogd listens")
-        with socket.create_connection(("127.0.0.1", first), timeout=60) as connection:
+        with socket.create_connection(("127.0.0.1", first), timeout=WAIT_S) as connection:
             connection.sendall("".join(f"{message}\n" for message in MESSAGES).encode())
         wait_until(are_complete, lambda: str(files()))
     assert are_complete(), files()

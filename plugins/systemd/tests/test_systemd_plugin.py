@@ -25,6 +25,7 @@ from tests.plugin_support import (
     resource_of,
 )
 from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S
 
 WELL = {
     "LoadState": "loaded", "ActiveState": "active", "SubState": "running", "Result": "success",
@@ -262,7 +263,9 @@ def test_systemd_reads_the_environment_file(tmp_path: Path) -> None:
         "systemd", {"unit": "a.service", "top": "/app", "extra": {"/Environment": "MORE=1"}}
     )
     (tmp_path / "file").write_text(rendered("systemd", resource, keys, "environment.j2"))
-    read = subprocess.check_output([sys.executable, "-c", LOAD, libraries[0], tmp_path / "file"], timeout=60)
+    read = subprocess.check_output(
+        [sys.executable, "-c", LOAD, libraries[0], tmp_path / "file"], timeout=WAIT_S
+    )
     assert json.loads(read) == {**variables, "MORE": "1"}
     for name, value in (("A-B", "c"), ("A", "\0"), ("A/B", "c")):
         with pytest.raises(RenderError, match="key /app/Environment/A"):

@@ -17,7 +17,7 @@ from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 from tests.servers import free_ports
 from tests.service_support import install, needs, reloads, running, settings_of
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 pytestmark = needs(*(f"/usr/sbin/{name}" for name in ("unbound", "nsd", "dnsmasq")))
 DKIM = 'v=DKIM1; n="a\\b (ü)"; p=' + "A" * 300
@@ -115,7 +115,7 @@ def answer(port: int, zone: str, question: str) -> list[str]:
     name, kind = question.split()
     query = dns.message.make_query(zone if name == "@" else f"{name}.{zone}", kind)
     try:
-        reply = dns.query.tcp(query, "127.0.0.1", timeout=60, port=port)
+        reply = dns.query.tcp(query, "127.0.0.1", timeout=WAIT_S, port=port)
     except (OSError, EOFError):
         return []
     return sorted(str(item) for each in reply.answer for item in each) or [dns.rcode.to_text(reply.rcode())]

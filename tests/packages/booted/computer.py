@@ -12,11 +12,11 @@ import contextlib
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 from tests.packages.booted.network import Host
+from tests.waiting import SCENARIO_S, wait_until
 
 CGROUPS = next(p for p in (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup")) if p.exists())
 # firewalld and IPAddressDeny= need more than nspawn's defaults; the usual limits of a container are kept.
@@ -25,7 +25,6 @@ ENVIRONMENT = (
     "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/tmp", "LANG=C.UTF-8", "TERM=dumb",
     "SYSTEMD_PAGER=", "SYSTEMD_COLORS=0", "ETCDCTL_API=3",
 )  # fmt: skip
-LIMIT_S = 180.0
 """For a command, or for a wait: only an emergency exit, because the tests also run on machines with much
 to do."""
 POWER_OFF = signal.SIGRTMIN + 4
@@ -106,12 +105,12 @@ class Computer:
         if leader:
             os.kill(leader, how)
         try:
-            self._process.wait(LIMIT_S)
+            self._process.wait(SCENARIO_S)
         except subprocess.TimeoutExpired:
             if leader:
                 os.kill(leader, signal.SIGKILL)
             self._process.kill()
-            self._process.wait(LIMIT_S)
+            self._process.wait(SCENARIO_S)
             raise
         finally:
             self._process = None
@@ -147,7 +146,7 @@ class Computer:
         entered = ["nsenter", "-t", str(self._leader()), "-m", "-u", "-i", "-n", "-p", "-C", "--"]
         return subprocess.run(
             [*entered, *ENVIRONMENT, *command],
-            capture_output=True, text=True, timeout=LIMIT_S, stdin=subprocess.DEVNULL, check=False,
+            capture_output=True, text=True, timeout=SCENARIO_S, stdin=subprocess.DEVNULL, check=False,
         )  # fmt: skip
 
     def shell(self, script: str) -> str:
@@ -174,13 +173,11 @@ class Computer:
 
     def wait_for(self, script: str) -> None:
         """Wait until a script succeeds."""
-        until = time.monotonic() + LIMIT_S
-        while True:
-            if self._leader() and self.run("sh", "-c", script).returncode == 0:
-                return
-            if time.monotonic() > until:
-                raise AssertionError(f"{self.name}: not within {LIMIT_S:g} s: {script}\n{self._journal()}")
-            time.sleep(0.05)
+        wait_until(
+            lambda: self._leader() and self.run("sh", "-c", script).returncode == 0,
+            lambda: f"{self.name}: {script}\n{self._journal()}",
+            SCENARIO_S,
+        )
 
     def write(self, path: str, text: str, mode: int = 0o644) -> None:
         file = self.root / path.lstrip("/")

@@ -17,6 +17,7 @@ import pytest
 
 from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Host, Network
+from tests.waiting import WAIT_S
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
@@ -44,7 +45,7 @@ def base(disks: Path) -> Path:
     """The root file system that all machines share."""
     for tool in ("systemd-nspawn", "mmdebstrap", "rpmbuild", "nsenter"):
         assert shutil.which(tool), f"{tool} is missing; scripts/setup.sh names its package"
-    subprocess.run([HERE / "make_base.sh", disks / "base"], check=True, timeout=600)
+    subprocess.run([HERE / "make_base.sh", disks / "base"], check=True, timeout=LIMIT_S)
     return disks / "base"
 
 
@@ -59,7 +60,7 @@ def repository() -> Path:
 def offered(base: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A package that declares to rpm what the machine's Debian packages provide."""
     folder = tmp_path_factory.mktemp("offered")
-    subprocess.run([HERE / "make_offered.sh", base, folder], check=True, timeout=60)
+    subprocess.run([HERE / "make_offered.sh", base, folder], check=True, timeout=WAIT_S)
     return folder / "offered.rpm"
 
 

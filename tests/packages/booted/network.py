@@ -6,9 +6,11 @@ import os
 import subprocess
 from dataclasses import dataclass
 
+from tests.waiting import WAIT_S
+
 
 def _ip(*arguments: str) -> None:
-    subprocess.run(["ip", *arguments], check=True, timeout=20)
+    subprocess.run(["ip", *arguments], check=True, timeout=WAIT_S)
 
 
 @dataclass(frozen=True, slots=True)

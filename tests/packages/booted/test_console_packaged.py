@@ -28,6 +28,7 @@ from tests.console.site import (
 )
 from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
+from tests.waiting import WAIT_S
 
 MEMBERS = {"m1": "10.0.0.1", "m2": "10.0.0.2", "m3": "10.0.0.3"}
 URLS = [f"https://{address}:2379" for address in MEMBERS.values()]
@@ -63,7 +64,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("certificates")
     members = [f"--member={name}={address}" for name, address in MEMBERS.items()]
     command = [Path(sys.executable).with_name("etcd-pyctl"), "cert", "cluster", *members]
-    subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=60)
+    subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=WAIT_S)
     return folder
 
 

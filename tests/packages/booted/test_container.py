@@ -11,11 +11,12 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.waiting import WAIT_S, wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 CONTAINER = ROOT / "packaging/container"
@@ -61,7 +62,7 @@ class Container:
             entered = ["nsenter", "-t", str(self.first()), "-n", "-p", "-m", "-r"]
         done = subprocess.run(
             [*entered, "env", "-i", "PATH=/usr/sbin:/usr/bin", "ETCDCTL_API=3", *command],
-            capture_output=True, text=True, timeout=120, check=False,
+            capture_output=True, text=True, timeout=WAIT_S, check=False,
         )  # fmt: skip
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
@@ -81,22 +82,14 @@ class Container:
                  "--mount-proc", "sh", "-c", start, "sh", *self.environment(), entry, *arguments],
                 stdout=log, stderr=log,
             )  # fmt: skip
-        until = time.monotonic() + 30
-        while time.monotonic() < until and self.process.poll() is None:
-            if self.first():
-                health = [
-                    "nsenter",
-                    "-t",
-                    str(self.first()),
-                    "-n",
-                    "curl",
-                    "-fs",
-                    "http://127.0.0.1:2379/health",
-                ]
-                if subprocess.run(health, capture_output=True, timeout=10, check=False).returncode == 0:
-                    return
-            time.sleep(0.05)
-        raise AssertionError((self.root / "log").read_text())
+        wait_until(self._is_healthy, (self.root / "log").read_text)
+
+    def _is_healthy(self) -> bool:
+        assert self.process.poll() is None, (self.root / "log").read_text()
+        if not (first := self.first()):
+            return False
+        health = ["nsenter", "-t", str(first), "-n", "curl", "-fs", "http://127.0.0.1:2379/health"]
+        return subprocess.run(health, capture_output=True, timeout=WAIT_S, check=False).returncode == 0
 
     def first(self) -> int:
         """The ID of process 1 as seen from here."""
@@ -108,7 +101,7 @@ class Container:
         """Do what `docker stop` does: SIGTERM to process 1. Returns its exit status."""
         assert self.process is not None
         os.kill(self.first(), signal.SIGTERM)
-        status = self.process.wait(20)
+        status = self.process.wait(WAIT_S)
         self.process = None
         return status
 
@@ -125,7 +118,7 @@ def container(
     finally:
         if container.process is not None:
             container.process.kill()
-            container.process.wait(10)
+            container.process.wait(WAIT_S)
         subprocess.run(["umount", container.root], check=True)
         shutil.rmtree(layers)
 

@@ -13,10 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.name_server import DNSMASQ
-from tests.packages.booted.computer import LIMIT_S, Computer, Make
+from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
 from tests.packages.booted.test_operations import DISCOVERY, DNS, commands
 from tests.packages.booted.test_three_machines import configure, members
+from tests.waiting import SCENARIO_S
 
 SITE = "www.example.com"
 V2 = "ETCDCTL_API=2 etcdctl"
@@ -147,7 +148,7 @@ def test_v3_discovery(computers: list[Computer], service: Computer) -> None:
     three = computers[:3]
     on_all(three, reset)
     create, *start = commands(DISCOVERY)[3:]
-    token = three[0].shell(f"{create} --command-timeout {LIMIT_S}s").strip()
+    token = three[0].shell(f"{create} --command-timeout {SCENARIO_S}s").strip()
     on_all(three, lambda computer: computer.shell(" && ".join(start).replace("NAME", token)))
     assert_cluster(three)
     assert_full(service, f"--discovery-token {token} --discovery-endpoints 10.0.0.4:2379")

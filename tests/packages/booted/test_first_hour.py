@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests import markdown
-from tests.packages.booted.computer import LIMIT_S, Computer
+from tests.packages.booted.computer import Computer
+from tests.waiting import SCENARIO_S, wait_until
 
 PLACES = {"On `admin`:": ("admin",), "On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
 PACKAGES = "etcd-py etcd-py-agent etcd-py-libs"
@@ -42,13 +43,14 @@ def follow(computer: Computer, text: str) -> None:
 
 
 def wait_for_output(computer: Computer, script: str, expected: str) -> None:
-    until = time.monotonic() + LIMIT_S
-    while True:
-        printed = computer.run("sh", "-c", script).stdout
-        if doctest.OutputChecker().check_output(expected, printed, doctest.ELLIPSIS):
-            return
-        assert time.monotonic() < until, f"{computer.name}: {script}\n{printed}"
-        time.sleep(0.5)
+    def printed() -> str:
+        return computer.run("sh", "-c", script).stdout
+
+    wait_until(
+        lambda: doctest.OutputChecker().check_output(expected, printed(), doctest.ELLIPSIS),
+        lambda: f"{computer.name}: {script}\n{printed()}",
+        SCENARIO_S,
+    )
 
 
 def test_the_first_hour(

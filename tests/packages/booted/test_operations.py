@@ -15,8 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests import markdown
-from tests.packages.booted.computer import LIMIT_S, Computer, Make
+from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
+from tests.waiting import SCENARIO_S, WAIT_S
 
 PAGES = (
     "install",
@@ -157,7 +158,7 @@ def processes() -> Iterator[list[subprocess.Popen[str]]]:
     yield processes
     for process in processes:
         process.kill()
-        process.communicate(timeout=10)
+        process.communicate(timeout=WAIT_S)
 
 
 def for_member(command: str, number: int) -> str:
@@ -236,14 +237,14 @@ def test_removing(computers: list[Computer], processes: list[subprocess.Popen[st
     for command in sorted(commands("Removing and replacing a member"), key=lambda text: " remove " in text):
         do(computers[0], command, ID=gone)
     assert members(computers[0]).keys() == {"m1", "m2", "m3"}
-    assert processes[3].wait(LIMIT_S) == 0
+    assert processes[3].wait(SCENARIO_S) == 0
 
 
 def test_the_quorum_is_lost(computers: list[Computer], processes: list[subprocess.Popen[str]]) -> None:
     for computer in computers[1:3]:
         computer.cut_power()
     computers[0].shell("kill $(cat /srv/pid)")
-    processes[0].wait(LIMIT_S)
+    processes[0].wait(SCENARIO_S)
     (command,) = commands("When the quorum is permanently lost")
     ran.add(command)
     usual = flags(1).partition(" ")[2].partition(" ")[2]
@@ -259,7 +260,7 @@ def test_restoring_a_snapshot(computers: list[Computer], processes: list[subproc
     for command in (save, status, hashes):
         do(computers[0], command)
     computers[0].shell("kill $(cat /srv/pid)")
-    processes[0].wait(LIMIT_S)
+    processes[0].wait(SCENARIO_S)
     saved = (computers[0].root / "backup/etcd.db").read_bytes()
     for computer in computers[1:3]:
         assert computer.host is not None

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import WAIT_S
+
 ROOT = Path(__file__).resolve().parents[3]
 
 
@@ -15,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[3]
 def test_rpmlint(repository: Path) -> None:
     done = subprocess.run(
         ["rpmlint", "-c", ROOT / "packaging/rpm/rpmlint.toml", *repository.glob("*.rpm")],
-        capture_output=True, text=True, timeout=100, check=False,
+        capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert ": E: " not in done.stdout and ": W: " not in done.stdout, done.stdout
     assert "0 errors, 0 warnings" in done.stdout, done.stdout

@@ -18,6 +18,7 @@ import pytest
 from scripts.version import STAMP, forms
 from tests.packages.booted.computer import Computer, Make
 from tests.packages.booted.network import Network
+from tests.waiting import SCENARIO_S, WAIT_S
 
 ROOT = Path(__file__).resolve().parents[3]
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
@@ -69,7 +70,7 @@ def newer(repository: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     environment = {"SOURCE": source, "OUTPUT": ROOT / "build/rpm", "REPOSITORY": folder / "repository"}
     done = subprocess.run(
         ["env", *(f"{name}={value}" for name, value in environment.items()), ROOT / "packaging/rpm/build.sh"],
-        capture_output=True, text=True, timeout=500, check=False,
+        capture_output=True, text=True, timeout=2 * SCENARIO_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     return folder / "repository"
@@ -151,7 +152,7 @@ def test_member_by_member_under_load(members: list[Computer], client: Computer, 
     for computer in members:
         upgrade(computer, newer)
     client.shell("touch /srv/enough")
-    said, _ = writer.communicate(timeout=30)
+    said, _ = writer.communicate(timeout=WAIT_S)
     assert writer.returncode == 0, said
     told = json.loads(client.read("/srv/told"))
     print(f"{len(told['written'])} writes, the longest {told['longest_s']:.2f} s")

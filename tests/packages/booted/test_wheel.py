@@ -13,12 +13,13 @@ import pytest
 from scripts.version import forms
 from tests.markdown import ROOT
 from tests.servers import free_ports
-
-LIMIT_S = 300
+from tests.waiting import SCENARIO_S
 
 
 def run(folder: Path, *command: str | Path) -> str:
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+    done = subprocess.run(
+        command, cwd=folder, capture_output=True, text=True, timeout=SCENARIO_S, check=False
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 

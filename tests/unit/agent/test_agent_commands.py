@@ -9,6 +9,7 @@ import pytest
 from etcd_agent import commands
 from etcd_agent.model.settings import Command
 from tests.unit.agent.support import Host, load_config, snapshot
+from tests.waiting import WAIT_S
 
 HOSTILE = [
     "a b",
@@ -48,7 +49,7 @@ def test_no_quoting_lets_a_shell_interpret_a_file_name(command: Command, tmp_pat
         path.write_text("content\n")
         with commands.expanded(command, {"src": str(path), "dest": "/x"}) as expanded:
             result = commands.run(
-                expanded if isinstance(expanded, tuple) else f"cd {tmp_path}; {expanded}", timeout_s=30
+                expanded if isinstance(expanded, tuple) else f"cd {tmp_path}; {expanded}", timeout_s=WAIT_S
             )
         assert (result.status, result.output) == (0, "content\n"), name
     assert not (tmp_path / "marker").exists()

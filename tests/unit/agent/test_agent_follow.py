@@ -16,7 +16,7 @@ from etcd_agent.store.follower import Follower, Store, changes
 from etcd_agent.store.keyspace import Mirror
 from etcd_client import Compacted, Event, EventKind, KeyValue, PermissionDenied, WatchBatch
 from tests.unit.agent.support import snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 def put(key: str, value: str, revision: int) -> WatchBatch:
@@ -37,7 +37,7 @@ class ScriptedWatch:
             if isinstance(item, Exception):
                 raise item
             yield item
-        self._cancelled.wait(60)
+        self._cancelled.wait(WAIT_S)
 
     def cancel(self) -> None:
         self._cancelled.set()
@@ -100,14 +100,14 @@ class Followed:
             self.changes.release()
 
     def wait_change(self) -> None:
-        assert self.changes.acquire(timeout=60)
+        assert self.changes.acquire(timeout=WAIT_S)
 
     def values(self) -> dict[str, str]:
         return {key: entry.value.decode() for key, entry in self.mirror.snapshot().entries.items()}
 
     def close(self) -> None:
         self.follower.stop()
-        self.follower.join(60)
+        self.follower.join(WAIT_S)
         assert not self.follower.is_alive()
 
 

@@ -32,7 +32,7 @@ from etcd_agent.store.watch_groups import Group, GroupChanged, GroupFailed, Grou
 from etcd_client import Event, EventKind, KeyValue, WatchBatch
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import load_config, snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 class StillFollower:
@@ -251,7 +251,7 @@ def test_waiting_work_occupies_no_thread() -> None:
 
     def hang() -> None:
         with idle():
-            gate.wait(60)
+            gate.wait(WAIT_S)
         done.release()
 
     def work() -> None:
@@ -267,15 +267,15 @@ def test_waiting_work_occupies_no_thread() -> None:
     for _ in range(30):
         workers.submit(work)
     for _ in range(30):
-        assert done.acquire(timeout=60), "twenty commands hang, and the others continue"
+        assert done.acquire(timeout=WAIT_S), "twenty commands hang, and the others continue"
     assert most[0] <= 2
     gate.set()
     for _ in range(20):
-        assert done.acquire(timeout=60)
+        assert done.acquire(timeout=WAIT_S)
     threads = threading.active_count()
     for _ in range(10):
         workers.submit(work)
-        assert done.acquire(timeout=60)
+        assert done.acquire(timeout=WAIT_S)
     assert threading.active_count() <= threads + 1, "threads are reused"
 
 
@@ -364,7 +364,7 @@ def test_strangers_get_few_threads_and_no_lines_in_the_log(capfd: pytest.Capture
 
     def slow() -> Page:
         entered.release()
-        leave.wait(60)
+        leave.wait(WAIT_S)
         return Page(b"x")
 
     def ask(target: bytes) -> socket.socket:
@@ -379,10 +379,10 @@ def test_strangers_get_few_threads_and_no_lines_in_the_log(capfd: pytest.Capture
         held = []
         for _ in range(MAX_CONNECTIONS):
             held.append(ask(b"/slow"))
-            assert entered.acquire(timeout=60)
+            assert entered.acquire(timeout=WAIT_S)
         with (
             pytest.raises(ConnectionError),
-            closing(HTTPConnection("127.0.0.1", listener.port, timeout=60)) as extra,
+            closing(HTTPConnection("127.0.0.1", listener.port, timeout=WAIT_S)) as extra,
         ):
             extra.request("GET", "/other")
             extra.getresponse()

@@ -15,9 +15,10 @@ from etcd_agent.model.results import ROLLED_BACK, WRITTEN
 from etcd_agent.model.settings import Command
 from etcd_agent.process import commands
 from tests.unit.agent.support import KEY, Host, Service, configure, snapshot
+from tests.waiting import WAIT_S
 
 
-def reason(command: Command, timeout_s: float = 60.0) -> str:
+def reason(command: Command, timeout_s: float = WAIT_S) -> str:
     return commands.run(command, timeout_s=timeout_s).ending(timeout_s)
 
 
@@ -57,7 +58,7 @@ def test_a_signal_is_named(command: str, said: str) -> None:
 def test_commands_run_without_pidfd_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """A system call filter may kill the caller, so it must not even be tried."""
     monkeypatch.setattr(os, "pidfd_open", lambda *arguments: pytest.fail("called"), raising=False)
-    assert commands.run(("true",), timeout_s=60.0).ok
+    assert commands.run(("true",), timeout_s=WAIT_S).ok
     assert reason(("sleep", "60"), 0.01) == "ran longer than 0.01 s and was killed"
 
 

@@ -33,7 +33,7 @@ from tests.servers import free_ports
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import ROOT, Host, Service, configure, load_config, make_applier, snapshot
 from tests.unit.agent.test_complaints import FAST, can_mount, one_file, several, text
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 def test_17_status_health_and_metrics_tell_whether_it_is_up_to_date(
@@ -45,7 +45,7 @@ def test_17_status_health_and_metrics_tell_whether_it_is_up_to_date(
     store.put({"/app/value": "one", "/other/value": "1"})
 
     def page(name: str) -> requests.Response:
-        return requests.get(f"http://127.0.0.1:{port}/{name}", timeout=60)
+        return requests.get(f"http://127.0.0.1:{port}/{name}", timeout=WAIT_S)
 
     with running(monkeypatch, config, store) as live:
         live.wait(state=State.APPLIED)
@@ -201,7 +201,7 @@ def test_24_a_really_bind_mounted_file(tmp_path: Path) -> None:
         (tmp_path / name).write_text("before\n")
     script = f'mount --bind {tmp_path}/elsewhere {tmp_path}/a.conf && exec "$0" -c "$1" {tmp_path}'
     command = ["unshare", "--mount", "sh", "-c", script, sys.executable, MOUNTED]
-    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
     assert (result.returncode, result.stdout) == (0, "applied"), result.stderr
     assert text(tmp_path / "elsewhere") == "one\n", "the mounted file was written"
 

@@ -26,6 +26,7 @@ from tests.unit.agent.support import (
     snapshot,
 )
 from tests.unit.agent.test_complaints_operation import can_mount
+from tests.waiting import WAIT_S
 
 IN_PLACE = "in_place = true"
 ORIGINAL = "the administrator's own, longer content\n"
@@ -197,7 +198,7 @@ def test_a_writable_mount_in_a_read_only_folder(tmp_path):
     script = f"""mount --bind {folder} {folder} && mount -o remount,bind,ro {folder} &&
         mount --bind {real} {dest} && exec "$0" -c "$1" {tmp_path}"""
     command = ["unshare", "--mount", "sh", "-c", script, sys.executable, IN_READ_ONLY_FOLDER]
-    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
     assert result.returncode == 0, result.stderr
     refusal, outcomes = result.stdout.splitlines()
     assert "Read-only file system" in refusal and "in_place = true" in refusal

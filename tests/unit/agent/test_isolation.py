@@ -22,11 +22,11 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Entry
 from etcd_agent.model.settings import RenderLimits
 from tests.unit.agent.support import configure, load_config, snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
-GENEROUS = RenderLimits(timeout_s=60.0)
+GENEROUS = RenderLimits(timeout_s=WAIT_S)
 SHORT = RenderLimits(timeout_s=0.5)
-SMALL = RenderLimits(timeout_s=60.0, memory_bytes=32 * 2**20)
+SMALL = RenderLimits(timeout_s=WAIT_S, memory_bytes=32 * 2**20)
 BACKTRACKING = "^(a+)+$"
 HOSTILE = "a" * 40 + "!"
 
@@ -76,7 +76,7 @@ def test_calls_of_several_threads_are_independent(isolated: Callable[..., Isolat
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(60)
+        thread.join(WAIT_S)
     assert found == {number: number**2 for number in range(8)}
 
 
@@ -139,7 +139,7 @@ def test_close_ends_a_running_call(isolated: Callable[..., Isolated], tmp_path: 
     thread.start()
     wait_until(lambda: begun.exists() and begun.read_text(), "the start of the call")
     call.close()
-    thread.join(60)
+    thread.join(WAIT_S)
     assert said == ["rendering was cancelled, because the agent stops"]
 
 

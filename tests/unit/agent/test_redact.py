@@ -24,7 +24,7 @@ from etcd_agent.store.keyspace import View
 from tests.plugin_support import plugin_module
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, configure, load_config, make_applier, snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 PASSWORD = "S3cret/PW:1+é"
 VALUES = {
@@ -195,7 +195,7 @@ def test_no_output_of_the_agent_contains_a_value(tmp_path: Path, monkeypatch: py
                     wait_until(
                         lambda at=at: at in "".join(map(str, chatty.events)) or at in ("", "event"), at
                     )
-                    with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=60) as page:
+                    with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=WAIT_S) as page:
                         said.append(page.read().decode())
         finally:
             root.handlers[:], root.level = handlers, level

@@ -19,6 +19,7 @@ from etcd_agent.fleet.registrar import HealthState, problem
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from tests import markdown
 from tests.unit.agent.support import write_tree
+from tests.waiting import WAIT_S
 
 MINIMAL = '[service]\naddress = "%H:8080"\n'
 
@@ -153,5 +154,5 @@ def test_http_check() -> None:
         assert problem(ServiceCheck(http=url, expect=204)) is None
         assert problem(ServiceCheck(http=url)) == f"{url}: answers 204, expected 200"
         server.shutdown()
-        thread.join(60)
+        thread.join(WAIT_S)
     assert problem(ServiceCheck(http=url)) == f"{url}: no answer: ConnectionError"

@@ -10,6 +10,7 @@ import pytest
 
 from etcd_client.registry import dump
 from tests.plugin_support import plugin_module, rendered, resource_of
+from tests.waiting import WAIT_S
 
 # The plugin, its template, the folder of instances, and the line of an instance at an address.
 FILES = [
@@ -30,7 +31,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         if isinstance(answer, int):
             raise socket.gaierror(answer, "no")
         if isinstance(answer, threading.Event):
-            answer.wait(60)
+            answer.wait(WAIT_S)
             return []
         return [(0, 0, 0, "", (address, 0)) for address in answer]
 

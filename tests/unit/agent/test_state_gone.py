@@ -17,7 +17,7 @@ from etcd_agent.errors import LockedError
 from etcd_agent.model.results import State
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, ROOT, configure
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 SECOND = """
 import sys
@@ -33,7 +33,9 @@ except LockedError as error:
 def second(lock: Path, dest: Path) -> str:
     """The error of another process that tries to write ``dest``."""
     command = [sys.executable, "-c", SECOND, str(lock), str(dest)]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True).stdout
+    return subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=True
+    ).stdout
 
 
 def test_the_agent_locks_it_again_and_no_second_one_can_start(
@@ -72,7 +74,7 @@ def test_the_agent_ends_if_another_one_has_locked_the_new_directory(
         link.symlink_to("other")
         os.rename(state, tmp_path / "moved")
         os.rename(link, state)
-        live.thread.join(60)
+        live.thread.join(WAIT_S)
         assert live.result == 1
     assert "stopping: " in caplog.text and "in use by another agent" in caplog.text
     theirs.close()

@@ -14,7 +14,7 @@ from etcd_agent.model.results import APPLIED, ROLLED_BACK, State
 from etcd_agent.model.settings import AgentConfig
 from tests.unit.agent.live import LiveAgent, MemoryStore, running
 from tests.unit.agent.support import KEY, Host, configure, snapshot
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 RETRY = '[backend.retry]\nbackoff = "10ms"\nmax_backoff = "50ms"\n'
 
@@ -27,7 +27,7 @@ def config(tmp_path: Path) -> AgentConfig:
 def order(live: LiveAgent, kind: str) -> str:
     given = Order(kind)
     live.agent.give(given)
-    return str(given.answer.get(timeout=60)["message"])
+    return str(given.answer.get(timeout=WAIT_S)["message"])
 
 
 @pytest.mark.parametrize("values", [{KEY: "old", "/app/other": "x"}, {}], ids=["restored", "emptied"])

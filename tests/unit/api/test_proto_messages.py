@@ -23,6 +23,7 @@ from etcd_server.api.proto import (
     rpc_pb2,
     v2_pb2,
 )
+from tests.waiting import WAIT_S
 from tools import generate_gateway
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -390,7 +391,7 @@ def test_generating_again_gives_the_committed_bytes(tmp_path: Path) -> None:
     if installed not in first_line:
         pytest.skip(f"installed: {installed} The committed files say: {first_line}")
     command = [sys.executable, str(ROOT / "tools" / "generate_messages.py"), "--output", str(tmp_path)]
-    subprocess.run(command, check=True, timeout=60, capture_output=True)
+    subprocess.run(command, check=True, timeout=WAIT_S, capture_output=True)
     committed = {path.name: path.read_bytes() for path in PROTO.glob("*_pb2.py*")}
     generated = {path.name: path.read_bytes() for path in tmp_path.rglob("*_pb2.py*")}
     assert generated == committed

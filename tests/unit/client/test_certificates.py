@@ -24,6 +24,7 @@ from etcd_client.certificates.issue import Use, Wanted, hosts_from
 from etcd_client.certificates.pem import read_certificates, read_key, read_revocation_list
 from etcd_ctl import commands
 from tests import markdown
+from tests.waiting import WAIT_S
 
 NOW = datetime.datetime(2026, 5, 1, 12, tzinfo=datetime.UTC)
 DAY = datetime.timedelta(days=1)
@@ -63,7 +64,7 @@ def verified(folder: Path, name: str, purpose: str, *, authority: str = "ca") ->
             OPENSSL, "verify", "-x509_strict", "-purpose", purpose, "-crl_check",
             "-CRLfile", f"{authority}.crl", "-CAfile", f"{authority}.crt", name,
         ],
-        cwd=folder, capture_output=True, text=True, timeout=60, check=False,
+        cwd=folder, capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     return done.stdout + done.stderr
 
@@ -302,7 +303,7 @@ def test_the_commands_of_the_manual(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_an_error_is_one_line_and_status_1(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", "from etcd_ctl import main; main()", "cert", "client", "--cn", "a"],
-        cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False,
+        cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
     assert done.stderr.startswith("Error: ca.key does not exist: ")

@@ -49,7 +49,7 @@ def issued(folder: Path, name: str, ca: Path) -> tuple[str, str]:
 
 def _openssl(*arguments: str | Path) -> None:
     assert OPENSSL is not None
-    subprocess.run([OPENSSL, *map(str, arguments)], check=True, capture_output=True, timeout=60)
+    subprocess.run([OPENSSL, *map(str, arguments)], check=True, capture_output=True, timeout=WAIT_S)
 
 
 class TlsServer:

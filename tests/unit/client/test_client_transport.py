@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -81,9 +80,9 @@ def served(answer: Callable[[socket.socket], object]) -> Iterator[str]:
         assert not thread.is_alive()
 
 
-def request(url: str, read_timeout_s: float = 2.0, body_timeout_s: float | None = None) -> Request:
+def request(url: str, read_timeout_s: float = WAIT_S, body_timeout_s: float | None = None) -> Request:
     return Request(
-        url, b"{}", connect_timeout_s=1, read_timeout_s=read_timeout_s, body_timeout_s=body_timeout_s
+        url, b"{}", connect_timeout_s=WAIT_S, read_timeout_s=read_timeout_s, body_timeout_s=body_timeout_s
     )
 
 
@@ -107,7 +106,7 @@ def test_after_a_connection_ends_the_result_is_unknown(make: Make) -> None:
 
 def test_after_a_timeout_the_result_is_unknown(make: Make) -> None:
     with served(lambda connection: connection.recv(1)) as url, pytest.raises(IdleTimeout):
-        make().send(request(url))
+        make().send(request(url, read_timeout_s=0.2))
 
 
 def test_an_incomplete_response_is_a_lost_connection(make: Make) -> None:
@@ -120,15 +119,20 @@ def test_an_incomplete_response_is_a_lost_connection(make: Make) -> None:
 
 
 def test_a_stream_arrives_in_parts_until_its_end(make: Make) -> None:
+    has_first = threading.Event()
+
     def answer(connection: socket.socket) -> None:
         connection.sendall(CHUNKED + b"3\r\nabc\r\n")
-        time.sleep(0.1)
+        has_first.wait(WAIT_S)
         connection.sendall(b"2\r\nde\r\n0\r\n\r\n")
 
     with served(answer) as url:
         transport = make()
         response = transport.send(request(url))
-        assert list(response.chunks()) == [b"abc", b"de"]
+        chunks = response.chunks()
+        assert next(chunks) == b"abc"
+        has_first.set()
+        assert list(chunks) == [b"de"]
         response.close()
         transport.close()
 
@@ -155,14 +159,13 @@ def test_a_port_that_expects_tls_is_named(make: Make) -> None:
 def test_the_body_of_a_stream_has_its_own_time_limit(make: Make) -> None:
     def answer(connection: socket.socket) -> None:
         connection.sendall(CHUNKED + b"1\r\na\r\n")
-        time.sleep(0.6)
-        connection.sendall(b"1\r\nb\r\n")
+        connection.settimeout(FOREVER_S)
         connection.recv(1)
 
     with served(answer) as url:
-        response = make().send(request(url, read_timeout_s=0.3, body_timeout_s=3.0))
+        response = make().send(request(url, read_timeout_s=FOREVER_S, body_timeout_s=0.2))
         chunks = response.chunks()
-        assert [next(chunks), next(chunks)] == [b"a", b"b"]
+        assert next(chunks) == b"a"
         with pytest.raises(IdleTimeout):
             next(chunks)
         response.close()

@@ -13,6 +13,7 @@ from etcd_ctl.cluster.metrics import series
 from etcd_ctl.cluster.observed import Agent, Cluster
 from etcd_ctl.cluster.survey import Seen
 from tests.markdown import read
+from tests.waiting import WAIT_S
 
 SHARED = json.loads(read("tests/data/findings.json"))
 DEFAULTS = SHARED["defaults"]
@@ -50,7 +51,7 @@ def test_shared_case(case):
 def test_each_advice_is_a_line_of_shell():
     lines = [each["fix"] for case in SHARED["cases"] for each in case["findings"]]
     assert not any("\n" in line for line in lines)
-    subprocess.run(["sh", "-n"], input="\n".join(lines), text=True, check=True, timeout=60)
+    subprocess.run(["sh", "-n"], input="\n".join(lines), text=True, check=True, timeout=WAIT_S)
 
 
 def test_the_manual_has_each_check():

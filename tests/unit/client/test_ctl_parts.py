@@ -30,6 +30,7 @@ from etcd_ctl.data.txn import comparison, operation, words_of
 from etcd_ctl.formats.go import quoted, unquoted
 from etcd_ctl.security.audit import authors_of
 from etcd_ctl.settings import Duration
+from tests.waiting import WAIT_S
 
 
 @pytest.mark.parametrize(
@@ -232,7 +233,7 @@ def test_a_signal_is_repeated_if_a_finalizer_drops_it(
     def wait(*_: object) -> None:
         try:
             SignalledWhenFreed()
-            threading.Event().wait(10)
+            threading.Event().wait(WAIT_S)
             pytest.fail("the signal was lost")
         finally:
             with suppress(OSError):

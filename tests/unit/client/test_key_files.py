@@ -19,6 +19,7 @@ from etcd_common.textfiles import TextError
 from etcd_ctl.data.edit import edited
 from etcd_ctl.data.transfer import read
 from etcd_ctl.security.access import passwords
+from tests.waiting import WAIT_S
 
 SEEDED = settings(max_examples=150, derandomize=True, database=None, deadline=None)
 PIECES = [
@@ -139,7 +140,9 @@ def test_slips_in_variables_are_refused(line: str, expected: str) -> None:
 
 def test_quotes_are_read_as_by_a_shell() -> None:
     text = 'A="a\\$b\\`c\\"d\\\\e\\f\\\ng"\\ h\'\\i\'\\\nj\n'
-    shell = subprocess.run(["sh", "-c", f'{text}printf %s "$A"'], capture_output=True, check=True, timeout=60)
+    shell = subprocess.run(
+        ["sh", "-c", f'{text}printf %s "$A"'], capture_output=True, check=True, timeout=WAIT_S
+    )
     assert parse_env(text) == {b"A": shell.stdout}
 
 

@@ -17,6 +17,7 @@ from etcd_server.config.flags import FLAGS
 from etcd_server.config.settings import Config
 from etcd_server.runtime import logs
 from etcd_server.version import ETCD_VERSION, VERSION
+from tests.waiting import WAIT_S
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -183,7 +184,7 @@ def test_as_a_process() -> None:
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=WAIT_S,
         check=False,
     )
     assert done.returncode == 1

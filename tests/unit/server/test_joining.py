@@ -23,6 +23,7 @@ from etcd_server.startup.joining import (
 )
 from etcd_server.storage.directory.identity import Identity
 from tests.servers import free_ports
+from tests.waiting import WAIT_S
 
 A = rpc_pb2.Member(ID=1, name="a", peerURLs=["http://a:1"], clientURLs=["http://a:2"])
 B = rpc_pb2.Member(ID=2, peerURLs=["http://b:1", "http://b:2"])
@@ -171,7 +172,7 @@ def page(status: int, body: bytes, cluster_id: str | None = "c") -> Iterator[str
     finally:
         server.shutdown()
         server.server_close()
-        thread.join(60)
+        thread.join(WAIT_S)
 
 
 def test_the_page_of_a_peer() -> None:

@@ -14,6 +14,7 @@ from etcd_server.runtime.loop import Loop
 from etcd_server.runtime.snapshots import backups
 from etcd_server.services.turn.events import Effects
 from tests.markdown import ROOT
+from tests.waiting import WAIT_S
 
 _PACED = """
 import os
@@ -28,7 +29,7 @@ os._exit(0)
 
 
 def test_code_without_pauses_of_its_own_is_interrupted() -> None:
-    subprocess.run([sys.executable, "-c", _PACED], cwd=ROOT, timeout=60, check=True)
+    subprocess.run([sys.executable, "-c", _PACED], cwd=ROOT, timeout=WAIT_S, check=True)
 
 
 _REPORTED = """
@@ -50,7 +51,7 @@ os._exit(0)
 
 
 def test_pauses_begin_with_a_report_of_clients_and_end_without_one() -> None:
-    subprocess.run([sys.executable, "-c", _REPORTED], cwd=ROOT, timeout=60, check=True)
+    subprocess.run([sys.executable, "-c", _REPORTED], cwd=ROOT, timeout=WAIT_S, check=True)
 
 
 def test_a_process_that_has_waited_for_a_processor_makes_no_pause() -> None:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import WAIT_S
+
 ROOT = Path(__file__).resolve().parents[3]
 # Libraries that a member only needs later, or never.
 LATER = frozenset({"argparse", "difflib", "prometheus_client", "requests", "ssl", "toml", "urllib3", "yaml"})
@@ -17,7 +19,7 @@ def modules(program: str) -> frozenset[str]:
     """The modules that a program has imported at its end."""
     code = f"import sys\n{program}\nprint(*sys.modules, file=sys.stderr)"
     done = subprocess.run(
-        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=True
     )
     return frozenset(done.stderr.split())
 
@@ -49,7 +51,7 @@ sys.meta_path.insert(0, Finder())
 sys.exit(main(["--data-dir", {str(tmp_path / "data")!r}, "--log-level", "error"]))
 """
     done = subprocess.run(
-        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S, check=False
     )
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")
     assert not (tmp_path / "data").exists()

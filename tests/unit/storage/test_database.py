@@ -16,6 +16,7 @@ from etcd_server.storage.errors import DamagedFile, DiskFailed, StateRolledBack,
 from etcd_server.storage.maintenance import StateMaintenance, cut_log
 from etcd_server.storage.raftlog import RaftLog
 from tests.unit.storage.rows import entries, run
+from tests.waiting import WAIT_S
 
 SCHEMA = """
 CREATE TABLE meta (id INTEGER PRIMARY KEY, applied_index INTEGER);
@@ -263,7 +264,7 @@ def test_the_loop_and_the_maintenance_thread_may_copy_at_the_same_time(database:
             database.restart_journal()
     finally:
         done.set()
-        thread.join(60)
+        thread.join(WAIT_S)
     assert not problems
     assert durable == sorted(durable)
     assert durable[-1] > 0

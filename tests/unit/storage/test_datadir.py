@@ -16,6 +16,7 @@ from etcd_server.storage.directory.reserve import START_SIZE_BYTES, Reserve
 from etcd_server.storage.errors import DamagedFile, DirectoryInUse, DiskFailed, UnknownFormat
 from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
+from tests.waiting import WAIT_S
 
 
 def test_a_new_directory_is_private_and_complete(tmp_path: Path) -> None:
@@ -46,7 +47,7 @@ def test_one_process_at_a_time(tmp_path: Path) -> None:
             [sys.executable, "-c", again.format(how), str(tmp_path)],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=WAIT_S,
             check=False,
         )
         assert "DirectoryInUse" in done.stderr

@@ -26,6 +26,7 @@ from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.sql import query
 from etcd_server.storage.verify import verify
 from tests.unit.storage.rows import run
+from tests.waiting import WAIT_S
 
 FILES = ("raft.db", "state.db")
 KEYS = 8
@@ -53,7 +54,7 @@ def write(log: RaftLog, machine: Machine, count: int) -> None:
 
 def copy(source: Path, target: Path) -> Path:
     """With hard links. The copy of a member that runs is what a kill would leave."""
-    subprocess.run(["cp", "-a", source, target], check=True, timeout=60)
+    subprocess.run(["cp", "-a", source, target], check=True, timeout=WAIT_S)
     return target
 
 

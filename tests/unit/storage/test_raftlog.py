@@ -15,6 +15,7 @@ from etcd_server.storage import raftlog
 from etcd_server.storage.errors import DamagedFile, UnknownFormat
 from etcd_server.storage.raftlog import RaftLog
 from tests.unit.storage.rows import entries, run
+from tests.waiting import WAIT_S
 
 ALL = 1 << 40
 
@@ -218,7 +219,7 @@ def test_appends_continue_during_maintenance_by_another_thread(log: RaftLog) -> 
             )
     finally:
         done.set()
-        thread.join(60)
+        thread.join(WAIT_S)
     assert not problems
     assert held(log) == entries(log.first_index(), 1500, size=300)
 

@@ -25,6 +25,7 @@ from etcd_server.storage.raftlog import RaftLog
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION
 from etcd_server.storage.scrub import Scrub
 from tests.unit.storage.rows import entries
+from tests.waiting import WAIT_S
 
 PAGE_BYTES = 4096
 LONG = b"long" * 2000
@@ -120,9 +121,9 @@ def test_the_thread_repeats_the_scrub_and_reports_damage(member: Opened) -> None
     size = sum(
         Path(path).stat().st_size for path in (member.directory.raft_log_path, member.directory.state_path)
     )
-    assert rounds.get(timeout=60) == size // PAGE_BYTES
+    assert rounds.get(timeout=WAIT_S) == size // PAGE_BYTES
     change(member.directory.state_path, 5, b"\xa5")
-    news = posted.get(timeout=60)
+    news = posted.get(timeout=WAIT_S)
     assert isinstance(news, Failed) and isinstance(news.error, DamagedFile)
     scrubber.close(60)
 
@@ -132,7 +133,7 @@ def test_a_copy_for_another_member_is_not_made_of_damaged_pages(member: Opened) 
     change(member.directory.state_path, 5, b"\xa5")
     worker = SnapshotWorker(member.directory, posted.put)
     worker.copy(SnapshotRequest(2, 1, 1))
-    news = posted.get(timeout=60)
+    news = posted.get(timeout=WAIT_S)
     assert isinstance(news, Failed) and isinstance(news.error, DamagedFile)
     worker.close(60)
 
