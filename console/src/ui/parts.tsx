@@ -14,6 +14,18 @@ export const Problem = ({ error }: { error?: Error | string }) =>
     </p>
   ) : null;
 
+/** Terms, each with its value. `hasFocus`: a dialog opens here, and not at its first button. */
+export const Facts = ({ facts, hasFocus }: { facts: ComponentChildren[][]; hasFocus?: boolean }) => (
+  <dl class="facts" tabIndex={hasFocus ? -1 : undefined} autofocus={hasFocus}>
+    {facts.map(([term, fact]) => (
+      <div>
+        <dt>{term}</dt>
+        <dd>{fact}</dd>
+      </div>
+    ))}
+  </dl>
+);
+
 /** The children, once the value has been loaded. */
 export function Wait<T>({ of, children }: { of: Loaded<T>; children: (value: T) => ComponentChildren }) {
   if (of.value !== undefined) return <>{children(of.value)}</>;

@@ -16,7 +16,7 @@ import { t } from "../../strings";
 import { Code } from "../../ui/Code";
 import { ask, notify } from "../../ui/dialogs";
 import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
-import { download, Literal, NoteField, Problem, Wait } from "../../ui/parts";
+import { download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
 import { Reveal, useMasking } from "../../ui/secrets";
 import { Changes } from "../../ui/ValueDiff";
 import { LastChange, Readers } from "./About";
@@ -94,14 +94,7 @@ function Value({ name, stored, mayChange }: { name: Bytes; stored?: KeyValue; ma
   ];
   return (
     <>
-      <dl class="facts">
-        {facts.map(([term, fact]) => (
-          <div>
-            <dt>{term}</dt>
-            <dd>{fact}</dd>
-          </div>
-        ))}
-      </dl>
+      <Facts facts={facts} />
       <Code text={shown.text} mode={shown.mode} label={t("Value")} />
       <div class="bar">
         {mayChange && (

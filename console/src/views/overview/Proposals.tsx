@@ -17,7 +17,7 @@ import { count, moment } from "../../model/units";
 import { t } from "../../strings";
 import { Dialog, notify, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
-import { Badge, Field, Literal, Problem, Section, Table, Wait } from "../../ui/parts";
+import { Badge, Facts, Field, Literal, Problem, Section, Table, Wait } from "../../ui/parts";
 import { Changes, PAGE_CHANGES } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { Plans } from "../fleet/Plan";
@@ -132,14 +132,7 @@ function Details({ review }: { review: Review }) {
   ];
   return (
     <>
-      <dl class="facts" tabIndex={-1} autofocus>
-        {facts.map(([term, fact]) => (
-          <div>
-            <dt>{term}</dt>
-            <dd>{fact}</dd>
-          </div>
-        ))}
-      </dl>
+      <Facts facts={facts} hasFocus />
       <Problem error={problem && `${t("This proposal is invalid.")} ${describe(problem)}`} />
       <Problem error={outdated && `${t("This proposal is outdated, and must be made again.")} ${outdated}`} />
       {leased.length > 0 && (
