@@ -157,7 +157,7 @@ class Client(BaseClient["Watch"], With):
         return KeysV2(self.pages())
 
     def pages(self) -> Pages:
-        """HTTP pages beside the v3 API: `/health`, and those of the v2 API."""
+        """HTTP endpoints beside the v3 API: `/health`, and those of the v2 API."""
         from etcd_client.connection.pages import Pages
 
         return Pages(self._session)

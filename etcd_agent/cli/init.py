@@ -153,7 +153,7 @@ def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
         ask("store", "Members of the store, with commas", nodes, checked(members))
     secure = any(url.lower().startswith("https:") for url in options["store"] or ())
     if secure and (present is None or present.credentials.client_cakeys is None):
-        ask("cacert", "File of the certificate authority (empty: those of the system)", "", EXISTING_FILE)
+        ask("cacert", "File of the CA certificate (empty: those of the system)", "", EXISTING_FILE)
         ask("cert", "File of this agent's certificate (empty: none)", "", EXISTING_FILE)
         if options["cert"]:
             ask("key", "File of its key", None, EXISTING_FILE)
