@@ -4,7 +4,8 @@ A silent watch looks like keys that do not change, so only a read can tell them 
 store's revision, and give the watch `GRACE_S`. If the keys at that revision then still differ from those at
 the revision that the watch has reached, it lags. Its caller gets `Lagging`, and catches up by listing.
 
-While nothing is written, a check is one read without keys. Otherwise the store also counts the watched keys.
+A check of a watch that keeps up is one read, because a large fleet has thousands of watches. While
+nothing is written, that read has no keys. Otherwise the store also counts the watched ones.
 No check runs while the caller is busy with a batch: a slow caller is not a lagging watch.
 """
 
@@ -18,7 +19,7 @@ from typing import Any
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient
 from etcd_client.connection.runtime import finish
 from etcd_client.errors import Closed, Compacted, EtcdError, StoreReplaced
-from etcd_client.types import BytesLike, WatchBatch, to_bytes
+from etcd_client.types import BytesLike, EventKind, RangeResult, WatchBatch, to_bytes
 from etcd_client.watch import BaseWatch
 
 logger = logging.getLogger(__name__)
@@ -102,6 +103,8 @@ class CheckedWatch:
         self._verdict: EtcdError | None = None
         # The last revision that was checked, and the number of keys there, which a compaction may delete.
         self._checked = (0, 0)
+        self._counted_revision = 0  # of the last batch
+        self._is_store_written = False  # between the last two checks
 
     @property
     def last_error(self) -> EtcdError | None:
@@ -131,11 +134,26 @@ class CheckedWatch:
             self._is_waiting = False
         if batch is not None:
             self._has_delivered = self._has_delivered or bool(batch.events)
+            self._count(batch)
             return batch
         self._ended.set()
         if self._verdict is not None:
             raise self._verdict
         return None
+
+    def _count(self, batch: WatchBatch) -> None:
+        """Carry the number of keys forward, so that the next check need not read it from the history."""
+        with self._lock:
+            (checked, count), self._counted_revision = self._checked, batch.revision
+            if 0 < checked < batch.revision:
+                events = (each for each in batch.events if each.kv.mod_revision > checked)
+                count += sum(each.is_create - (each.kind is EventKind.DELETE) for each in events)
+                self._checked = (batch.revision, count)
+
+    def _note_equal(self, revision: int, count: int) -> None:
+        with self._lock:
+            if revision >= self._counted_revision:  # otherwise the count lacks a batch
+                self._checked = (revision, count)
 
     async def _run_checks(self) -> None:
         """Ends when nobody waits for a batch, so that a watch which is dropped leaves no task."""
@@ -157,15 +175,13 @@ class CheckedWatch:
 
     async def _check_once(self) -> None:
         """Raises Lagging, or the errors of a read."""
-        key, _ = self._check.keys
-        revision = (await self._client._range(key, count_only=True)).revision
+        revision = await self._read_revision()
         if self._client.replacements != self._replacements:
             raise StoreReplaced(self._client._session.history.reason)
         grace_s = self._check.grace_s
         if await self._client._runtime.wait(self._ended, grace_s) or not self._is_waiting:
             return
-        reached = max(self._watch.next_revision - 1, self._checked[0])
-        if reached < revision and await self._differs(reached, revision):
+        if self._reached < revision and await self._differs(self._reached, revision):
             error = Lagging(
                 f"a change up to revision {revision} has not arrived within {grace_s:g} s",
                 endpoint=self._watch._endpoint or None,
@@ -176,18 +192,38 @@ class CheckedWatch:
         if self._has_delivered:
             self._check.note_delivery_in_time()
 
+    @property
+    def _reached(self) -> int:
+        """Up to this revision the caller has all changes."""
+        return max(self._watch.next_revision - 1, self._checked[0])
+
+    async def _read_revision(self) -> int:
+        """If a comparison is likely to follow, this read makes it, and a check of equal keys is over."""
+        reached, (checked, count) = self._reached, self._checked
+        if self._is_store_written and checked == reached:
+            found = await self._puts_after(reached)
+            if not found.kvs and found.count == count:
+                self._note_equal(found.revision, count)
+        else:
+            found = await self._client._range(self._check.keys[0], count_only=True)
+        self._is_store_written = found.revision > reached
+        return found.revision
+
+    async def _puts_after(self, old: int, revision: int = 0) -> RangeResult:
+        """One of the keys that were put after ``old``, and the number of all."""
+        return await self._client._range(
+            *self._check.keys, revision=revision, min_mod_revision=old + 1, keys_only=True, limit=1
+        )
+
     async def _differs(self, old: int, new: int) -> bool:
         """Whether the keys differ between two revisions: one was put, or, if none was, there are fewer."""
-        keys = self._check.keys
-        now = await self._client._range(
-            *keys, revision=new, min_mod_revision=old + 1, keys_only=True, limit=1
-        )
+        now = await self._puts_after(old, new)
         if now.kvs:
             return True
         checked, count = self._checked
         if checked != old:
-            count = (await self._client._range(*keys, revision=old, count_only=True)).count
+            count = (await self._client._range(*self._check.keys, revision=old, count_only=True)).count
         if now.count != count:
             return True
-        self._checked = (new, count)
+        self._note_equal(new, count)
         return False

@@ -11,7 +11,17 @@ from base64 import b64decode
 import pytest
 
 from etcd_client import Follow, Listing, LiveConfig, lag
-from tests.unit.client.fakes import A, FakeResponse, created, fake_client, kv, ok, put_events, refused
+from tests.unit.client.fakes import (
+    A,
+    FakeResponse,
+    created,
+    delete_event,
+    fake_client,
+    kv,
+    ok,
+    put_events,
+    refused,
+)
 from tests.waiting import WAIT_S, wait_until
 
 
@@ -32,12 +42,13 @@ class OpenStream(FakeResponse):
 
 
 class Store:
-    """A transport with the keys at each revision. `checks` counts the reads of the revision alone."""
+    """A transport with the keys at each revision. `checks` counts the first read of each check."""
 
     def __init__(self):
         self.states = [{}, {"/app/a": ("1", 1), "/app/b": ("1", 1)}]
         self.streams, self.compacted, self.checks, self.scans = [], 0, 0, 0
-        self.is_away = False
+        self.comparisons = 0
+        self.is_away = self.is_busy = False
         self.no_check = threading.Lock()
 
     def write(self, key, value):
@@ -52,11 +63,16 @@ class Store:
         if request.url.endswith("/watch"):
             self.streams.append(OpenStream(now))
             return self.streams[-1]
-        if "range_end" not in body:
+        if "revision" not in body and (body.get("count_only") or body.get("keys_only")):
             with self.no_check:
                 self.checks += 1
-                return refused(3, "no", 400) if self.is_away else ok(len(self.states) - 1)
+                if self.is_busy:
+                    self.write("/other", "x")
+                now = len(self.states) - 1
+                if self.is_away or "range_end" not in body:
+                    return refused(3, "no", 400) if self.is_away else ok(now)
         self.scans += 1
+        self.comparisons += "revision" in body
         if (at := int(body.get("revision", now))) < self.compacted:
             return refused(11, "etcdserver: mvcc: required revision has been compacted")
         start, end = (b64decode(body[name]).decode() for name in ("key", "range_end"))
@@ -90,8 +106,13 @@ def warnings(caplog):
 
 
 def deliver(store, key):
-    """Send the event of the last put."""
-    event = put_events((key, *store.states[-1][key]))
+    """Send the event of the last write."""
+    if key not in store.states[-1]:
+        event = delete_event(key, len(store.states) - 1)
+    else:
+        event = put_events((key, *store.states[-1][key]))
+        if key in store.states[-2]:
+            event["result"]["events"][0]["kv"]["create_revision"] = "1"
     wait_until(lambda: store.streams, "a watch")[-1].frames.put(event)
 
 
@@ -131,6 +152,38 @@ def test_an_idle_store_is_not_scanned_and_other_keys_are_no_lag(store, caplog):
         store.is_away = True
         store.wait_for_checks()
     assert (len(store.streams), warnings(caplog)) == (1, [])
+
+
+@pytest.mark.parametrize(("key", "value"), [("a", "2"), ("a", None), ("new", "1")])
+def test_a_check_is_one_read_in_a_busy_store_too(store, caplog, key, value):
+    store.is_busy = True
+    with live(store) as config:
+        store.wait_for_checks()
+        before = store.comparisons
+        for write in (("/app/b", "2"), ("/app/c", "1"), ("/app/b", None)):
+            with store.no_check:
+                revision = store.write(*write)
+                deliver(store, write[0])
+                assert config.wait_for(revision, WAIT_S)
+            store.wait_for_checks()
+        assert store.comparisons <= before + 3, "a read that was on its way may be followed by one more"
+        before = store.comparisons
+        store.wait_for_checks()
+        assert store.comparisons == before and warnings(caplog) == []
+        with store.no_check:
+            revision = store.write(f"/app/{key}", value)
+        assert config.wait_for(revision, WAIT_S) and config.get(key) == value
+    assert len(warnings(caplog)) == 1
+
+
+def test_the_scans_end_when_the_writes_do(store):
+    with live(store):
+        store.write("/other", "x")
+        for _ in range(2):
+            store.wait_for_checks()
+        before = store.scans
+        store.wait_for_checks()
+        assert store.scans == before
 
 
 def test_keys_that_cannot_be_compared_after_a_compaction_are_listed(store, caplog):
