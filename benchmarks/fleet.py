@@ -1,6 +1,7 @@
 """Measures a rollout in a large group: `make bench-fleet`, or `python -m benchmarks.fleet --help`.
 
 Each host is the agent's gate, reporter and client, with their threads and connections; many share a process.
+The clients send with http.client: with requests, 3,000 idle ones would keep a whole core busy.
 Applying and baking take no time, so all of a rollout's time is that of the protocol. The waves are one host,
 10 %, 50 % and all, with a tenth of the hosts at once. Calls and events are those that the server counts; the
 renewals of leases are among them. One more event for each host stands for its watch of the keys.
@@ -42,6 +43,7 @@ from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, R
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
+from etcd_client.connection.plain import PlainTransport
 
 HOSTS_OF_A_PROCESS = 200
 LIMIT_S = 120.0
@@ -56,6 +58,7 @@ max_concurrent = "10%"
 waves = ["1", "10%", "50%", "100%"]
 """
 _RESOURCE = '[resource]\nkeys = ["/app"]\n[[template]]\ncontents = ""\ndest = "{folder}/out"\n'
+_REPORTS = "/_agents/status/"
 _PATHS = Paths("/_agents/rollout", "web")
 
 
@@ -63,7 +66,8 @@ class Host:
     """Its file has the revisions of its keys, and is kept in memory, like its record of them."""
 
     def __init__(self, config: AgentConfig, pool: ThreadPoolExecutor, latest: Callable[[], Snapshot]) -> None:
-        client = connect(config)
+        transport = PlainTransport(keep=True)
+        client = Client(config.nodes, timeout_s=config.backend.request_timeout_s, transport=transport)
         self._resource, self._pool, self._latest = config.resources[0], pool, latest
         self._gate = FleetGate(config, client, lambda name: self.wake(), lambda name: self)
         self._reporter = StoreReporter(config, client)
@@ -137,7 +141,10 @@ def _seconds_until(condition: Callable[[], bool], what: str) -> float:
 
 
 def _have_reported(client: Client, hosts: int) -> bool:
-    return sum(b'"APPLIED"' in kv.value for kv in client.get_prefix("/_agents/status/").kvs) == hosts
+    """Each host has a key of its own and a report. They are counted first, which costs the store less."""
+    if client.get_prefix(_REPORTS, count_only=True).count < 2 * hosts:
+        return False
+    return sum(b'"APPLIED"' in kv.value for kv in client.get_prefix(_REPORTS).kvs) == hosts
 
 
 def _total(url: str, name: str) -> float:
