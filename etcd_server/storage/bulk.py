@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from itertools import islice
 
 import apsw
 
@@ -23,6 +25,9 @@ from etcd_server.storage.extensions.rows import load_extension
 from etcd_server.storage.schema import STATE_SCHEMA, STATE_SCHEMA_VERSION, last_of, pack
 
 _CACHE_BYTES = 16 << 20
+_WORK_PAGE_BYTES = 32 << 10
+"""The work tables are written and read in order, so larger pages save system calls."""
+_STEPS_AHEAD = 4
 
 # `OR FAIL`: see `tables/insert.py`. A tombstone has the version 0.
 _WORK_TABLES = """
@@ -80,6 +85,7 @@ def new_state(path: str) -> Iterator[apsw.Connection]:
             connection.pragma("temp_store", "FILE")
             _sort_in(os.path.dirname(os.path.abspath(path)))
             connection.execute("ATTACH ? AS work", (work_path,))
+            connection.execute(f"PRAGMA work.page_size = {_WORK_PAGE_BYTES}")
             connection.execute("PRAGMA work.journal_mode = OFF; PRAGMA work.synchronous = OFF")
             connection.execute("BEGIN")
             yield connection
@@ -109,6 +115,19 @@ def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterator[bytes]]
     """
     load_extension(connection)
     connection.execute(_WORK_TABLES)
-    connection.executemany(_COLLECT, ((pages,) for pages in leaves()))
+    _execute_for_each(connection, _COLLECT, leaves())
     connection.execute(_LINK, {"first": pack(compacted), "last": last_of(compacted)})
-    connection.executemany(_WRITE, ((pages,) for pages in leaves()))
+    _execute_for_each(connection, _WRITE, leaves())
+
+
+def _execute_for_each(connection: apsw.Connection, statement: str, steps: Iterator[bytes]) -> None:
+    """A second thread reads the next steps while SQLite, which needs no interpreter lock, writes."""
+
+    def read() -> list[tuple[bytes]]:
+        return [(pages,) for pages in islice(steps, _STEPS_AHEAD)]
+
+    with ThreadPoolExecutor(1, "load") as pool:
+        reading = pool.submit(read)
+        while batch := reading.result():
+            reading = pool.submit(read)
+            connection.executemany(statement, batch)
