@@ -80,11 +80,15 @@ def sync_failed(path: str, reason: object) -> SyncFailed:
     return SyncFailed(f"{path}: the disk failed to sync ({reason}); check it before starting again")
 
 
+GOES_ON = "writing goes on by itself"
+"""Of a member, after its disk was full."""
+
+
 def translate(error: apsw.Error, path: str) -> StorageError:
     """Translate an error of SQLite about the file at `path`."""
     code: int = getattr(error, "extendedresult", apsw.SQLITE_ERROR)
     if isinstance(error, apsw.FullError) or code in _FULL:
-        return DiskFull(f"{path}: no space left on the device; free some, and writing goes on by itself")
+        return DiskFull(f"{path}: no space left on the device; free some, and {GOES_ON}")
     if code == apsw.SQLITE_IOERR_DATA:
         return damaged(path, "a page does not match its checksum")
     if isinstance(error, apsw.CorruptError | apsw.NotADBError) or code in _DAMAGE:

@@ -72,13 +72,15 @@ def snapshot() -> None:
 def status(file: str) -> None:
     """Read a whole snapshot and print its hash, revision, number of keys, size and version.
 
+    It fails if the file ends with a SHA-256 that does not match.
+
     \b
     Example:
       etcd-pyutl snapshot status backup.db -w table
     """
     from etcd_common.display.progress import waiting
     from etcd_common.display.sizes import size
-    from etcd_server.interchange.status import status_of
+    from etcd_server.interchange.status import check_checksum, has_checksum, status_of
     from etcd_server.storage.bolt.reader import BoltFile
 
     with BoltFile(file) as opened, waiting(f"reading {file}"):
@@ -90,6 +92,8 @@ def status(file: str) -> None:
         Figure("total size", "Size", "totalSize", size(found.size_bytes), found.size_bytes),
         Figure("version", "Version", "version", found.version, found.version),
     ]
+    if has_checksum(file):  # a file that restore would refuse must not pass for a backup
+        check_checksum(file)
     write(figures, output_format())
 
 
@@ -225,12 +229,13 @@ def _one_line() -> Iterator[None]:
     """Raise the errors of files and settings as those of click."""
     from etcd_server.api.errors import EtcdError
     from etcd_server.config.settings import ConfigError
-    from etcd_server.storage.errors import StorageError
+    from etcd_server.storage.errors import GOES_ON, StorageError
 
     try:
         yield
     except (StorageError, ConfigError, OSError, EtcdError) as error:
-        raise click.ClickException(str(error)) from error
+        # Unlike a member, a command does not go on after a full disk.
+        raise click.ClickException(str(error).replace(GOES_ON, "run the command again")) from error
 
 
 def _status_of(error: click.UsageError) -> int:

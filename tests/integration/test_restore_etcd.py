@@ -17,10 +17,11 @@ from click.testing import CliRunner
 
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.utl.main import commands
+from tests.ctl import run_ctl
 from tests.etcd_programs import Programs, newest_utility, releases
 from tests.integration.test_snapshot_rpc import add_users, content, fill, log_in, save
 from tests.live import STATUS, Calls, LiveServer
-from tests.servers import Server
+from tests.servers import Server, start_server
 from tests.unit.server.test_restore import rows
 from tests.waiting import WAIT_S, wait_until
 
@@ -170,6 +171,15 @@ def test_the_figures_are_those_of_etcdutl(tmp_path: Path) -> None:
         assert run("snapshot", "status", saved, "-w", form) == theirs
     ours = run("-w", "json", "hashkv", saved)
     assert json.loads(ours) == json.loads(etcd.run("etcdutl", "hashkv", saved, "-w", "json"))
+
+
+def test_the_status_of_a_snapshot_with_a_wrong_checksum_fails(tmp_path: Path) -> None:
+    saved = tmp_path / "saved.db"
+    with start_server("etcd-py", tmp_path) as server:
+        assert run_ctl(server.url, "snapshot", "save", str(saved)).returncode == 0
+    run("snapshot", "status", saved)
+    saved.write_bytes(saved.read_bytes()[:-32] + bytes(32))
+    assert "expected sha256" in run("snapshot", "status", saved, status=1)
 
 
 def test_what_cannot_be_used_is_one_line(tmp_path: Path) -> None:
