@@ -305,7 +305,8 @@ def _is_archive_failing(member: Seen) -> bool:
 def _archives(cluster: Cluster) -> Iterator[Finding]:
     """Each member has its own."""
     for each in cluster.members:
-        fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; make its --archive-dir writable"
+        cure = "its --archive-dir must be writable and its own"
+        fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; {cure}"
         complete_s = each.metrics.get(_ARCHIVE_TIME, 0)
         if _is_archive_failing(each):
             yield Finding(WARNING, "backup", f"{each.name} cannot write its archive", fix)
@@ -355,7 +356,7 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         )
         yield Finding(WARNING, "agents", text, fix)
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
-        fix = "etcd-py-agent fleet  # shows the errors; correct or revert the keys"
+        fix = "etcd-py-agent fleet  # shows the error of each; often a key must be corrected"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
 
 

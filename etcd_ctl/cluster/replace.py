@@ -110,7 +110,7 @@ def _running_voters(members: Sequence[Seen]) -> list[Seen]:
     running = [each for each in voters if each.status is not None and each.status["leader"]]
     if len(running) < quorum_of(len(voters)):
         raise Failure(
-            f"{len(running)} of {len(voters)} voters work, and a change of the members needs "
+            f"{len(running)} of {len(voters)} voters have a leader, and a change of the members needs "
             f"{quorum_of(len(voters))}; nothing was changed; start another one, or see docs/recovery.md"
         )
     return running
@@ -153,6 +153,11 @@ def _patiently(client: Client, method: str, body: dict[str, Any]) -> Message:
         Event().wait(_POLL_S)
 
 
+def _passes(error: EtcdError) -> bool:
+    """The learner is still behind, or someone else has just promoted it."""
+    return "can only promote a learner" in error.text
+
+
 def _promote(client: Client, name: str, learner_id: int, wait_s: float) -> None:
     end_s, why = time.monotonic() + wait_s, "it has not started"
     with waiting(f"waiting for {name} to start and catch up"):
@@ -166,7 +171,7 @@ def _promote(client: Client, name: str, learner_id: int, wait_s: float) -> None:
                 if own[0]["name"]:
                     return
             except EtcdError as error:
-                if not isinstance(error, NotNow | OutcomeUnknown) and "in sync" not in error.text:
+                if not isinstance(error, NotNow | OutcomeUnknown) and not _passes(error):
                     raise
                 why = told(error)
             if time.monotonic() >= end_s:

@@ -344,7 +344,7 @@ const isArchiveFailing = ({ metrics }: Seen) =>
 function* archives(facts: Facts): Findings {
   for (const member of facts.members) {
     const { name } = member;
-    const fix = `journalctl -u etcd-py --grep archive  # on ${name}; make its --archive-dir writable`;
+    const fix = `journalctl -u etcd-py --grep archive  # on ${name}; its --archive-dir must be writable and its own`;
     const completeS = metric(member, ARCHIVE_TIME);
     const behindS = completeS && ageS(facts, member, completeS);
     if (isArchiveFailing(member))
@@ -405,7 +405,7 @@ function* hosts({ agents }: Facts): Findings {
   const failed = all
     .filter((host) => agents[host]?.running)
     .flatMap((host) => (agents[host]?.failed ?? []).map((name) => t("{name} on {host}", { name, host })));
-  const fix = "etcd-py-agent fleet  # shows the errors; correct or revert the keys";
+  const fix = "etcd-py-agent fleet  # shows the error of each; often a key must be corrected";
   if (failed.length)
     yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
 }
