@@ -73,6 +73,10 @@ class GuardError(AgentError):
     exit_status = 3
 
 
+class ReplacedStoreError(GuardError):
+    """The store is another one than the files come from, or an older copy of it."""
+
+
 class CheckError(AgentError):
     """A veto hook, the format check or the check command refused the staged files."""
 

@@ -103,13 +103,17 @@ class ResourceApplier:
         with self._concealed(resource, snapshot):
             return self._planner.render(resource, snapshot)
 
-    def plan(self, resource: Resource, snapshot: Snapshot, *, force: bool = False) -> Plan:
-        """What an apply of this snapshot would do now.
+    def plan(
+        self, resource: Resource, snapshot: Snapshot, *, force: bool = False, accepts_store: bool = False
+    ) -> Plan:
+        """What an apply of this snapshot would do now; with ``accepts_store``, after ``accept-cluster``.
 
         Raises SchemaError, RenderError, GuardError, FilesError.
         """
         with self._concealed(resource, snapshot):
-            return self._planner.plan(resource, snapshot, Override.ALL if force else Override.NONE)
+            return self._planner.plan(
+                resource, snapshot, Override.ALL if force else Override.NONE, accepts_store=accepts_store
+            )
 
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""

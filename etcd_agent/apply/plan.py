@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_agent.disk.manifest import Content, FileRecord, Manifest
-from etcd_agent.errors import GuardError
+from etcd_agent.errors import GuardError, ReplacedStoreError
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
-from etcd_agent.store.history import replaced
+from etcd_agent.store.history import ACCEPT, replaced
 from etcd_common.textfiles.differences import unified_diff
 
 NEW_FILE_MODE = 0o644
@@ -209,16 +209,16 @@ def guard_revision(snapshot: Snapshot, manifest: Manifest) -> None:
     """Revisions of one cluster never decrease: a store that lost writes must not undo files."""
     known = manifest.current
     if snapshot.cluster_id == known.cluster_id and snapshot.revision < known.revision:
-        raise GuardError(replaced(snapshot, known.revision))
+        raise ReplacedStoreError(replaced(snapshot, known.revision))
 
 
 def guard_cluster(snapshot: Snapshot, manifest: Manifest) -> None:
     """An operator must accept another cluster under the same address; the agent does not."""
     known = manifest.current.cluster_id
     if known and snapshot.cluster_id != known:
-        raise GuardError(
+        raise ReplacedStoreError(
             f"another cluster answers: {snapshot.cluster_id:x}; the files here come from cluster {known:x}. "
-            "If that is meant: etcd-py-agent accept-cluster"
+            f"If that is meant: {ACCEPT}"
         )
 
 

@@ -75,7 +75,14 @@ class Planner:
         render = self._isolated or partial(_render, self._renderers, self._plugins)
         return self._cache.render(resource, snapshot, render)
 
-    def plan(self, resource: Resource, snapshot: Snapshot, override: Override = Override.NONE) -> Plan:
+    def plan(
+        self,
+        resource: Resource,
+        snapshot: Snapshot,
+        override: Override = Override.NONE,
+        *,
+        accepts_store: bool = False,
+    ) -> Plan:
         """Raises SchemaError, RenderError, GuardError, FilesError."""
         state = self._executor.state(resource)
         if override is Override.ALL:
@@ -99,7 +106,7 @@ class Planner:
             disk,
             manifest,
             default_owner=(os.geteuid(), os.getegid()),
-            safety=self._safety(resource, snapshot, manifest.current),
+            safety=self._safety(resource, snapshot, manifest.current, accepts_store),
             force=override is not Override.NONE,
             leased=state.leased(),
             folder_groups=self._folder_groups(disk),
@@ -137,9 +144,11 @@ class Planner:
         """The files on disk. FilesError for one that cannot be read."""
         return {dest: self._executor.files.read(dest) for dest in destinations}
 
-    def _safety(self, resource: Resource, snapshot: Snapshot, known: Content) -> Safety:
+    def _safety(self, resource: Resource, snapshot: Snapshot, known: Content, accepts_any: bool) -> Safety:
         accepted = self._accepted.get(resource.name)
-        is_accepted = accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)
+        is_accepted = accepts_any or (
+            accepted is not None and apis.is_same_cluster(snapshot.cluster_id, accepted)
+        )
         if is_accepted or apis.may_change_api(self._config.backend, snapshot, known.cluster_id, known.keys):
             return replace(self._config.safety, accept_cluster=True)
         return self._config.safety

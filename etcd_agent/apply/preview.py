@@ -10,7 +10,7 @@ from etcd_agent.apply import redact
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.plan import Plan, diff
 from etcd_agent.disk.manifest import Content
-from etcd_agent.errors import AgentError, unexpected
+from etcd_agent.errors import AgentError, ReplacedStoreError, unexpected
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.selinux.denials import Denial
@@ -89,7 +89,11 @@ def preview_of(
             preview = _with_secrets(
                 preview, declared, (stored, snapshot), manifest.target or manifest.current
             )
-        made = applier.plan(resource, snapshot)
+        try:
+            made = applier.plan(resource, snapshot)
+        except ReplacedStoreError as refusal:  # whoever is to accept the store wants to see what follows
+            preview = replace(preview, error=refusal)
+            made = applier.plan(resource, snapshot, accepts_store=True)
         preview = replace(preview, plan=made)
         found, hidden = applier.denials(resource, made, snapshot), preview.hidden
         preview = replace(

@@ -36,9 +36,12 @@ from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.config.resource_file import on_host
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
+from etcd_agent.daemon.status import present_status
 from etcd_agent.errors import (
     ConfigError,
+    FilesError,
     GuardError,
+    ReplacedStoreError,
     SchemaError,
     StoreError,
     printable,
@@ -47,6 +50,7 @@ from etcd_agent.model.results import ActionKind, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store import schema
 from etcd_agent.store.follower import Store, declared_secrets
+from etcd_agent.store.history import ACCEPT
 from etcd_client import EtcdError, KeyValue, PermissionDenied, changeset, compare
 from etcd_client.changelog import note_warning
 from etcd_client.changeset import KeyChange
@@ -116,7 +120,20 @@ def previews(
                         declared=declared,
                     )
                 )
-    return found
+    return [replace(each, error=None) if _is_accepted(config, each) else each for each in found]
+
+
+def _is_accepted(config: AgentConfig, preview: Preview) -> bool:
+    """The files can still be those of a former store although the running agent has accepted the new one."""
+    if not isinstance(preview.error, ReplacedStoreError) or preview.snapshot is None:
+        return False
+    with suppress(FilesError):
+        status = present_status(config.state_dir)
+        own = [each for each in status.resources if each.name == preview.resource.name and each.passes]
+        errors = (status.store_error, *(each.error for each in own))
+        is_same = status.cluster_id == preview.snapshot.cluster_id
+        return is_same and bool(own) and not any(ACCEPT in each for each in errors)
+    return False
 
 
 def exit_status(found: Iterable[Preview]) -> int:

@@ -26,9 +26,10 @@ from etcd_agent.fleet.records import (
     load_halt,
 )
 from etcd_agent.fleet.subtrees import subtree_of, templates_top
+from etcd_agent.store.history import ACCEPT
 from etcd_client import KeyValue
 
-RESTORED = "the store was restored. If that is meant: etcd-py-agent accept-cluster"
+RESTORED = f"the store was restored. If that is meant: {ACCEPT}"
 
 
 @dataclass(slots=True)

@@ -8,7 +8,6 @@ from typing import Any
 
 from etcd_agent.errors import AgentError, HealthError, ReloadError, StoreError
 from etcd_agent.fleet.records import (
-    MAX_ERROR,
     MOST_NAMES,
     Exposure,
     Failure,
@@ -18,7 +17,7 @@ from etcd_agent.fleet.records import (
     Verdict,
     Version,
 )
-from etcd_agent.fleet.report import SENSITIVE
+from etcd_agent.fleet.report import public_error
 from etcd_agent.fleet.subtrees import differing, name_of, subtree_of, subtrees_of
 from etcd_agent.fleet.versions import HostVersion, revisions_of, values_of
 from etcd_agent.model.gate import ApplyKind, PassResult
@@ -166,7 +165,7 @@ def error_of(result: PassResult, resource: Resource) -> str:
         error = str(result) or "failed"
     else:
         error = result.error or "rolled back" if result.kind in (ROLLED_BACK, HELD) else result.findings.held
-    return SENSITIVE if error and resource.sensitive else " ".join(error.split())[:MAX_ERROR]
+    return public_error(error, sensitive=resource.sensitive)
 
 
 def _is_blamed(result: PassResult) -> bool:

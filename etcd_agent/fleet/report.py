@@ -33,6 +33,7 @@ from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import with_remedy
+from etcd_agent.store.history import ACCEPT
 from etcd_client import Client, EtcdError, Lease, RequestError, ops
 
 logger = logging.getLogger(__name__)
@@ -40,6 +41,7 @@ logger = logging.getLogger(__name__)
 SETTLE_S = 0.2
 REVISION_S = 60.0
 SENSITIVE = "see the agent's log on the host: this resource is sensitive"
+_REPLACED = f"another cluster answers, or an older copy of it. If that is meant: {ACCEPT}"
 _MOST_WARNINGS = 5
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 
@@ -54,16 +56,22 @@ def resource_key(prefix: str, host: str, resource: str) -> str:
     return f"{prefix}/{key_part(host)}/{key_part(resource)}"
 
 
+def public_error(error: str, *, sensitive: bool) -> str:
+    """An error as all who may read the agents' keys see it. For a sensitive resource it is a fixed text."""
+    if error and sensitive:
+        return _REPLACED if error.endswith(ACCEPT) else SENSITIVE
+    return " ".join(error.split())[:MAX_ERROR]
+
+
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
     """The report of a resource."""
-    error = " ".join(status.error.split())[:MAX_ERROR]
     warnings = [each[:MAX_ERROR] for each in status.warnings[:_MOST_WARNINGS]]
     return {
         "state": str(status.state),
         "revision": status.revision,
         "hash": status.hash,
         "since": round(status.since, 3),
-        "error": SENSITIVE if error and sensitive else error,
+        "error": public_error(status.error, sensitive=sensitive),
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
         **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),

@@ -202,7 +202,7 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
     try:
         with Client(first.url, timeout_s=WAIT_S) as old, Client(second.url, timeout_s=WAIT_S) as new:
             old.put(KEY, "one")
-            new.put(KEY, "foreign")
+            new.put(KEY, "FAILS")
         assert host.run("once").returncode == 0
         config = tmp_path / "agent/agent.toml"
         config.write_text(config.read_text().replace(first.url, second.url))
@@ -215,8 +215,14 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
         wait_until(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
         wait_until(lambda: "another cluster answers" in error(), "it is held")
         assert host.value == "one"
+        planned = host.run("plan")
+        assert planned.returncode == 3 and "accept-cluster" in planned.stderr and "FAILS" in planned.stdout
+        assert host.run("put", f"{KEY}=foreign").returncode == 3
         accepted = host.run("accept-cluster")
         assert accepted.returncode == 0 and "is accepted" in accepted.stdout, accepted.stderr
+        wait_until(lambda: "reload" in error() and host.value == "one", "it is tried, and rolled back")
+        corrected = host.run("put", f"{KEY}=foreign")
+        assert corrected.returncode == 0, corrected.stderr
         wait_until(lambda: host.value == "foreign", "it is taken")
     finally:
         host.close()

@@ -33,6 +33,12 @@ def test_a_report() -> None:
     }  # fmt: skip
 
 
+def test_a_sensitive_resource_says_that_it_waits_for_accept_cluster() -> None:
+    error = "another cluster answers: 8; a secret. If that is meant: etcd-py-agent accept-cluster"
+    shown = document_of(ResourceStatus("db", State.FAILED, error=error), sensitive=True)["error"]
+    assert "another cluster answers" in shown and "accept-cluster" in shown and "secret" not in shown
+
+
 def test_an_error_is_one_short_line_and_empty_for_a_sensitive_resource() -> None:
     failed = replace(STATUS, state=State.FAILED, error="check: line 1\n  password=hunter2 " + "x" * 1000)
     error = document_of(failed, sensitive=False)["error"]
