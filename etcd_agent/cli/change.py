@@ -16,15 +16,18 @@ from typing import Any
 
 import click
 
+from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.audit import Audit
 from etcd_agent.cli.support import (
     LoadConfig,
+    in_order,
     read,
     resource_argument,
     selected,
     store_of,
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
+from etcd_agent.cli.without_agent import group_applier, in_turn
 from etcd_agent.daemon import logs, passes
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import answer_of, applier_of
@@ -32,6 +35,8 @@ from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store
+from etcd_agent.store.layers import with_readable_layers
 
 
 @click.command()
@@ -54,10 +59,21 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
         _end(_order(config, "/apply", arguments, _limit_s(resource)))
     logs.set_up(config.log_level, config.log_format)
     with state_lock(config.state_dir), store_of(config) as store:
-        applier = applier_of(config)
-        with progress(f"applying {name}"):
-            outcome = applier.run(resource, read(config, store, resource), force=force)
+        config = with_readable_layers(config, store)
+        (resource,) = selected(config, [name])
+        with group_applier(config, store, [resource]) as applier:
+            outcome = _apply(config, store, applier, resource, force=force)
     _end(answer_of(outcome))
+
+
+def _apply(
+    config: AgentConfig, store: Store, applier: ResourceApplier, resource: Resource, *, force: bool = False
+) -> PassOutcome:
+    def run() -> PassOutcome:
+        return applier.run(resource, read(config, store, resource), force=force)
+
+    with progress(f"applying {resource.name}"):
+        return in_turn(resource, run, waits_for_people=False)
 
 
 @click.command()
@@ -101,11 +117,11 @@ def accept_cluster(load_config: LoadConfig) -> None:
     config = replace(config, safety=replace(config.safety, accept_cluster=True))
     status = 0
     with state_lock(config.state_dir), store_of(config) as store:
-        applier = applier_of(config)
-        for resource in config.resources:
+        config = with_readable_layers(config, store)
+        for resource in in_order(config.resources):
             try:
-                with progress(f"applying {resource.name}"):
-                    outcome: PassOutcome | AgentError = applier.run(resource, read(config, store, resource))
+                with group_applier(config, store, [resource]) as applier:
+                    outcome: PassOutcome | AgentError = _apply(config, store, applier, resource)
             except AgentError as error:
                 outcome = error
             answer = answer_of(outcome)

@@ -37,15 +37,15 @@ from etcd_agent.cli.support import (
     store_of,
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
+from etcd_agent.cli.without_agent import group_applier, in_turn
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
 from etcd_agent.daemon.status import AgentStatus, present_status, read_status, report
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError, ConfigError, FilesError, Interrupted, StoreError, unexpected
-from etcd_agent.fleet.gate import open_gate
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import WAITING, Entry, PassOutcome, Snapshot, State
+from etcd_agent.model.results import Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
@@ -55,7 +55,6 @@ from etcd_common.display.columns import padded
 from etcd_common.display.streams import escape_warnings, write, write_lines
 
 __all__ = ["CHANGES", "cli", "main"]
-_SLOT_WAIT_S = 1.0
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
     "Set up": ("init", "adopt", "convert", "check-config", "roles"),
@@ -164,14 +163,8 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
     with state_lock(config.state_dir), store_of(config) as store:
         config = with_readable_layers(config, store)
         resources = selected(config, names)
-        own = replace(config, resources=tuple(resources))  # the group must not wait for the others
-        gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
-        try:
-            with progress("applying"):
-                status = _each_once(config, applier_of(config, gate), store, resources)
-        finally:
-            if gate is not None:
-                gate.close()
+        with group_applier(config, store, resources) as applier, progress("applying"):
+            status = _each_once(config, applier, store, resources)
     sys.exit(status)
 
 
@@ -205,18 +198,15 @@ def _each_once(
 
 
 def _once(config: AgentConfig, applier: ResourceApplier, store: Store, resource: Resource) -> PassOutcome:
-    try:
-        snapshot = read(config, store, resource)
-    except StoreError:
-        applier.run(resource, None, noop=config.noop)  # a pending reload needs no store
-        raise
-    while True:
-        outcome = applier.run(resource, snapshot, noop=config.noop)
-        if outcome.kind != WAITING:
-            return outcome
-        with progress(f"{resource.name} waits for a slot of its rollout group"):
-            time.sleep(_SLOT_WAIT_S)
-        snapshot = read(config, store, resource)
+    def run() -> PassOutcome:
+        try:
+            snapshot = read(config, store, resource)
+        except StoreError:
+            applier.run(resource, None, noop=config.noop)  # a pending reload needs no store
+            raise
+        return applier.run(resource, snapshot, noop=config.noop)
+
+    return in_turn(resource, run, waits_for_people=True)
 
 
 @cli.command()

@@ -20,10 +20,13 @@ from etcd_agent.errors import AgentError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.results import APPLIED, PassOutcome, Snapshot
+from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 
 logger = logging.getLogger(__name__)
+
+_NOT_APPLIED = 6
+"""The exit status of an order that has to wait for the rollout group."""
 
 
 def builtin_plugins() -> list[tuple[str, Any]]:
@@ -139,7 +142,8 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
     findings = result.findings
     detail = "; ".join(filter(None, (result.error or result.detail, findings.service, *findings.warnings)))
-    return {"message": f"{message}: {detail}" if detail else message, "exit_status": exit_status(result)}
+    status = _NOT_APPLIED if result.kind == WAITING else exit_status(result)
+    return {"message": f"{message}: {detail}" if detail else message, "exit_status": status}
 
 
 def limit_s(resource: Resource) -> float:

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from etcd_agent.disk.locks import is_locked
 from etcd_agent.fleet import control, status
 from etcd_agent.fleet.last_good import LastGoodStore
 from etcd_agent.fleet.records import Paths
@@ -141,6 +142,22 @@ def test_a_pause_of_a_required_resource_holds_neither_urgent_keys_nor_the_undo(p
     pair.reach("paused", "old two ab", "old one ab")
     pair.undo(with_keys=False)
     pair.reach("halted", "old one ab", "old one ab")
+
+
+def test_a_command_without_the_agent_keeps_the_rules_of_the_group(pair):
+    pair.start()
+    pair.client.put("/app/value", "two")
+    pair.reach("paused", "old two a", "old one a")
+    assert pair.fleet.run("h01", "apply", "app").returncode == 6
+    pair.fleet.kill("h01")
+    wait_until(lambda: not is_locked(str(pair.fleet.folder / "h01/state")), "the end of its agent")
+    for command in (["apply", "app"], ["apply", "--force", "app"], ["accept-cluster"]):
+        done = pair.fleet.run("h01", *command)
+        assert (done.returncode, pair.fleet.content("h01")) == (6, "old one a"), done
+        assert "waiting" in done.stdout
+    control.promote(pair.client, control.read_group(pair.client, PATHS), by="ann", to_all=True)
+    wait_until(lambda: pair.fleet.run("h01", "apply", "app").returncode == 0, "its turn")
+    pair.reach("done", "old two a", "old two a")
 
 
 def test_a_permission_for_a_prefix_reads_an_earlier_version(tmp_path):

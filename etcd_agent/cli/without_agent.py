@@ -1,0 +1,44 @@
+"""Passes that a command runs itself, because no agent is running. They keep the rollout group's rules."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+
+from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.cli.terminal import progress
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.fleet.gate import open_gate
+from etcd_agent.model.results import WAITING, PassOutcome
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store
+
+_SLOT_WAIT_S = 1.0
+_NEEDS_A_PERSON = ("paused", "blocked", "halted")
+"""How the reasons of the grants begin that no waiting ends (``fleet/rules.py``)."""
+
+
+@contextmanager
+def group_applier(
+    config: AgentConfig, store: Store, resources: Sequence[Resource]
+) -> Iterator[ResourceApplier]:
+    """The host is a member of its group meanwhile. Raises ConfigError."""
+    own = replace(config, resources=tuple(resources))  # the group must not wait for the others
+    gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
+    try:
+        yield applier_of(config, gate)
+    finally:
+        if gate is not None:
+            gate.close()
+
+
+def in_turn(resource: Resource, run: Callable[[], PassOutcome], *, waits_for_people: bool) -> PassOutcome:
+    """Repeat a pass until its group lets it through, or until only a person can change that."""
+    while (outcome := run()).kind == WAITING:
+        if not waits_for_people and outcome.detail.startswith(_NEEDS_A_PERSON):
+            break
+        with progress(f"{resource.name} waits for a slot of its rollout group"):
+            time.sleep(_SLOT_WAIT_S)
+    return outcome
