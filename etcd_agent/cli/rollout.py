@@ -52,6 +52,11 @@ class GroupView:
     rollouts: Sequence[Progress]
     hosts: Sequence[Host]
     now: float
+    stopped: Sequence[str] = ()
+
+    @property
+    def warnings(self) -> list[str]:
+        return list(status.warnings_of(self.group, self.reports, self.stopped))
 
     @property
     def failures(self) -> list[Failure]:
@@ -90,8 +95,10 @@ class GroupView:
 def view_of(
     group: Group, hosts: Iterable[Host], now: float, stored: status.StoredKeys | None = None
 ) -> GroupView:
+    hosts = list(hosts)
     own = [host for host in hosts if (host.about or {}).get("group") == group.paths.group]
-    return GroupView(group, status.rollouts_of(group, stored), own, now)
+    stopped = [host.name for host in hosts if host.about is None]
+    return GroupView(group, status.rollouts_of(group, stored), own, now, stopped)
 
 
 def group_lines(view: GroupView) -> Iterator[str | Styled]:
@@ -111,7 +118,7 @@ def group_lines(view: GroupView) -> Iterator[str | Styled]:
             f"rolled back: {failure.host}: {failure.resource} of revision {failure.revision}, "
             f"{age(view.now - failure.at)} ago: {failure.error}"
         )
-    for warning in status.warnings_of(view.group, view.reports):
+    for warning in view.warnings:
         yield joined("", [styled("warning", fg="yellow"), f"  {warning}"])
     for each in view.rollouts:
         yield ""
@@ -173,7 +180,7 @@ def group_document(view: GroupView) -> dict[str, Any]:
         "rollouts": [
             _document(each) | {"versions": status.versions_of(group, each.resource)} for each in view.rollouts
         ],
-        "warnings": list(status.warnings_of(group, view.reports)),
+        "warnings": view.warnings,
         "hosts": fleet_document(view.hosts)["hosts"],
     }
 

@@ -191,7 +191,7 @@ class Scheduler:
         awaits_group: Callable[[str], bool] = lambda name: False,
     ) -> None:
         """``on_status`` is called with every status that differs from the previous one. ``awaits_group``:
-        whether a resource has nothing to do until its rollout group gives it a stage or a slot."""
+        whether a resource only waits for a stage or a slot of its rollout group, or for its bake time."""
         self._retry = retry
         self._interval_s = interval_s
         self._on_error = on_error
@@ -419,11 +419,12 @@ class Scheduler:
 
     def _is_obstacle(self, name: str, dependant: Resource) -> bool:
         required = self._pacers.get(name)
-        if required is None or name in self._running or required.first_change_at is not None:
+        if required is None:
             return True
-        if dependant.rollout.group and self._awaits_group(name):
+        is_running, is_changed = name in self._running, required.first_change_at is not None
+        if dependant.rollout.group and self._awaits_group(name) and (is_running or not is_changed):
             return False  # the gate holds the dependant's change, but not its urgent keys or its undo
-        return not (required.idle and required.in_force)
+        return is_running or is_changed or not (required.idle and required.in_force)
 
     def _unblock(self, name: str) -> None:
         for dependant in self._dependants.get(name, ()):

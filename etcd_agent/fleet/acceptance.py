@@ -61,7 +61,9 @@ def accept_without_rollout(out: Decision) -> None:
     is_agreed = all(
         name in observed.current and not statuses[name].is_change for name in statuses.keys() - done
     )
-    if is_agreed and not out.progress.is_open:
+    # Hosts with different urgent keys name a subtree apart, so none can tell that the others are behind.
+    names = {(subtree_of(key).top, observed.latest[key].name) for key in observed.subtrees(done)}
+    if is_agreed and len(names) == len(dict(names)) and not out.progress.is_open:
         versions, untested = _run_by(observed, done)
         if not untested:
             _accept_all(out, versions.values(), done)

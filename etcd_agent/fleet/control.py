@@ -123,7 +123,10 @@ def plan_undo(
                 f"the latest rollout of group {name} is undone already; undo --to N goes further back"
             )
     if not chosen:
-        raise ConfigError(f"group {name} has no rollout with a last good state before it")
+        raise ConfigError(
+            f"group {name} has no rollout with a last good state before it, so there is nothing to undo; "
+            f"see etcd-py-agent rollout history {name}"
+        )
     targets: dict[str, int] = {}
     for each in own if to is None else undoable:
         if any(_is_same_change(each, one) for one in chosen):

@@ -176,7 +176,7 @@ class Membership:
         }
 
     def awaits_group(self, name: str) -> bool:
-        """Whether the resource has files, and nothing to do until its group lets it. From any thread."""
+        """Whether the resource has files, and only waits for its group or its bake time. From any thread."""
         return name in self.tracked and self.tracked[name].reconciler.awaits_group
 
     def end_pass(self, name: str, *, has_keys: bool) -> None:
@@ -255,9 +255,13 @@ class Membership:
         if (active := reconciler.records.active) is None:
             return 0.0
         active.rest_s -= baked_s
+        was_baking, reconciler.awaits_group = reconciler.awaits_group, active.rest_s > 0
         if active.rest_s <= 0:
             active.rest_s = active.grant.bake_s  # for newer files of the same step
             return 0.0
+        for dependant, each in self.tracked.items():
+            if not was_baking and name in each.resource.requires and each.resource.rollout.urgent:
+                self._wake(dependant)
         return None if reconciler.is_interrupted else active.rest_s
 
     # --- writing ------------------------------------------------------------------------------------------

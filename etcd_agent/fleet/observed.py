@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.fleet.definitions import text_of
+from etcd_agent.fleet.definitions import may_differ, text_of
 from etcd_agent.fleet.group import Group
 from etcd_agent.fleet.records import MOST_NAMES, Exposure, HostState, HostStatus, Version
 from etcd_agent.fleet.subtrees import subtree_of
@@ -141,7 +141,10 @@ class ObservedState:
         )
 
     def tops(self, members: Iterable[str]) -> set[str]:
-        return {subtree_of(key).top for member in members for key in self.statuses[member].subtrees}
+        return {subtree_of(key).top for key in self.subtrees(members)}
+
+    def subtrees(self, members: Iterable[str]) -> set[str]:
+        return {key for member in members for key in self.statuses[member].subtrees}
 
     def wants_change(self, member: str) -> bool:
         """Whether the present version would change the host's files, or cannot be rendered there."""
@@ -160,6 +163,13 @@ class ObservedState:
     def is_changing(self, member: str) -> bool:
         exposure = self.exposures.get(member)
         return exposure is not None and exposure.is_baking and exposure.ticket == self.statuses[member].ticket
+
+    def has_tried(self, member: str) -> bool:
+        """Whether the exposed host's latest attempt was with its present version."""
+        exposure, status = self.exposures[member], self.statuses[member]
+        return exposure.change == status.change and not may_differ(
+            exposure.template or status.template, status.template
+        )
 
     def awaits_template(self) -> set[str]:
         """The members that still have a template which a deployment has replaced on others."""
@@ -201,7 +211,9 @@ class ObservedState:
             else:
                 (found.tested if exposure and exposure.has_baked else found.untouched).append(member)
         # What hosts have baked before a newer change says nothing about those that it affects.
-        is_tested = any(self.exposures[each].rollout == number for each in found.tested)
+        is_tested = any(
+            self.exposures[each].rollout == number or self.has_tried(each) for each in found.tested
+        )
         if not is_tested and not self.exposures.keys().isdisjoint([*found.ready, *found.changing]):
             found.tested, found.untouched = [], [*found.untouched, *found.tested]
         found.dead = [

@@ -49,7 +49,7 @@ class Reconciler:
         # The required resources that lack their present version, and whether each is at its base.
         self.unmet: dict[str, bool] = {}
         self.is_at_base = False  # the last pass has left only a change, which waits or is refused
-        self.awaits_group = False  # that, or it waits for a slot
+        self.awaits_group = False  # that, or it waits for a slot, or it bakes
         self._load, self._clock = load, clock
         self._versions: HostVersions | None = None
         self._applying: HostVersion | None = None

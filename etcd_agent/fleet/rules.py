@@ -67,7 +67,7 @@ def _follow_changes(out: Decision) -> None:
         return
     if not before.is_open or _is_replaced(out, asking, templates):
         _begin(out, asking)
-    elif not exposed <= observed.current:
+    elif not exposed <= observed.current or not (exposed or asking):
         return  # they will show whether the newer keys change a file
     keys = {*out.progress.keys, *(key for member in asking for key in observed.statuses[member].keys)}
     out.update(keys=tuple(sorted(keys)[:MOST_NAMES]), targets=observed.targets)
@@ -94,8 +94,10 @@ def _is_replaced(out: Decision, asking: list[str], templates: tuple[str, ...]) -
 def _begin(out: Decision, asking: list[str]) -> None:
     observed, before = out.observed, out.progress
     subtrees = (pair for member in asking for pair in observed.statuses[member].subtrees.items())
-    accepted = {each[0].subtree: each[0].revision for each in out.state.last_good.values()}
-    writes = ((each.since, key) for key, each in subtrees if each.since > accepted.get(key, 0))
+    accepted = {top: each[0].revision for top, each in out.state.last_good.items()}
+    writes = (
+        (each.since, key) for key, each in subtrees if each.since > accepted.get(subtree_of(key).top, 0)
+    )
     since, key = max((write for write in writes if write[1] in observed.targets), default=(0, ""))
     author, note = out.context.author(subtree_of(key).top, since) if since else ("", "")
     revision, known_hosts = since or out.group.revision, before.known_hosts
@@ -145,6 +147,7 @@ def _advance(out: Decision) -> None:
     limit_s = policy.deadline_s + policy.longest_bake_s
     if obstacle:
         can_go_on = tally.ready or (tally.tested and obstacle != acceptance.UNTESTED)
+        can_go_on = can_go_on and (tally.tested or not tally.refusing)
         out.report(Phase.BLOCKED, obstacle, out.command("promote" if can_go_on else "undo"), at_fault)
         out.reason = f"blocked: {obstacle}"
     elif stage.is_over:

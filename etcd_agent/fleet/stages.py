@@ -141,15 +141,17 @@ class Stage:
             if each.rollout == self._progress.number
         }
         kept = [each for each in tally.ready if (each, observed.statuses[each].ticket) in valid]
-        room = self.quota - tally.reached - len(self._granted.keys() - {*tally.tested, *tally.changing})
+        # One that has had this rollout keeps its place while it is down, or has yet to look at a write.
+        placed = {
+            each for each in (*self._busy, *tally.dead) if exposed[each].rollout == self._progress.number
+        }
+        room = self.quota - tally.reached - len({*self._granted, *placed} - {*tally.tested, *tally.changing})
         if room <= 0:
             return kept
         others = self._in_order(each for each in tally.ready if each not in self._granted)
-        is_on_it = (
-            observed.is_changing(each) and exposed[each].change == observed.statuses[each].change
-            for each in self._busy
-        )
-        new = [each for each in others if each not in exposed] if tally.tested or all(is_on_it) else []
+        is_on_it = (observed.is_changing(each) and observed.has_tried(each) for each in self._busy)
+        is_tested = any(map(observed.has_tried, tally.tested))
+        new = [each for each in others if each not in exposed] if is_tested or all(is_on_it) else []
         expected = set() if self.is_last else self._preferred & {*tally.pending} - exposed.keys()
         chosen = [each for each in new if each in self._preferred]
         rest = [each for each in new if each not in self._preferred]

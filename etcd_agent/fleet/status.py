@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -130,10 +130,12 @@ def doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt
             if doubt := _doubt_of(status, stored, MOMENT_S if is_stopped else deadline_s):
                 yield replace(doubt, reason=f"{group.members[member].host}: {resource}: {doubt.reason}")
         members = {group.members[member].host for member in living}
+        # Their reports need no time to catch up: they would say the same.
+        failed = {group.members[member].host for member, status in living.items() if status.error}
         without = {each.host for each in group.members.values() if each.protocol} - members
         since = max((each.since for each in ObservedState(group, resource).latest.values()), default=0)
         for host, by_resource in reports.items():
-            if host in without or (report := by_resource.get(resource)) is None:
+            if host in without or host in failed or (report := by_resource.get(resource)) is None:
                 continue
             if not (report.get("state") in _NOT_FAILED if host in members else has_applied(report, since)):
                 yield Doubt(f"{host}: {resource} is {report.get('state')}", 0.0 if is_stopped else MOMENT_S)
@@ -175,8 +177,12 @@ def versions_of(group: Group, resource: str) -> dict[str, list[str]]:
     return {name: sorted(hosts) for name, hosts in sorted(found.items())}
 
 
-def warnings_of(group: Group, reports: Reports) -> Iterator[str]:
-    """About hosts that the rules do not hold for."""
+def warnings_of(group: Group, reports: Reports, stopped: Collection[str] = ()) -> Iterator[str]:
+    """About hosts that the rules do not hold for. ``stopped``: hosts of any group without an agent."""
+    tops = (top for each in group.resources.values() for top in each.last_good if top.startswith("@"))
+    known = {top[1:].partition("~")[0] for top in tops} - {each.host for each in group.members.values()}
+    if names := ", ".join(sorted(known.intersection(stopped))[:20]):
+        yield f"these hosts have no running agent, and may have an older version: {names}"
     hosts = (Counter(group.members[each].host for each in group.living(name)) for name in group.resources)
     for host in sorted({host for each in hosts for host, count in each.items() if count > 1}):
         yield f"two agents have the same id {host}; give each its own [host] id"

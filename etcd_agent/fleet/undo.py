@@ -77,7 +77,8 @@ def hold(out: Decision) -> bool:
     end = "all hosts are in the last good state"
     if stuck:
         end = f"{observed.members[stuck[0]].host} cannot go back: {observed.statuses[stuck[0]].restore_error}"
-    command = f"{out.command('undo')} --keys" if progress.targets else "deploy the old or corrected templates"
+    has_keys = not progress.templates or any(each.keys for each in observed.statuses.values())
+    command = f"{out.command('undo')} --keys" if has_keys else "deploy the old or corrected templates"
     out.report(Phase.HALTED, f"{reason}; {end}", command, observed.hosts(stuck))
     return True
 

@@ -183,9 +183,9 @@ class Host:
     def _is_blocked(self, resource):
         """As the scheduler decides it."""
         return any(
-            name in self.passes
-            or self.due_at[name] < math.inf
-            or not (name in self.in_force or self.member.awaits_group(name))
+            not self.member.awaits_group(name)
+            if name in self.passes
+            else self.due_at[name] < math.inf or not (name in self.in_force or self.member.awaits_group(name))
             for name in resource.requires
         )
 

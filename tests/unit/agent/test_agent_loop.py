@@ -321,14 +321,33 @@ def test_a_dependent_resource_waits_until_its_requirements_are_applied() -> None
 @pytest.mark.parametrize("result", [PassOutcome(WAITING, 8), CheckError("no")])
 def test_a_change_that_a_rollout_holds_blocks_only_dependants_outside_the_group(group, result) -> None:
     top = replace(RESOURCE, name="top", requires=("web",), rollout=Rollout(group))
-    made = Scheduler(RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_group="web".__eq__)
+    awaiting = set()
+    made = Scheduler(
+        RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_group=awaiting.__contains__
+    )
     made.set_resources([RESOURCE, top], 0.0)
     for resource in made.due(0.0):
         made.started(resource, 0.0)
     made.finished(top, PassOutcome(UNCHANGED, 0), 0.0, pending=False, complete=False)
     assert made.due(1.0) == []
+    awaiting.add("web")
     made.finished(RESOURCE, result, 2.0, pending=False)
     assert made.due(2.0) == ([top] if group else [])
+
+
+@pytest.mark.parametrize("is_baking", [False, True])
+def test_a_running_pass_blocks_a_dependant_in_the_group_until_it_bakes(is_baking) -> None:
+    top = replace(RESOURCE, name="top", requires=("web",), rollout=Rollout("web"))
+    made = Scheduler(
+        RETRY, 600.0, "hold", random=lambda: 0.5, clock=lambda: 5.0, awaits_group=lambda name: is_baking
+    )
+    made.set_resources([RESOURCE, top], 0.0)
+    for resource in made.due(0.0):
+        made.started(resource, 0.0)
+    made.finished(top, PassOutcome(UNCHANGED, 0), 0.0, pending=False, complete=False)
+    made.changed(RESOURCE, 1.0)
+    made.changed(top, 1.0)
+    assert made.due(2.0) == ([top] if is_baking else [])
 
 
 def test_a_new_configuration_affects_only_changed_resources() -> None:

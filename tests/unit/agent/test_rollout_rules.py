@@ -570,6 +570,123 @@ def test_urgent_keys_do_not_wait_for_the_slot_of_a_required_resource():
     until(world, lambda: len(having(world, "good")) == 2)
 
 
+def test_urgent_keys_do_not_wait_for_the_bake_time_of_a_required_resource():
+    world = group(hosts=2, resources=("app", "second"), requires=("second",), bake_s=20.0)
+    world.put("/app/a", "new")
+    until(world, lambda: having(world, "new", resource="second"))
+    world.change_urgent()
+    assert having(world, "new") == []
+    until(world, lambda: len(having(world, "new")) == 2)
+
+
+def test_an_edit_of_the_urgent_keys_does_not_let_an_undo_go_further_back():
+    world = group(hosts=3, resources=("app", "second"), waves=PAUSE)
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.deploy("bad template", world.hosts)
+    world.settle(6)
+    world.edit_urgent()
+    world.settle()
+    world.put("/app/unread", "any")
+    world.settle(6)
+    world.undo(keys=False)
+    world.settle()
+    assert len(having(world, "new")) == len(having(world, "new", resource="second")) == 3
+
+
+def test_a_host_with_other_urgent_keys_does_not_accept_a_change_that_the_others_have_not_seen():
+    world = group(hosts=3, waves=PAUSE)
+    world.edit_urgent()
+    world.join(has_layer=True)
+    world.settle()
+    for host in world.hosts[:3]:
+        host.accepts_at = world.now + 4
+    world.put("/app/a", "new")
+    world.settle()
+    assert len(having(world, "new")) == 1
+
+
+def paused_with_many_exposed():
+    """Four of five hosts are exposed, and the newer change is paused on one of them."""
+    world = group(hosts=5, waves=(Wave(1, pause=True), Wave(4, pause=True)))
+    world.put("/app/a", "first")
+    world.settle(6)
+    promote(world)
+    world.put("/app/a", "second")
+    world.settle(6)
+    (first,) = (each for each in world.hosts if each.name in having(world, "second"))
+    return world, first
+
+
+@pytest.mark.parametrize("event", ["unread key", "same value", "restart"])
+def test_a_pause_also_holds_for_hosts_that_an_earlier_change_has_exposed(event):
+    world, first = paused_with_many_exposed()
+    if event == "restart":
+        first.start()
+    else:
+        world.same_value() if event == "same value" else world.put("/app/unread", "any")
+    first.accepts_at = world.now + 5
+    world.settle()
+    assert having(world, "second") == [first.name]
+
+
+def test_a_host_that_the_newer_change_does_not_affect_is_no_test_of_it():
+    world = group(hosts=4, waves=(Wave(2, pause=True),))
+    world.put("/app/b", "new")
+    world.settle(6)
+    hidden, slow = (each for each in world.hosts if each.disks["app"].files["b"])
+    world.put(f"/hosts/{hidden.name}/app/a", "own")
+    world.settle(6)
+    slow.accepts_at = world.now + 6
+    world.promote()
+    world.put("/app/a", "newer")
+    world.run(5)
+    assert having(world, "newer") == []
+    until(world, lambda: slow.name in having(world, "newer"))
+
+
+def test_a_change_after_the_canary_has_stopped_is_a_new_rollout():
+    """The other hosts name the newer keys before they know that these change their files."""
+    world = group(hosts=3, waves=PAUSE)
+    world.put("/app/a", "first")
+    world.settle(6)
+    (canary,) = (each for each in world.hosts if each.name in having(world, "first"))
+    canary.stop()
+    canary.is_alive = False
+    world.settle(6)
+    world.put("/app/a", "second")
+    for host in world.living:
+        host._read_keys()
+        records = host.member.tracked["app"].reconciler.records
+        versions = host.member.tracked["app"].reconciler.versions
+        versions.see_keys(versions.present.resource, host.snapshots["app"])
+        records.want(versions.present, is_v2=False)
+        host.member.flush()
+        host.due_at["app"] = world.now + 5
+    world.settle()
+    assert (world.operator.rollout().state, having(world, "second")) == (Phase.BLOCKED, [])
+
+
+def test_a_refusal_before_any_test_is_not_answered_with_promote():
+    world = group(hosts=3, waves=PAUSE)
+    before = {each.name: each.disks["app"].current for each in world.hosts}
+    world.put("/app/a", "new")
+    world.settle(6)
+    (first,) = (each for each in world.hosts if each.name in having(world, "new"))
+    disk = first.disks["app"]
+    disk.current, disk.files, disk.is_held_by_hand = before[first.name], before[first.name].files, True
+    first.wake("app")
+    world.settle()
+    assert world.operator.rollout().state == Phase.BLOCKED and " undo " in world.operator.rollout().next
+
+
+def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():
+    world = group(hosts=2)
+    world.hosts[1].stop()
+    warnings = status.warnings_of(world.operator.look()[0], {}, ["h1", "of another group"])
+    assert [each.rpartition(": ")[2] for each in warnings] == ["h1"]
+
+
 def test_an_exposed_host_that_has_died_still_counts():
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
