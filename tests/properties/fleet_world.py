@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import random
 import sys
@@ -173,7 +174,10 @@ class World:
         self.put("/app/b", "good")
 
     def change_layer(self):
-        self.put(f"/hosts/{self.random.choice(self.hosts[1:]).name}/app/a", "own")
+        host = self.random.choice(self.hosts[1:])
+        self.put(key := f"/hosts/{host.name}/app/a", "own")
+        if host.name not in self.oracles["app"].files:  # it is still new
+            self.oracles["app"].joined(host.name, host.template, self.keys[key])
 
     def same_value(self):
         self.client.put("/app/a", self.keys["/app/a"])
@@ -389,6 +393,8 @@ def simulate(seed):
 
 if __name__ == "__main__":
     logging.disable(logging.ERROR)
+    gc.freeze()
+    gc.set_threshold(20_000)
     for each in range(int(sys.argv[1]), int(sys.argv[2]) + 1):
         try:
             simulate(each)
