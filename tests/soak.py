@@ -205,7 +205,7 @@ def main() -> int:
     chosen = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="soak-") as folder:
         server = EtcdPy(Path(folder))
-        server.start(WAIT_S)
+        server.start()
         try:
             sizes = soak(server, chosen.minutes, chosen.seed)
         finally:

@@ -72,7 +72,7 @@ class Cluster:
 
     def start(self) -> None:
         with ThreadPoolExecutor(len(self.members)) as threads:
-            list(threads.map(lambda each: each.start(WAIT_S), self.members))
+            list(threads.map(lambda each: each.start(), self.members))
 
     def client(self, name: str = "client", timeout_s: float = WAIT_S) -> Client:
         pair = (str(self.folder / f"{name}.crt"), str(self.folder / f"{name}.key"))

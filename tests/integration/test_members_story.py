@@ -83,7 +83,7 @@ def start(server: Eagle, *, ready: bool = True) -> Eagle:
     """Start a member, which ends with the test."""
     _started.append(server)
     if ready:
-        server.start(WAIT_S)
+        server.start()
     else:
         server.launch()
     return server
