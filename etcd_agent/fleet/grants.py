@@ -34,7 +34,9 @@ def answer(out: Decision) -> None:
 def _go_or_wait(out: Decision, member: str, wait: Grant, *, is_admitted: bool) -> Grant:
     observed, progress, halt = out.observed, out.progress, out.halt
     failure = out.failures.get(observed.members[member].host)
-    is_change = observed.statuses[member].request == ApplyKind.CHANGE
+    request = observed.statuses[member].request
+    is_change = request == ApplyKind.CHANGE
+    in_spite_of_halt = out.group.revisions.get(out.group.paths.halt, 0)
     go = replace(wait, verdict=Verdict.GO, bake_s=out.policy.bake_s)
     if is_change and progress.is_open:
         bake_s = stages_of(out.policy)[progress.stage].bake_s
@@ -49,11 +51,17 @@ def _go_or_wait(out: Decision, member: str, wait: Grant, *, is_admitted: bool) -
             and (not is_change or member in observed.exposures)
             and (not halt or halt.resource == out.resource)
         ):
-            return replace(go, halt=out.group.revisions.get(out.group.paths.halt, 0))
+            return replace(go, halt=in_spite_of_halt)
         return replace(wait, reason=rolled_back(failure))
     if is_change:
         return go if is_admitted else replace(wait, reason=out.reason)
-    return go if halt is None else replace(wait, reason=halt.reason)
+    if halt is None:
+        return go
+    # The failures of another resource say nothing against this one's last good state.
+    is_unrelated = halt.by == By.AGENT and halt.resource != out.resource and not out.failures
+    if is_unrelated and request == ApplyKind.RESTORE:
+        return replace(go, halt=in_spite_of_halt)
+    return replace(wait, reason=halt.reason)
 
 
 def granted(assignments: Mapping[str, Assignment]) -> dict[str, dict[str, Grant]]:

@@ -99,6 +99,8 @@ class HostRecords:
         """Note for each subtree the last write that changed a file. "": it cannot be rendered."""
         before, before_hash = self._rendered or (None, "")
         self._rendered = present, files_hash
+        if before is None:
+            self.update(first_revision=present.revision)
         if files_hash and files_hash == before_hash:
             return
         subtrees = dict(self.status.subtrees)

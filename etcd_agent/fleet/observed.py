@@ -171,6 +171,12 @@ class ObservedState:
             exposure.template or status.template, status.template
         )
 
+    def keeps_untested_files(self, member: str) -> bool:
+        """Whether a restart has cut its bake time short, and it refuses the version that came meanwhile."""
+        exposure = self.exposures.get(member)
+        is_refused = self.statuses[member].state == HostState.REFUSED
+        return exposure is not None and exposure.is_baking and is_refused and not self.has_tried(member)
+
     def awaits_template(self) -> set[str]:
         """The members that still have a template which a deployment has replaced on others."""
         pairs = (

@@ -136,6 +136,8 @@ class HostStatus:
     applied: Mapping[str, str] = field(default_factory=dict)
     """The names of the versions that it runs, by the tops of the last good state."""
     applied_revision: int = 0
+    first_revision: int = 0
+    """Of the first keys that the agent has rendered. It cannot tell which earlier writes changed a file."""
     is_change: bool = False
     """The present version is not one that it may run without a stage."""
     is_stale: bool = False

@@ -123,6 +123,7 @@ def _advance(out: Decision) -> None:
     if _abandon(out, stalled_s) or undo.hold(out):
         return
     tally = _count(out, stalled_s)
+    out.sent_back = {each for each in tally.refusing if observed.keeps_untested_files(each)}
     if failures.hold(out, tally) or _promote(out, tally):
         return
     pauses = out.progress.keys or not out.progress.templates or policy.pause_templates

@@ -129,6 +129,14 @@ def _away(out: Decision) -> set[str]:
     }
 
 
+def _has_witness(out: Decision, key: str, version: Version) -> bool:
+    """Whether an affected host ran before this write, and so can tell whether it changes a file."""
+    statuses = out.observed.statuses.values()
+    return any(
+        each.keys and key in each.subtrees and 0 < each.first_revision < version.since for each in statuses
+    )
+
+
 def _is_revised(out: Decision) -> bool:
     """Whether the undone subtrees or templates have changed since, with an effect on a file."""
     observed, progress = out.observed, out.progress
@@ -138,7 +146,8 @@ def _is_revised(out: Decision) -> bool:
         keys = {*status.keys} & {*progress.keys} if member in observed.new_templates else status.keys
         for key, version in status.subtrees.items():
             undone = progress.targets.get(key, version)
-            if keys and undone.name != version.name and version.since > progress.undo_revision:
+            is_later = keys and undone.name != version.name and version.since > progress.undo_revision
+            if is_later and (version.since > status.first_revision or not _has_witness(out, key, version)):
                 return True
         if progress.templates and may_differ(
             out.state.good_template(member) or status.template, status.template

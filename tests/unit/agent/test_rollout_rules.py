@@ -687,6 +687,47 @@ def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():
     assert [each.rpartition(": ")[2] for each in warnings] == ["h1"]
 
 
+def test_a_host_does_not_keep_untested_files_when_it_refuses_the_next_change():
+    world = group(hosts=3, waves=PAUSE, bake_s=10.0)
+    world.put("/app/a", "bad")
+    until(world, lambda: changing(world))
+    (first,) = changing(world)
+    world.put("/app/a", "invalid")
+    first.start()
+    world.settle()
+    assert len(having(world, "good")) == 3 and world.operator.rollout().state == Phase.BLOCKED
+
+
+def test_the_same_value_does_not_end_an_undo_for_a_host_that_starts_after_it():
+    world = group(hosts=3)
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.undo(keys=False)
+    world.settle(6)
+    world.same_value()
+    world.hosts[1].start()
+    world.hosts[2].accepts_at = world.now + 5
+    world.settle()
+    assert len(having(world, "good")) == 3
+    world.put("/app/a", "corrected")
+    world.hosts[1].start()
+    world.settle()
+    assert len(having(world, "corrected")) == 3
+
+
+def test_a_returning_host_catches_up_while_another_resource_has_halted_the_group():
+    world = group(hosts=3, resources=("app", "second"))
+    away = world.hosts[2]
+    away.is_alive = False
+    world.put("/app/b", "new")
+    world.roll_out()
+    halt = Halt(By.AGENT, "h0", "third")
+    world.client.put(PATHS.halt, dump(halt))
+    away.start()
+    world.settle()
+    assert away.disks["app"].files["b"] and world.client.get(PATHS.halt)
+
+
 def test_an_exposed_host_that_has_died_still_counts():
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
