@@ -217,8 +217,10 @@ class ObservedState:
             else:
                 (found.tested if exposure and exposure.has_baked else found.untouched).append(member)
         # What hosts have baked before a newer change says nothing about those that it affects.
+        is_alike = len({*map(text_of, self.new_templates.values())}) <= 1
         is_tested = any(
-            self.exposures[each].rollout == number or self.has_tried(each) for each in found.tested
+            self.exposures[each].rollout == number or (is_alike and self.has_tried(each))
+            for each in found.tested
         )
         if not is_tested and not self.exposures.keys().isdisjoint([*found.ready, *found.changing]):
             found.tested, found.untouched = [], [*found.untouched, *found.tested]

@@ -212,6 +212,8 @@ class World:
         """A template or a resource file, host by host."""
         self.template = self.unique(kind or self.random.choice(("template", "template", "bad template")))
         for host in hosts or self.hosts:
+            if self.template.startswith("bad") and host.name not in self.oracles["app"].files:
+                continue  # as in `join`: a host that has only a bad template can have no files
             host.deploy(self.template)
             self.changed()
             self.run(0 if hosts else self.random.choice((0, 0, 1)))

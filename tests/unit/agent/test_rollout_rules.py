@@ -728,6 +728,16 @@ def test_a_returning_host_catches_up_while_another_resource_has_halted_the_group
     assert away.disks["app"].files["b"] and world.client.get(PATHS.halt)
 
 
+def test_a_host_that_a_second_deployment_has_not_reached_is_no_test_of_it():
+    world = group(hosts=4, waves=(Wave(1), Wave(3, pause=True)), pause_templates=True)
+    world.deploy("first", world.hosts)
+    world.settle(6)
+    late, *early = (each for each in world.hosts if each.name in having(world, "first", "template"))
+    world.deploy("second", [each for each in world.hosts if each is not late])
+    until(world, lambda: having(world, "second", "template"))
+    assert len(having(world, "second", "template")) == 1 and early
+
+
 def test_an_exposed_host_that_has_died_still_counts():
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
