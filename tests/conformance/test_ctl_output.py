@@ -13,7 +13,8 @@ import re
 import shlex
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -99,10 +100,21 @@ def _text(content: bytes) -> str:
 
 
 @pytest.fixture(scope="module")
-def programs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Programs]:
-    version, kind = request.param
-    with start_server(kind, tmp_path_factory.mktemp("server")) as server:
-        yield Programs(ETCDCTLS.get(version), server)
+def programs_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Programs]]:
+    """Each server is started once, in whichever order the cases come."""
+
+    @cache
+    def started(version: str | None, kind: str) -> Programs:
+        server = stack.enter_context(start_server(kind, tmp_path_factory.mktemp("server")))
+        return Programs(ETCDCTLS.get(version), server)
+
+    with ExitStack() as stack:
+        yield started
+
+
+@pytest.fixture
+def programs(request: pytest.FixtureRequest, programs_of: Callable[..., Programs]) -> Programs:
+    return programs_of(*request.param)
 
 
 def with_each_etcdctl(cases: tuple[Case, ...]) -> pytest.MarkDecorator:
@@ -113,7 +125,7 @@ def with_each_etcdctl(cases: tuple[Case, ...]) -> pytest.MarkDecorator:
         for case in cases
         if case.since <= pair[0]
     ]
-    return pytest.mark.parametrize(("programs", "case"), found, indirect=["programs"], scope="module")
+    return pytest.mark.parametrize(("programs", "case"), found, indirect=["programs"])
 
 
 def assert_equal(theirs: Done, ours: Done, *patterns: re.Pattern[str]) -> None:
