@@ -69,7 +69,7 @@ def test_every_page_has_the_usual_sections(folder: Path) -> None:
 
 def test_the_functions_of_templates(folder: Path) -> None:
     text = page(folder, "etcd-py-agent.toml.5")
-    assert "Result: db1" in text and "* and ? stop at a slash" in text
+    assert "Result: db1" in text and "* and ? do not match a slash" in text
 
 
 def test_every_setting_of_the_agent(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
