@@ -27,7 +27,7 @@ test-quick:
 test-all: setup-test-all ## all other tests: the crates, real servers and services, faults, the console in a browser
 	@scripts/test_crates.sh && scripts/test.sh rest
 
-test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too; about an hour
+test-long: setup-test-all ## more seeds, kills and flipped bytes, and the agent's tests on etcd too; over an hour
 	@scripts/test.sh long
 
 test-upgrade: setup-test ## rolling upgrades from earlier commits, and going back: FROM="commit ...", default the releases

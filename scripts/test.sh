@@ -8,7 +8,8 @@ quick='tests/unit tests/golden tests/properties tests/sim/test_sim.py tests/test
 long='tests/sim/test_sim.py tests/sim/test_liveness.py tests/properties/test_raft_cluster.py tests/properties/test_archive_damage.py
 tests/properties/test_agent_simulation.py tests/properties/test_fleet_simulation.py tests/integration/test_rollout_nginx.py
 tests/faults/test_kill.py tests/faults/test_archive_kill.py tests/faults/test_flips.py tests/integration/test_fleet_agents.py
-tests/integration/test_fleet_gate.py tests/integration/test_plugin_database.py tests/integration/test_plugin_haproxy.py tests/integration/test_plugin_nginx.py'
+tests/integration/test_fleet_gate.py tests/integration/test_plugin_database.py tests/integration/test_plugin_haproxy.py tests/integration/test_plugin_nginx.py
+tests/integration/test_agent_nginx.py tests/integration/test_agent_operation.py tests/integration/test_recovery_matrix.py'
 # Without it each process of pytest would compile all tests again.
 unset PYTHONDONTWRITEBYTECODE
 
@@ -25,7 +26,7 @@ case $tier in
         workers=$((workers + 2)) # many of these wait for servers
         ;;
     long)
-        export SIM_SEEDS=1000 AGENT_SEEDS=2100 FLEET_SEEDS=500 FLEET_HOSTS=50 RAFT_SEEDS=5000 ARCHIVE_SEEDS=200 KILL_ROUNDS=200 ARCHIVE_ROUNDS=20 FLIPS=200 EVERY_STORE=1
+        export SIM_SEEDS=1000 AGENT_SEEDS=2100 FLEET_SEEDS=5000 FLEET_HOSTS=50 RAFT_SEEDS=5000 ARCHIVE_SEEDS=200 KILL_ROUNDS=200 ARCHIVE_ROUNDS=20 FLIPS=200 EVERY_STORE=1 EVERY_PAIR=1
         tests="--timeout 7200 $long"
         ;;
     *) echo "test.sh: expected quick, rest or long, not \"$tier\"" >&2; exit 2 ;;

@@ -24,12 +24,12 @@ import pytest
 import requests
 
 from etcd_client import Client, Compacted
-from tests.servers import Server, available_servers, free_ports, start_server
+from tests.servers import Server, free_ports, start_server, stores_of_plugins
 from tests.unit.agent.support import ROOT, write_tree
 from tests.waiting import WAIT_S, wait_until
 
 NGINX = "/usr/sbin/nginx"
-STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
+STORES = stores_of_plugins()
 
 pytestmark = [
     pytest.mark.skipif(not os.path.exists(NGINX), reason="nginx is not installed"),

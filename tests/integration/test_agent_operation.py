@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from etcd_client import Client
-from tests.servers import Server, available_servers, start_server
+from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.unit.agent.support import ROOT, write_tree
 from tests.waiting import WAIT_S, wait_until
 
@@ -96,7 +96,7 @@ max_backoff = "500ms"
             process.wait(WAIT_S)
 
 
-@pytest.fixture(params=STORES)
+@pytest.fixture(params=stores_of_plugins())
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
     server = start_server(request.param, tmp_path)
     try:

@@ -19,7 +19,7 @@ from tests.waiting import WAIT_S, wait_until
 
 PUT = "/etcdserverpb.KV/Put"
 FLAGS = ("--snapshot-count", "1000", "--snapshot-catchup-entries", "500", *STEADY)
-PUTS = 30_000
+PUTS = 12_000
 IN_FLIGHT = 8
 TABLES = ("revisions", "current", "history", "leases", "members", "removed_members", "alarms")
 
@@ -38,7 +38,7 @@ def put(calls: Calls, count: int, name: str = "key") -> None:
     function = calls.function(PUT)
     under_way: deque[Any] = deque()
     for number in range(count):
-        request = rpc_pb2.PutRequest(key=b"%s/%05d" % (name.encode(), number % 20_000), value=b"%d" % number)
+        request = rpc_pb2.PutRequest(key=b"%s/%05d" % (name.encode(), number % 8_000), value=b"%d" % number)
         under_way.append(function.future(request, timeout=WAIT_S))
         if len(under_way) >= IN_FLIGHT:
             under_way.popleft().result()
@@ -68,7 +68,7 @@ def rows(member: LiveMember) -> dict[str, list[Any]]:
     return found
 
 
-def test_a_member_that_missed_30000_puts_recovers(cluster: LiveCluster) -> None:
+def test_a_member_that_missed_more_puts_than_the_log_keeps_recovers(cluster: LiveCluster) -> None:
     cluster.start()
     leader, away = cluster.leader(), cluster.followers()[0]
     with leader.calls() as calls:

@@ -1,11 +1,12 @@
 """Each procedure of recovery with each feature: once with all features on, and then with each pair of them
-in all four combinations of on and off.
+in all four combinations of on and off. Without EVERY_PAIR=1, only the first two of these rows run.
 
 For each row, a cluster is filled once and then killed. Each procedure starts from a copy of its disks.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -67,7 +68,11 @@ def join(site: Site, host: Host, cluster: list[Host], *, is_learner: bool) -> No
     site.start([host], [*cluster, host], "--initial-cluster-state", "existing")
 
 
-@pytest.fixture(scope="module", params=ROWS, ids=lambda row: "+".join(sorted(row)))
+@pytest.fixture(
+    scope="module",
+    params=ROWS if os.environ.get("EVERY_PAIR") else ROWS[:2],
+    ids=lambda row: "+".join(sorted(row)),
+)
 def crashed(request, tmp_path_factory) -> Iterator[tuple[Site, Expected]]:
     """`saved/` has the disks of the killed members, a snapshot, and the archive of the first member."""
     if "encryption" in request.param and not (ENCRYPTING_APSW / "apsw").exists():
