@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import signal
 
@@ -35,6 +36,14 @@ SLOW = (
     "tests/console/",
     "tests/integration/",
 )
+
+
+@pytest.fixture(autouse=True)
+def _level_of_logs():
+    """A command that runs in this process sets it, and would hide warnings from the tests after it."""
+    level = logging.getLogger().level
+    yield
+    logging.getLogger().setLevel(level)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
