@@ -146,6 +146,11 @@ class BaseClient(Scope, Generic[W]):
         """
         return self._session.history.position.replacements
 
+    @property
+    def cluster_id(self) -> int:
+        """Of the cluster that has answered last; 0 before the first answer."""
+        return self._session.history.position.cluster_id
+
     async def _close(self) -> None:
         """Ends every watch of this client and refuses further calls with Closed."""
         with self._lock:

@@ -65,6 +65,8 @@ class HostVersions:
         present, saved = self.present, self.saved
         tops = {*present.resource.ranges, *(saved.current or present).resource.ranges, templates_top(member)}
         state = self.store.records(tops, ("exposed", member), ("state",))
+        # The guard against another cluster judges the keys, so it would let that one's last good state pass.
+        self.store.confirm_cluster(self.snapshot.cluster_id)
         own = self.own()
         template = state.good_template(member)
         resource = (

@@ -13,12 +13,14 @@ import zlib
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from etcd_agent.errors import StoreError
 from etcd_agent.fleet.group import Group, ResourceState
 from etcd_agent.fleet.records import Paths, Version, batches
 from etcd_agent.fleet.subtrees import KeySubtree, split, subtree_of
 from etcd_agent.fleet.versions import Entries, HostVersion, from_rows, revisions_of, rows_of
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.results import Entry
+from etcd_agent.store.apis import is_same_cluster
 from etcd_agent.store.keyspace import key_text
 from etcd_client import Client, KeyValue, OutOfRange, PermissionDenied, RangeResult, ops
 
@@ -59,6 +61,14 @@ class LastGoodStore:
         reads += [ops.get(self._paths.key(kind, self._resource, *names)) for kind, *names in others]
         kvs = (kv for kvs in read_all(self._client, reads) for kv in kvs)
         return Group(self._paths, kvs).resources[self._resource]
+
+    def confirm_cluster(self, cluster_id: int) -> None:
+        """Raises StoreError if the last answer came from another cluster than this one; 0: any."""
+        answering = self._client.cluster_id
+        if cluster_id and answering and not is_same_cluster(cluster_id, answering):
+            raise StoreError(
+                f"rollout: another cluster answers ({answering:x}), and its keys are not read yet"
+            )
 
     def history(self, tops: Iterable[str], revision: int) -> Entries | None:
         """The subtrees at a revision; None if the store does not have it."""

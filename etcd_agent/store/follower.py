@@ -12,6 +12,7 @@ import copy
 import logging
 import random
 import threading
+import time
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -377,6 +378,7 @@ class Follower(threading.Thread):
         failures = 0
         while not self._stopping.is_set():
             self._wake.clear()
+            began_s = time.monotonic()
             try:
                 self._list_and_follow()
                 failures = 0
@@ -388,7 +390,8 @@ class Follower(threading.Thread):
                 trouble = StoreError(f"store: {type(error).__name__}: {error} (a bug; see the log)")
             if self._stopping.is_set():
                 return
-            failures += 1
+            has_worked = self._list_error is None and time.monotonic() - began_s > self._retry.max_backoff_s
+            failures = 1 if has_worked else failures + 1
             self._fail(trouble, failures)
             self._wake.wait(backoff_s(self._retry, failures, random.random))
 

@@ -113,7 +113,7 @@ class WatchGroups:
         self._floors.clear()
         for group in self._groups:
             group.accepts_any = True
-            if group.refused and group.follower is not None:
+            if group.follower is not None:  # also one that is still waiting to try the new store
                 group.follower.relist()
         return cluster_id
 

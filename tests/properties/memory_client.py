@@ -139,6 +139,7 @@ class MemoryClient:
     def __init__(self, store):
         self.store = store
         self.is_cut = self.loses_answer = False
+        self.cluster_id = 1
 
     def reach(self):
         if self.is_cut:

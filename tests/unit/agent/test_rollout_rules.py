@@ -738,6 +738,17 @@ def test_a_host_that_a_second_deployment_has_not_reached_is_no_test_of_it():
     assert len(having(world, "second", "template")) == 1 and early
 
 
+def test_a_host_does_not_take_the_last_good_state_of_another_cluster_before_it_has_its_keys():
+    """The watch of its grants can notice the other cluster before the watch of its keys does."""
+    world = group(hosts=2)
+    world.put("/app/a", "new")
+    world.roll_out()
+    world.hosts[1].client.cluster_id = 2
+    world.undo(keys=False)  # like a restore, it makes an earlier state the last good one
+    world.run(20)
+    assert having(world, "new") == ["h1"]
+
+
 def test_an_exposed_host_that_has_died_still_counts():
     world = group(hosts=4, waves=PAUSE)
     world.put("/app/a", "new")
