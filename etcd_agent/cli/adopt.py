@@ -336,7 +336,10 @@ class _Adopter:
         place = self._place
         agent_setup.warn_of_hidden(place, self._config, plan.adoption.writable)
         answer = _tell_agent(self._config, plan.resource)
-        if answer is not None and "error" in answer:
+        if _is_denied(self._config, plan.resource):
+            roles = f"{place.command} roles"
+            _warn(f"the agent's user may not read the keys yet; run the commands that `{roles}` prints")
+        elif answer is not None and "error" in answer:
             _warn(f"the running agent does not follow the keys yet: {answer['error']}")
         elif answer is not None:
             echo(f"The running agent has loaded the resource: {answer['message']}", "")
@@ -479,6 +482,16 @@ def _changing(config: AgentConfig) -> Iterator[None]:
             # Not SIG_IGN, which the commands of checks and reloads would inherit.
             stack.callback(signal.signal, number, signal.signal(number, lambda *_: None))
         yield
+
+
+def _is_denied(config: AgentConfig, resource: Resource) -> bool:
+    """The keys may have been written as another user."""
+    try:
+        with store_of(config) as store:
+            store.read(resource.ranges)
+    except AgentError as error:
+        return isinstance(error.__cause__, PermissionDenied)
+    return False
 
 
 def _tell_agent(config: AgentConfig, resource: Resource) -> Mapping[str, Any] | None:

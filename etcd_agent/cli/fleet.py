@@ -120,6 +120,8 @@ def rows(hosts: Sequence[Host], now: float) -> Iterator[tuple[str, ...]]:
 
 def _note(report: Mapping[str, Any]) -> str:
     notes = [str(report.get("error") or "")]
+    if report.get("state") == State.UNKNOWN and not notes[0]:
+        notes.append("it has not read its keys, or cannot; `status` on the host says why")
     if report.get("reload_pending"):
         notes.append("reload pending")
     if isinstance(report.get("drift"), list | tuple) and report["drift"]:

@@ -94,6 +94,8 @@ def _configs(context: click.Context, given: dict[str, str | None]) -> tuple[Agen
     has_agent = common(context, "path") or common(context, "instance") or os.access(DEFAULT_PATH, os.R_OK)
     names = (*_CREDENTIALS, *(() if has_agent else ("endpoints", "cacert")))
     merged = given | {name: given[name] or os.environ.get(f"ETCDCTL_{name.upper()}") for name in names}
+    if ":" in (given["user"] or ""):  # it has its own password
+        merged["password"] = given["password"]
     if not has_agent:
         return _as_given(with_options(_without_agent(given["agents_prefix"]), context), merged), None
     config = config_of(context)

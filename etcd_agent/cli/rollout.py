@@ -450,8 +450,13 @@ def rollout_undo(
             later = "" if number + 1 >= found.resources[name].progress.number else " and what followed it"
             echo(f"rollout {name} #{number + 1}{later} is being undone")
         is_wanted = keys or (keys is None and is_interactive())
-        if is_wanted and _put_back(client, found, targets, is_sure=bool(keys)):
-            return
+        try:
+            if is_wanted and _put_back(client, found, targets, is_sure=bool(keys)):
+                return
+        except PermissionDenied as error:
+            raise ConfigError(
+                f"the hosts go back, but no key was put back: {error}. Repeat it with your own --user"
+            ) from None  # with the cause, it would be repeated with the agent's credentials
     echo(f"the keys are still the new ones: etcd-py-agent rollout undo {paths.group} --keys puts them back")
 
 

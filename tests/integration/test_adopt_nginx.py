@@ -15,6 +15,7 @@ import pytest
 from etcd_agent.cli import agent_setup
 from etcd_agent.config import agent_file
 from etcd_client import Client, PermissionDenied, Unavailable, changeset
+from tests.ctl import run_ctl
 from tests.plugin_load import NGINX, TEMPORARY, Backends, HttpLoad, ask
 from tests.plugin_support import AgentProcess, ended
 from tests.servers import free_ports, start_server
@@ -158,6 +159,21 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     assert status == 0 and "have changed since" in said, said
     host.wait_for("one")
     assert host.files() == before
+
+
+def test_adopt_says_when_the_agent_may_not_read_the_new_keys(tmp_path: Path, backends: Backends) -> None:
+    with start_server("etcd-py", tmp_path, flags=["--bcrypt-cost", "4"]) as store, ExitStack() as stack:
+        for command in ("user add agent:a", "user add root:b", "user grant-role root root", "auth enable"):
+            assert run_ctl(store.url, *command.split()).returncode == 0
+        host = Host(tmp_path / "a", store.url, backends.address("one"))
+        stack.callback(ended, [host.process])
+        settings = host.agent.folder / "etc/agent.toml"
+        (password := tmp_path / "password").write_text("a")
+        password.chmod(0o600)
+        settings.write_text(f'username = "agent"\npassword_file = "{password}"\n{settings.read_text()}')
+        host.wait_for("one", "one")
+        status, said = host.adopt("--user", "root:b", "--yes")
+        assert status == 0 and "may not read the keys yet" in said and " roles`" in said, said
 
 
 def test_a_site_that_loses_its_include_stops_no_other(new_host, client: Client, backends: Backends) -> None:

@@ -76,6 +76,7 @@ def test_the_credentials_of_the_agent_replace_those_that_do_not_work(tmp_path, s
     ("variables", "options", "answer", "error"),
     [
         ({"USER": "ann", "PASSWORD": "b"}, [], "", ""),
+        ({"PASSWORD": "e"}, ["--user", "ann:b"], "", ""),
         ({}, ["--user", "ann"], "b\n", ""),
         ({}, ["--user", "ann"], "", "user ann: expected a password"),
         ({}, ["--user", "report:c"], "", "permission denied"),
