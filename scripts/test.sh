@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 . scripts/toolchains.sh
-# They need neither root nor a service but nginx. Each other test is in `rest`.
+# They need neither root nor a service but nginx. Each other test is in `rest`, but for that of fifty agents.
 quick='tests/unit tests/golden tests/properties tests/sim/test_sim.py tests/test_demo.py tests/test_docs.py tests/test_tidy.py'
 long='tests/sim/test_sim.py tests/sim/test_liveness.py tests/properties/test_raft_cluster.py tests/properties/test_archive_damage.py
 tests/properties/test_agent_simulation.py tests/properties/test_fleet_simulation.py tests/integration/test_rollout_nginx.py
@@ -22,7 +22,7 @@ case $tier in
         ;;
     rest)
         # shellcheck disable=SC2086
-        tests=$(printf -- '--ignore=%s ' $quick)
+        tests=$(printf -- '--ignore=%s ' $quick tests/integration/test_fleet_agents.py)
         workers=$((workers + 2)) # many of these wait for servers
         ;;
     long)

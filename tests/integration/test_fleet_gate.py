@@ -232,18 +232,6 @@ def test_so_many_at_a_time_and_the_next_is_woken_with_its_slot(make: Make) -> No
     assert fleet.slots() == {}
 
 
-def test_resources_of_one_host_share_its_slot(make: Make) -> None:
-    fleet = make()
-    fleet.change()
-    fleet.change("db")
-    a, b = fleet.host("a"), fleet.host("b")
-    assert (a.ask(), a.ask("db"), b.ask()) == (None, None, FULL)
-    a.done()
-    assert fleet.slots() == {"0": "a"} and b.ask() == FULL
-    a.done(name="db")
-    b.hears(None)
-
-
 @pytest.mark.parametrize("is_needed", [False, True])
 def test_a_turn_that_is_not_used_goes_to_another_host(
     make: Make, is_needed: bool, monkeypatch: pytest.MonkeyPatch
@@ -365,31 +353,12 @@ def test_a_host_that_retries_ends_the_halt_that_it_caused(
     c.hears("halted by an operator")
 
 
-def test_a_halt_needs_more_than_max_failures(make: Make) -> None:
-    fleet = make(max_concurrent=5, max_failures=1)
-    fleet.change()
-    a, b, c = (fleet.host(name) for name in "abc")
-    assert a.ask() is None
-    a.done(SICK)
-    b.hears(None)
-    assert fleet.halt() is None
-    b.done(SICK)
-    assert "halted" in str(c.ask()) and fleet.halt() is not None
-    fleet.change()
-    b.hears(None)
-    assert c.ask() is not None, "the exposed hosts go first"
-    b.done(SICK)
-    a.hears(None)
-    assert fleet.halt() is None, "failures of an older change do not count"
-
-
-def test_a_manual_halt_needs_a_manual_resume(make: Make) -> None:
+def test_a_halt_after_the_grant_still_holds(make: Make) -> None:
     fleet = make()
     a = fleet.host("a")
     fleet.client.put(fleet.paths.halt, json.dumps({"by": "operator", "host": "ann", "error": "freeze"}))
-    for _ in range(2):
-        fleet.change()
-        assert a.ask() == "halted by ann: freeze"
+    fleet.change()
+    assert a.ask() == "halted by ann: freeze"
     a.woken.clear()
     fleet.client.delete(fleet.paths.halt)
     wait_until(lambda: a.woken, "its turn")

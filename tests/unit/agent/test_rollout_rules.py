@@ -106,6 +106,38 @@ def test_the_first_rollout_has_no_last_good_state():
     assert not world.operator.undo(keys=False)
 
 
+def test_a_halt_needs_more_than_max_failures_of_the_present_change():
+    def failed():
+        return len(state(world).failures)
+
+    world = group(hosts=4, max_concurrent=1, max_failures=1)
+    for _ in range(2):
+        world.put("/app/a", "bad")
+        until(world, lambda: failed() == 0)
+        until(world, lambda: failed() == 1)
+        assert world.client.get(PATHS.halt) is None
+        world.settle()
+        assert failed() == 2 and world.client.get(PATHS.halt)
+
+
+def test_the_halt_of_an_operator_outlasts_newer_changes():
+    world = group(hosts=2)
+    world.operator.halt()
+    for _ in range(2):
+        world.put("/app/a", "new")
+        world.settle()
+        assert having(world, "new") == []
+    world.resume()
+    until(world, lambda: len(having(world, "new")) == 2)
+
+
+def test_the_resources_of_one_host_share_its_slot():
+    world = group(hosts=2, resources=("app", "second"), max_concurrent=1, bake_s=10.0)
+    world.put("/app/a", "new")
+    until(world, lambda: any(all(disk.target for disk in each.disks.values()) for each in world.hosts))
+    assert len(world.client.get_prefix(PATHS.slots).kvs) == 1
+
+
 def test_each_wave_has_its_bake_time():
     world = group(waves=(Wave(1, bake_s=50.0),))
     world.put("/app/a", "new")
