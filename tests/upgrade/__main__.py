@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASES = ("7cd90b6", "8e58883", "0b0d05f9")
+RELEASES = ("7cd90b6", "8e58883", "0b0d05f9", "39896998")
 PROGRAM = ".venv/bin/etcd-py"
 
 
