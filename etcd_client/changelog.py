@@ -16,9 +16,9 @@ from datetime import UTC, datetime
 from itertools import groupby
 from operator import attrgetter
 
-from etcd_client import capabilities, past_events
+from etcd_client._tools import capabilities, past_events
+from etcd_client._tools.capabilities import Capability
 from etcd_client.admin.permissions import Span
-from etcd_client.capabilities import Capability
 from etcd_client.client import Client
 from etcd_client.errors import Compacted, EtcdError, Unsupported
 from etcd_client.ops import prefix_of

@@ -13,12 +13,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from etcd_client import capabilities, changelog
+from etcd_client import changelog
+from etcd_client._tools import capabilities
+from etcd_client._tools.capabilities import Capability
+from etcd_client._tools.past_events import oldest_revision as oldest_revision
 from etcd_client.admin.permissions import Span
-from etcd_client.capabilities import Capability
 from etcd_client.client import Client
 from etcd_client.errors import NotFound, NotNow, Unsupported
-from etcd_client.past_events import oldest_revision as oldest_revision
 from etcd_client.types import BytesLike, Event, EventKind, to_bytes
 
 

@@ -23,15 +23,7 @@ from operator import attrgetter
 from secrets import token_hex
 
 from etcd_client import changelog, changeset, compare
-from etcd_client.admin.permissions import Permission, Span
-from etcd_client.admin.users import Users
-from etcd_client.calls import check_note
-from etcd_client.changeset import KeyChange, KeysChanged
-from etcd_client.client import Client
-from etcd_client.errors import Compacted, Conflict, FailedPrecondition, InputError, NotFound, PermissionDenied
-from etcd_client.internal_keys import PREFIXES, SECRETS
-from etcd_client.ops import prefix_of
-from etcd_client.proposal_format import (
+from etcd_client._tools.proposal_format import (
     MAX_OPEN,
     Caveat,
     Problem,
@@ -45,6 +37,14 @@ from etcd_client.proposal_format import (
     size_bytes,
     stored_prefix,
 )
+from etcd_client.admin.permissions import Permission, Span
+from etcd_client.admin.users import Users
+from etcd_client.calls import check_note
+from etcd_client.changeset import KeyChange, KeysChanged
+from etcd_client.client import Client
+from etcd_client.errors import Compacted, Conflict, FailedPrecondition, InputError, NotFound, PermissionDenied
+from etcd_client.internal_keys import PREFIXES, SECRETS
+from etcd_client.ops import prefix_of
 from etcd_client.types import KeyValue
 from etcd_common.display import printable
 

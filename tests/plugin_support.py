@@ -19,7 +19,6 @@ from typing import Any
 import pytest
 
 from etcd_agent import View
-from etcd_agent.apply.render import Renderer
 from etcd_agent.cli import main as cli
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon.passes import applier_of
@@ -28,6 +27,7 @@ from etcd_agent.errors import FilesError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates, Syntax
+from etcd_agent.render.renderer import Renderer
 from tests.markdown import ROOT
 from tests.unit.agent.support import write_tree
 from tests.waiting import WAIT_S, wait_until

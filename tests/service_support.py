@@ -1,4 +1,4 @@
-"""Support for the tests of plugins that use ``plugins/service.py``: render, check and install files."""
+"""Support for tests of plugins that use ``plugins/common/service.py``: render, check and install files."""
 
 from __future__ import annotations
 

@@ -132,7 +132,7 @@ def flat(keys: Mapping[str, Any]) -> dict[str, str]:
 
 def field_names(plugin: str) -> set[str]:
     """The names in all tables of the plugin's keys and fields."""
-    kind = plugin_module("directives").Field
+    kind = plugin_module("common.directives").Field
     tables = [each for each in vars(plugin_module(f"{plugin}.fields")).values() if isinstance(each, dict)]
     return {name for table in tables for name, field in table.items() if isinstance(field, kind)}
 

@@ -15,7 +15,7 @@ from benchmarks.growth.templates import run_agent, write_agent
 from benchmarks.servers import BenchError
 from etcd_agent.cli import main as agent
 from etcd_client import Client, ops
-from etcd_client.keyfiles import WRITERS
+from etcd_client._tools.keyfiles import WRITERS
 from etcd_client.v2.keys import KeysV2
 
 WITHOUT_KEYS = {

@@ -11,18 +11,18 @@ from dataclasses import replace
 from functools import lru_cache, partial
 
 from etcd_agent.apply.executor import Executor
-from etcd_agent.apply.isolation import Isolated
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.plan import Plan, go_back, make_plan, record_of
 from etcd_agent.apply.redact import masked
-from etcd_agent.apply.render import Renderer
-from etcd_agent.apply.render_cache import Offer, RenderCache, Rendered
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
 from etcd_agent.errors import printable
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import AgentConfig, RenderLimits, Resource, Safety
+from etcd_agent.render.isolation import Isolated
+from etcd_agent.render.render_cache import Offer, RenderCache, Rendered
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store import apis, schema
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]

@@ -15,7 +15,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.keyspace import in_subtree
-from etcd_client.secrets import Secrets
+from etcd_client._tools.secrets import Secrets
 from etcd_client.types import to_bytes
 
 

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 import click
 
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.render import owner_ids
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import LoadConfig
 from etcd_agent.cli.terminal import counted, echo, progress
@@ -24,6 +23,7 @@ from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import AgentError
 from etcd_agent.model.settings import AgentConfig, Command, Resource
 from etcd_agent.process import commands
+from etcd_agent.render.renderer import owner_ids
 
 _LIMIT_S = 10.0
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)

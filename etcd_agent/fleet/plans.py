@@ -29,8 +29,8 @@ from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
 from etcd_agent.store.keyspace import in_subtree, key_text
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
+from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
-from etcd_client.proposal_format import Proposal, decode, folder_of, stored_prefix
 
 logger = logging.getLogger(__name__)
 

@@ -41,9 +41,9 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client._tools.secrets import Secrets, read_secrets
 from etcd_client.errors import BadAnswer
 from etcd_client.lag import LagCheck, Lagging
-from etcd_client.secrets import Secrets, read_secrets
 from etcd_client.v2.keys import NotPermitted
 from etcd_common.textfiles import TextError, doubt_about, read_password
 

@@ -12,8 +12,8 @@ from zlib import crc32
 import click
 
 from etcd_client import changeset
+from etcd_client._tools.secrets import Secrets
 from etcd_client.errors import OutOfRange
-from etcd_client.secrets import Secrets
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
 from etcd_common.textfiles import MARK

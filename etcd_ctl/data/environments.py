@@ -9,12 +9,12 @@ from fnmatch import fnmatchcase
 import click
 
 from etcd_client import changeset, compare
+from etcd_client._tools.secret_places import Place, whole
+from etcd_client._tools.secrets import MASK, Secrets
 from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_client.compare import Compare
 from etcd_client.errors import PermissionDenied
-from etcd_client.secret_places import Place, whole
-from etcd_client.secrets import MASK, Secrets
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from etcd_client import changelog
+from etcd_client._tools.secrets import Secrets
 from etcd_client.admin.permissions import Span
 from etcd_client.changelog import Change
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError
 from etcd_client.past import oldest_revision, times_of
-from etcd_client.secrets import Secrets
 from etcd_client.types import Event, EventKind
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, joined, styled

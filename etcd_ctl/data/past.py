@@ -11,10 +11,10 @@ from typing import TextIO
 import click
 
 from etcd_client import changelog
+from etcd_client._tools.secrets import Secrets
 from etcd_client.admin.permissions import Span
 from etcd_client.client import Client
 from etcd_client.past import changes, times_of
-from etcd_client.secrets import Secrets
 from etcd_client.types import Event, EventKind, RangeResult, WatchBatch, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting

@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 import click
 
 from etcd_client import proposals as library
+from etcd_client._tools.proposal_format import MAX_OPEN, Proposal
+from etcd_client._tools.secrets import Secrets
 from etcd_client.client import Client
 from etcd_client.errors import FailedPrecondition, PermissionDenied
-from etcd_client.proposal_format import MAX_OPEN, Proposal
 from etcd_client.proposals import NotOpen, Outdated, OwnProposal, Proposals, Review, Unverified
-from etcd_client.secrets import Secrets
 from etcd_client.types import to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled

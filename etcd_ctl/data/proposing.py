@@ -48,8 +48,8 @@ def propose_put(settings: Settings, key: bytes, value: bytes, note: str) -> None
 
 def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, note: str) -> None:
     """Of the keys that the range has now: a key that is added later was not reviewed, and stays."""
+    from etcd_client._tools.proposal_format import MAX_KEYS
     from etcd_client.changeset import KeyChange
-    from etcd_client.proposal_format import MAX_KEYS
 
     with settings.client(lasting=True) as client:
         found = client.range(key, range_end, keys_only=True, limit=MAX_KEYS)

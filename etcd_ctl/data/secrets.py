@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import click
 
+from etcd_client._tools.secrets import PREFIX, Secrets, key_of, read_secrets
 from etcd_client.client import Client
 from etcd_client.errors import PermissionDenied
-from etcd_client.secrets import PREFIX, Secrets, key_of, read_secrets
 from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import click
 
+from etcd_client._tools.keyfiles import PARSERS, WRITERS
+from etcd_client._tools.keyimport import Lookup, form_of, keys_of, whole_keys
 from etcd_client.changeset import plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
-from etcd_client.keyfiles import PARSERS, WRITERS
-from etcd_client.keyimport import Lookup, form_of, keys_of, whole_keys
 from etcd_client.types import KeyValue
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting

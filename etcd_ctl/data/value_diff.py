@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from etcd_client.secrets import Secrets
+from etcd_client._tools.secrets import Secrets
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
 from etcd_common.textfiles.differences import unified_diff

@@ -27,7 +27,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import envfile, extra_lines, processes
+from ..common import envfile, extra_lines, processes
 from . import drivers, formats, model, pool, spring
 
 AGENT_API = ">=1,<2"

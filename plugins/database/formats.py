@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from etcd_agent import RenderError
 
-from .. import envfile
+from ..common import envfile
 from . import mysql_drivers, postgresql_drivers
 from .model import MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
 from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security

@@ -15,8 +15,8 @@ from typing import Any, NoReturn
 
 from etcd_agent import RenderError, View, syntax
 
-from ..extra_lines import Extra, Lines
-from ..key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
+from ..common.extra_lines import Extra, Lines
+from ..common.key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
 from . import patroni, urls
 
 PLUGIN = "database"

@@ -1,7 +1,7 @@
 """What each driver of MySQL and MariaDB makes of the standard options. Pure.
 
 A mode may become stricter, never weaker: several drivers check the server's name whenever they check its
-certificate. ``tests/integration/test_database_logins.py`` holds these tables against the real drivers.
+certificate. ``tests/integration/plugins/test_database_logins.py`` holds these tables against real drivers.
 """
 
 from __future__ import annotations

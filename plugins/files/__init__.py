@@ -12,7 +12,7 @@ from typing import Any
 
 from etcd_agent import Resource, View, attached, hookimpl, tables, templates_beside
 
-from .. import envfile
+from ..common import envfile
 from . import formats, model
 
 AGENT_API = ">=1,<2"

@@ -17,7 +17,7 @@ import tomli_w
 
 from etcd_agent import RenderError
 
-from .. import envfile
+from ..common import envfile
 
 _INI_NAME = re.compile(r"[^\s=:#;\[\]][^=:\[\]\x00-\x1f]*")
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")

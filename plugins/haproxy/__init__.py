@@ -36,8 +36,8 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, processes, web_service
-from ..versions import Program
+from ..common import certificates, processes, web_service
+from ..common.versions import Program
 from . import access, check, control, fields, model, references, runtime
 
 AGENT_API = ">=1,<2"

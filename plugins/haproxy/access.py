@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from etcd_agent import Access, Use
 
-from .. import web_service
+from ..common import web_service
 from . import check, references
 
 _ADDRESS_AT = {"server": 2, "server-template": 3, "peer": 2, "mailer": 2, "dispatch": 1}

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from etcd_agent import CheckError, Staged
 
-from .. import certificates
+from ..common import certificates
 
 USUAL_SOCKET = "/run/haproxy/admin.sock"
 _SOCKET = re.compile(

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from etcd_agent import ReloadError, idle, procfs
 
-from .. import processes
+from ..common import processes
 from . import runtime
 
 ALERT = re.compile(r"\[ALERT\]\s+(?:\d+/\d+ )?\(\d+\) : (?:config : )?(.*)")

@@ -11,10 +11,10 @@ from typing import Any
 
 from etcd_agent import syntax
 
-from .. import certificates
-from ..directives import Directive, Field, Table, line, unless_zero
-from ..key_reader import address, boolean, choice, integer, listen, matching, several, shown
-from ..web_values import (
+from ..common import certificates
+from ..common.directives import Directive, Field, Table, line, unless_zero
+from ..common.key_reader import address, boolean, choice, integer, listen, matching, several, shown
+from ..common.web_values import (
     below,
     ciphers,
     cookie_name,

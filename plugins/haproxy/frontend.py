@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 
-from ..directives import Directive, Keys, Values, line, parameters, written
-from ..key_reader import NAME, shown
-from ..web_values import https_port
+from ..common.directives import Directive, Keys, Values, line, parameters, written
+from ..common.key_reader import NAME, shown
+from ..common.web_values import https_port
 from . import fields
 from .releases import Release
 

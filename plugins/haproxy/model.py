@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from etcd_agent import View
 
-from ..directives import Directive, Keys, Values, digest, line, parameters, written
+from ..common.directives import Directive, Keys, Values, digest, line, parameters, written
 from . import fields
 from .frontend import Frontend
 from .releases import Release, status_pattern

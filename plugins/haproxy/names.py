@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from etcd_agent import Adapted
 
-from .. import resolver
+from ..common import resolver
 from . import runtime
 
 _NAMED = re.compile(rf"^    server \S+ ({resolver.NAME}):\d+ weight (?!.* init-addr ).*$", re.MULTILINE)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from etcd_agent import Adapted, Resource
 
-from .. import resolver, undefined
+from ..common import resolver, undefined
 from . import check, fields, names, runtime
 
 _RELEVANT = re.compile(

@@ -11,8 +11,8 @@ from itertools import chain
 
 from etcd_agent import syntax
 
-from ..directives import Keys, Values
-from ..versions import Program
+from ..common.directives import Keys, Values
+from ..common.versions import Program
 from . import fields
 
 # check_text: an old check has one expectation, so it would pass with the text in a page of status 500.

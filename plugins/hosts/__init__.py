@@ -29,8 +29,8 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import extra_lines, processes, registered
-from ..key_reader import listen
+from ..common import extra_lines, processes, registered
+from ..common.key_reader import listen
 from . import model, names
 
 AGENT_API = ">=1,<2"

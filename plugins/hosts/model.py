@@ -9,8 +9,8 @@ from typing import Any
 
 from etcd_agent import View, syntax
 
-from ..key_reader import HOST, host_port, shown
-from ..registered import Instance, Instances
+from ..common.key_reader import HOST, host_port, shown
+from ..common.registered import Instance, Instances
 
 PLUGIN = "hosts"
 _SERVICE = re.compile(r"_[A-Za-z0-9-]{1,15}\._(?:tcp|udp)(?:\.[A-Za-z0-9-]{1,63})*")

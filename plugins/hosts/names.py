@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from etcd_agent import Adapted
 
-from .. import resolver
+from ..common import resolver
 
 _COMMENT = re.compile(r"^# (\S+) has the addresses of (\S+)$", re.MULTILINE)
 _RESOLVED = re.compile(rf"{_COMMENT.pattern}((?:\n.*)*?)\n# end$", re.MULTILINE)

@@ -12,7 +12,7 @@ from typing import Any
 
 from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, templates_beside
 
-from .. import extra_lines, service, units
+from ..common import extra_lines, service, units
 from . import model
 
 AGENT_API = ">=1,<2"

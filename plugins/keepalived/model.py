@@ -8,9 +8,9 @@ from typing import Any
 
 from etcd_agent import View
 
-from ..extra_lines import Lines
-from ..key_reader import NAME, boolean, choice, host_port, integer, matching, several, shown
-from ..records import Fields, Record, Records, pattern, script
+from ..common.extra_lines import Lines
+from ..common.key_reader import NAME, boolean, choice, host_port, integer, matching, several, shown
+from ..common.records import Fields, Record, Records, pattern, script
 
 
 def _address(value: Any) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from etcd_agent import Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
-from .. import extra_lines, service
+from ..common import extra_lines, service
 from . import model
 
 AGENT_API = ">=1,<2"

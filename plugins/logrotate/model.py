@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from etcd_agent import View
 
-from ..extra_lines import Lines
-from ..key_reader import boolean, choice, integer, several
-from ..records import Fields, Record, Records, path_below, pattern, script
+from ..common.extra_lines import Lines
+from ..common.key_reader import boolean, choice, integer, several
+from ..common.records import Fields, Record, Records, path_below, pattern, script
 
 _ACCOUNT = "[A-Za-z_][A-Za-z0-9_-]*"
 _SIZE = pattern("[0-9]+[kMG]", "a size such as 100M")

@@ -41,7 +41,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import certificates, key_reader, processes, web_service
+from ..common import certificates, key_reader, processes, web_service
 from . import access, adoption, blocks, fields, inclusion, model, names, process, references, stream, tree
 from .configuration import Configuration
 

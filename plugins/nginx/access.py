@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 
 from etcd_agent import Access, Use
 
-from .. import web_service
+from ..common import web_service
 from . import process, references
 from .configuration import Configuration, Directive
 

@@ -16,8 +16,8 @@ from typing import Any
 
 from etcd_agent import Adoption, CheckError, View
 
-from ..directives import Keys, Values, converted, parameters
-from ..key_reader import NAME
+from ..common.directives import Keys, Values, converted, parameters
+from ..common.key_reader import NAME
 from . import fields, grammar, references
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File

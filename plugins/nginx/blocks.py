@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Iterator
 
 from etcd_agent import View, warn
 
-from ..directives import Directive, Keys, Values, line, parameters
-from ..key_reader import NAME, shown
-from ..versions import Program
+from ..common.directives import Directive, Keys, Values, line, parameters
+from ..common.key_reader import NAME, shown
+from ..common.versions import Program
 from . import fields
 
 Row = tuple[int, tuple[str, ...], str]

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from etcd_agent import CheckError
 
-from .. import resolver
+from ..common import resolver
 from . import grammar
 from .grammar import Statement
 

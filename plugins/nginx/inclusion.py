@@ -14,7 +14,7 @@ from pathlib import Path
 
 from etcd_agent import CheckError
 
-from .. import resolver
+from ..common import resolver
 from . import fields
 from .configuration import Configuration
 

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from etcd_agent import View, syntax
 
-from ..directives import Directive, Keys, Values, digest, line, parameters, written
-from ..web_values import below, https_port
+from ..common.directives import Directive, Keys, Values, digest, line, parameters, written
+from ..common.web_values import below, https_port
 from . import blocks, fields
 
 _EMPTY = syntax.Quoted("")

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from etcd_agent import Adapted
 
-from .. import resolver
+from ..common import resolver
 from .blocks import NO_SERVER
 
 MARKER = re.compile(r"^# etcd-py-agent marker ([0-9a-f]{16})$", re.MULTILINE)

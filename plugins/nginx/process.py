@@ -16,7 +16,7 @@ from functools import lru_cache
 
 from etcd_agent import Activity, ReloadError, ServiceState, commands, procfs
 
-from .. import processes
+from ..common import processes
 
 DEFAULT_PID_FILE = "/run/nginx.pid"
 _MASTER = "nginx: master process"

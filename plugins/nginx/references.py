@@ -15,8 +15,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_agent import Adapted, CheckError, Resource, View
 
-from .. import resolver, undefined
-from ..extra_lines import Extra
+from ..common import resolver, undefined
+from ..common.extra_lines import Extra
 from . import fields, grammar, names
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from etcd_agent import View, syntax
 
-from ..directives import Directive, Keys, Values, digest, line, written
+from ..common.directives import Directive, Keys, Values, digest, line, written
 from . import blocks, fields
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from etcd_agent import CheckError, Staged
 
-from .. import certificates, resolver
+from ..common import certificates, resolver
 from . import grammar, inclusion
 from .configuration import Configuration, File
 

@@ -26,7 +26,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import registered
+from ..common import registered
 from . import model
 
 AGENT_API = ">=1,<2"

@@ -10,8 +10,8 @@ from typing import Any
 
 from etcd_agent import View
 
-from ..key_reader import host_port, shown
-from ..registered import Instance, Instances
+from ..common.key_reader import host_port, shown
+from ..common.registered import Instance, Instances
 
 PLUGIN = "prometheus"
 # A valid name of a label (its data model, "Metric names and labels").

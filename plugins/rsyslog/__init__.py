@@ -12,7 +12,7 @@ from pathlib import Path
 
 from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
-from .. import service, units
+from ..common import service, units
 from . import model
 
 AGENT_API = ">=1,<2"

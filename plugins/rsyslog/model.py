@@ -6,8 +6,8 @@ from typing import Any
 
 from etcd_agent import View, syntax
 
-from ..key_reader import NAME, boolean, choice, host_port, integer, matching, several
-from ..records import Fields, Record, Records, path_below, pattern
+from ..common.key_reader import NAME, boolean, choice, host_port, integer, matching, several
+from ..common.records import Fields, Record, Records, path_below, pattern
 
 _FACILITIES = (
     "auth", "authpriv", "cron", "daemon", "ftp", "kern", "lpr", "mail", "news", "syslog", "user", "uucp",

@@ -26,7 +26,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import extra_lines, units
+from ..common import extra_lines, units
 from . import check, model
 
 AGENT_API = ">=1,<2"

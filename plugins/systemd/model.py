@@ -12,9 +12,9 @@ from dataclasses import dataclass
 
 from etcd_agent import RenderError, View
 
-from .. import envfile
-from ..extra_lines import TOP, Extra, Lines
-from ..key_reader import Reader
+from ..common import envfile
+from ..common.extra_lines import TOP, Extra, Lines
+from ..common.key_reader import Reader
 
 PLUGIN = "systemd"
 SECTIONS = (

@@ -25,7 +25,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from .. import service, units
+from ..common import service, units
 from . import model
 
 AGENT_API = ">=1,<2"

@@ -11,9 +11,9 @@ from typing import Any
 
 from etcd_agent import View
 
-from ..extra_lines import Extra
-from ..key_reader import integer, shown
-from ..records import Fields, Records, pattern
+from ..common.extra_lines import Extra
+from ..common.key_reader import integer, shown
+from ..common.records import Fields, Records, pattern
 
 PLUGIN = "zones"
 LEVELS = ("/zones/*", "/unbound", "/unbound/*", "/dnsmasq")

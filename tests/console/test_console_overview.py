@@ -13,7 +13,7 @@ from etcd_client import Client, ops
 from etcd_client.changelog import log
 from tests.console.site import Site, button, confirm, editor, row, save, type_value
 from tests.ctl import run_ctl
-from tests.integration.test_corrupt_members import change_behind_its_back
+from tests.integration.cluster.test_corrupt_members import change_behind_its_back
 from tests.live import LiveServer
 from tests.live_cluster import LiveCluster
 

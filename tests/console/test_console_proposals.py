@@ -9,9 +9,9 @@ from itertools import count
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from etcd_client.proposal_format import encode
+from etcd_client._tools.proposal_format import encode
 from tests.console.site import Site, assert_accessible, button, confirm, editor, row, sign_in, type_value
-from tests.integration.test_proposals import Team, started_team
+from tests.integration.ctl.test_proposals import Team, started_team
 
 _numbers = count()
 

@@ -9,10 +9,10 @@ from unittest import mock
 
 from click.testing import CliRunner, Result
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.cli.main import cli
 from etcd_agent.config.agent_file import load
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from tests.convert.originals import Cases
 from tests.unit.agent.support import snapshot
 

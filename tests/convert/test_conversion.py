@@ -13,13 +13,13 @@ from pathlib import Path
 import jinja2
 import pytest
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.config.agent_file import load
 from etcd_agent.convert import hcl
 from etcd_agent.convert.calls import CONFD, CONSUL_TEMPLATE
 from etcd_agent.convert.go_lexer import SourceError
 from etcd_agent.convert.translator import translate
 from etcd_agent.errors import ConfigError, FilesError, RenderError
+from etcd_agent.render.renderer import Renderer
 from tests.convert.originals import Cases, cases
 from tests.convert.support import convert, output_of, rendered
 

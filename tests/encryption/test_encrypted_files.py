@@ -29,7 +29,7 @@ from tests.waiting import WAIT_S
 
 if not is_available():
     pytest.skip(
-        "apsw cannot encrypt; tests/integration/test_encryption.py runs this", allow_module_level=True
+        "apsw cannot encrypt; tests/integration/server/test_encryption.py runs this", allow_module_level=True
     )
 
 KEY, OTHER = DataKey(bytes(range(32))), DataKey(bytes(range(1, 33)))

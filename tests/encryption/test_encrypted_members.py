@@ -22,7 +22,7 @@ from tests.waiting import WAIT_S, wait_until
 
 if not is_available():
     pytest.skip(
-        "apsw cannot encrypt; tests/integration/test_encryption.py runs this", allow_module_level=True
+        "apsw cannot encrypt; tests/integration/server/test_encryption.py runs this", allow_module_level=True
     )
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"

@@ -21,7 +21,7 @@ from tests.encryption.members import KEYS, legible, make
 
 if not is_available():
     pytest.skip(
-        "apsw cannot encrypt; tests/integration/test_encryption.py runs this", allow_module_level=True
+        "apsw cannot encrypt; tests/integration/server/test_encryption.py runs this", allow_module_level=True
     )
 
 OLD, NEW = DataKey(bytes(range(32))), DataKey(bytes(range(1, 33)))

@@ -22,7 +22,6 @@ from typing import Any, cast
 from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.executor import Executor
-from etcd_agent.apply.render import Renderer
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Order
@@ -48,6 +47,7 @@ from etcd_agent.model.settings import (
     Template,
     Wait,
 )
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.follower import Follower, Store
 from etcd_agent.store.keyspace import in_subtree
 from etcd_agent.store.watch_groups import Group, GroupChanged, GroupFailed, GroupListed, WatchGroups

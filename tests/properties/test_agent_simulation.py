@@ -17,10 +17,9 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import evidence, observer, plan, render_cache
+from etcd_agent.apply import evidence, observer, plan
 from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.observer import Reloading
-from etcd_agent.apply.render import Renderer
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.cli.fleet import is_well
 from etcd_agent.cli.main import _status_of
@@ -30,6 +29,8 @@ from etcd_agent.fleet.report import document_of
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.results import PassOutcome, ResourceStatus, State
 from etcd_agent.model.service import Due
+from etcd_agent.render import render_cache
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.watch_groups import WatchGroups
 from tests.properties.agent_world import (
     KEYS,

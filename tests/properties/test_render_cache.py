@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from etcd_agent.apply.render import Renderer
-from etcd_agent.apply.render_cache import RenderCache
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.render_cache import RenderCache
+from etcd_agent.render.renderer import Renderer
 
 EACH = Template("main", "/out/{{ item.name }}", for_each="/k/*")
 RESOURCE = Resource("app", "app.toml", "/p", ("/",), (EACH,))
@@ -165,5 +165,5 @@ def test_changes_of_the_resource_the_owner_and_the_plugins(tmp_path, monkeypatch
     assert each.compare()[0].content == b"True"
     each.resource = replace(RESOURCE, templates=(replace(EACH, mode=0o600),))
     assert each.compare()[0].mode == 0o600
-    monkeypatch.setattr("etcd_agent.apply.render.owner_ids", lambda template: (5, 6))
+    monkeypatch.setattr("etcd_agent.render.renderer.owner_ids", lambda template: (5, 6))
     assert each.compare()[0].uid == 5

@@ -34,7 +34,7 @@ _OURS = ("etcd_agent", "etcd_client")
 _DOTTED = re.compile(r"(?<![\w/])etcd_(?:agent|agent_plugins|client)(?:\.\w+)+")
 _FROM = re.compile(r"^from (etcd_(?:agent|client)[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 _RUN = re.compile(r'"-m", "(etcd_[\w.]+)"')
-_FILE = re.compile(r"`(etcd_agent/[\w/]+|plugins/\w+)\.py`")
+_FILE = re.compile(r"`(etcd_agent/[\w/]+|plugins/(?:common/)?\w+)\.py`")
 _UNNAMED = (
     *(f"etcd_client.{name}" for name in ("auth", "session", "tls", "transport", "lease", "types")),
     "etcd_client.v2.keys.KeysV2",

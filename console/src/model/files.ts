@@ -1,4 +1,4 @@
-/** Keys in a file, as `etcd-pyctl export --as json` writes them (etcd_client/keyfiles.py). */
+/** Keys in a file, as `etcd-pyctl export --as json` writes them (etcd_client/_tools/keyfiles.py). */
 
 import { t } from "../strings";
 import { type Bytes, escaped, toText } from "./bytes";

@@ -1,4 +1,4 @@
-/** The rules of etcd_client/proposal_format.py, which describes the format. Both run tests/data/proposals.json. */
+/** The rules of etcd_client/_tools/proposal_format.py, which describes the format. Both run tests/data/proposals.json. */
 
 import type { KeyValue } from "../api/generated";
 import { type Bytes, fromText, slice, toText } from "./bytes";

@@ -1,4 +1,4 @@
-/** Where the secrets are within a value, as in etcd_client/secret_places.py. Both run tests/data/secrets.json. */
+/** Where the secrets are within a value, as in etcd_client/_tools/secret_places.py. Both run tests/data/secrets.json. */
 
 import { type Bytes, fromText, toArray, toText } from "./bytes";
 

@@ -1,4 +1,4 @@
-/** Keys and fields that are masked, as in etcd_client/secrets.py. Both run tests/data/secrets.json. */
+/** Keys and fields that are masked, as in etcd_client/_tools/secrets.py. Both run tests/data/secrets.json. */
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";

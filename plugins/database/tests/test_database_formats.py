@@ -341,4 +341,4 @@ def test_the_password_file_line_by_line() -> None:
     ]
     assert formats().pgpass(made) == (
         "db.example:5432:d:u:a\\:b\\\\c\n\\:\\:1:1:*:u:x\n/run/postgresql:2:*:u:x\nlocalhost:2:*:u:x\n"
-    )  # tests/integration/test_plugin_database.py uses it with psql
+    )  # tests/integration/plugins/test_plugin_database.py uses it with psql

@@ -1,6 +1,6 @@
 """Each standard option reaches each format translated, or is refused by name.
 
-tests/integration/test_database_logins.py shows that the real drivers obey the translations.
+tests/integration/plugins/test_database_logins.py shows that the real drivers obey the translations.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     def addresses(name: str) -> tuple[str, ...] | OSError:
         return socket.gaierror(errors[name], "no") if name in errors else ("192.0.2.1",)
 
-    monkeypatch.setattr(plugin_module("resolver"), "_addresses", addresses)
+    monkeypatch.setattr(plugin_module("common.resolver"), "_addresses", addresses)
     return errors
 
 

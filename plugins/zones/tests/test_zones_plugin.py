@@ -230,7 +230,9 @@ def test_templates_that_do_not_fit_together() -> None:
 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("zones")
-    assert readme.sections == SECTIONS and readme.settings == settings_of(plugin_module("service").Settings)
+    assert readme.sections == SECTIONS and readme.settings == settings_of(
+        plugin_module("common.service").Settings
+    )
     assert all(re.search(rf"\b{kind}\b", readme.text) for kind in plugin_module("zones.model").TYPES)
     files = readme.render(tmp_path, monkeypatch)
     assert "\n*.apps.corp.example. 30 IN A 10.0.0.8\n" in files["/etc/coredns/zones/db.corp.example"]

@@ -84,7 +84,7 @@ def test_a_new_machine_replaces_a_destroyed_one(old: Computer, new: Computer) ->
     archive_all(old)
     old.cut_power()
     moment = new.shell(f"date -u -d @{(deleted_ms - 1000) / 1000} +%FT%T.%3NZ").strip()
-    # This machine is a cluster of its own; tests/integration/test_backup_commands.py has the three members.
+    # This machine is a cluster of its own; tests/integration/utl/test_backup_commands.py has three members.
     alone = re.sub(r" --(name|initial-\S+) \S+", "", " && ".join(RESTORE))
     new.shell(alone.replace(EXAMPLE, moment))
     assert new.shell("etcdctl get --prefix /app/") == "/app/config\n2\n/app/db\npostgres://db1/app\n"

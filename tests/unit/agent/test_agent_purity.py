@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from tests.unit.agent.support import snapshot, write_tree
 
 KEYS = {"/a": "1", "/at": "<x at 0x7f0011223344>"}

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.keyspace import Mirror, View, watch_groups
 from etcd_agent.store.patterns import path_match
 from tests.unit.agent.support import snapshot

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import RenderError, syntax
-from etcd_agent.apply.render import Renderer
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates, Syntax
+from etcd_agent.render.renderer import Renderer
 
 
 def render(folder: Path, text: str, value: str) -> str:

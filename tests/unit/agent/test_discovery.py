@@ -1,4 +1,4 @@
-"""The agent's settings for members from DNS SRV records. tests/integration/test_dns.py has the queries."""
+"""The agent's settings for members from DNS. tests/integration/cluster/test_dns.py has the queries."""
 
 from __future__ import annotations
 

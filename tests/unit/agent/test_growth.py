@@ -11,12 +11,12 @@ from fnmatch import fnmatchcase
 import pytest
 
 from etcd_agent.apply.redact import Secrets
-from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.key_index import KeyIndex
 from etcd_agent.store.patterns import escaped, path_match
-from plugins.extra_lines import Extra
+from plugins.common.extra_lines import Extra
 from tests.plugin_support import resource_of, view_of
 from tests.unit.agent.support import snapshot
 

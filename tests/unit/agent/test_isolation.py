@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply.isolation import Isolated
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import CheckError, RenderError, SchemaError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Entry
 from etcd_agent.model.settings import RenderLimits
+from etcd_agent.render.isolation import Isolated
 from tests.unit.agent.support import configure, load_config, snapshot
 from tests.waiting import WAIT_S, wait_until
 

@@ -87,7 +87,7 @@ def test_addresses_of_version_6_are_remembered(dns: dict[str, Any]) -> None:
 def test_a_lookup_that_does_not_end_counts_as_an_outage(dns: dict[str, Any]) -> None:
     dns["a.invalid"] = threading.Event()
     try:
-        answers = plugin_module("resolver").resolve(["a.invalid"], [("a.invalid", "10.0.0.1")], 0.05)
+        answers = plugin_module("common.resolver").resolve(["a.invalid"], [("a.invalid", "10.0.0.1")], 0.05)
     finally:
         dns["a.invalid"].set()
     assert (answers["a.invalid"].addresses, answers["a.invalid"].problem) == (

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.keyspace import View
 from etcd_agent.store.patterns import path_match
 from etcd_agent.templates import outside

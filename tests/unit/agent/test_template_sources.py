@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from etcd_agent.apply.render import Renderer
 from etcd_agent.errors import RenderError
 from etcd_agent.model.settings import Resource, Template
+from etcd_agent.render.renderer import Renderer
 from tests.unit.agent.support import snapshot, write_tree
 
 FILES = {

@@ -1,5 +1,5 @@
-"""The rules of `doctor`, by the cases that the console runs too. tests/integration/test_doctor.py causes the
-faults in real clusters."""
+"""The rules of `doctor`, by the cases that the console runs too. tests/integration/ctl/test_doctor.py causes
+the faults in real clusters."""
 
 from __future__ import annotations
 

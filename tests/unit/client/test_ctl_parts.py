@@ -14,10 +14,10 @@ import click
 import pytest
 
 from etcd_client import Client, Event, EventKind, KeyValue, ops
+from etcd_client._tools.keyfiles import parse_env, parse_json, parse_yaml
 from etcd_client.copies.changes import by_revision
 from etcd_client.copies.mirror import portions
 from etcd_client.errors import InputError
-from etcd_client.keyfiles import parse_env, parse_json, parse_yaml
 from etcd_common.display.sizes import size
 from etcd_common.durations import duration
 from etcd_ctl import commands, main

@@ -12,9 +12,9 @@ import yaml
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from etcd_client._tools.keyfiles import PARSERS, WRITERS, parse_env, parse_yaml
 from etcd_client.admin.access import Change, User
 from etcd_client.errors import InputError
-from etcd_client.keyfiles import PARSERS, WRITERS, parse_env, parse_yaml
 from etcd_common.textfiles import TextError
 from etcd_ctl.data.edit import edited
 from etcd_ctl.data.transfer import read

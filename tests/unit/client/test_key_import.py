@@ -2,7 +2,7 @@
 
 import pytest
 
-from etcd_client.keyimport import Lookup, keys_of, whole_keys
+from etcd_client._tools.keyimport import Lookup, keys_of, whole_keys
 
 
 @pytest.mark.parametrize(

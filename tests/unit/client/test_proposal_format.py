@@ -6,9 +6,8 @@ from random import Random
 
 import pytest
 
-from etcd_client import proposal_format
-from etcd_client.changeset import KeyChange
-from etcd_client.proposal_format import (
+from etcd_client._tools import proposal_format
+from etcd_client._tools.proposal_format import (
     Proposal,
     caveat_of,
     closing_note,
@@ -17,6 +16,7 @@ from etcd_client.proposal_format import (
     folder_of,
     problem_of,
 )
+from etcd_client.changeset import KeyChange
 from etcd_client.types import KeyValue
 
 CASES = json.loads((Path(__file__).parents[2] / "data/proposals.json").read_text())

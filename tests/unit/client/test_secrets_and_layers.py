@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from etcd_client._tools.secrets import Secrets
 from etcd_client.admin.permissions import Permission, Span, readable
 from etcd_client.layers import expanded
-from etcd_client.secrets import Secrets
 
 # The console's tests read them too.
 CASES = json.loads((Path(__file__).parents[2] / "data/secrets.json").read_text())

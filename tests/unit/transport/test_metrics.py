@@ -1,6 +1,6 @@
 """The metrics page: rendering of its tables, and what they are made from.
 
-`tests/integration/test_metrics_page.py` compares the page of a running member with that of etcd.
+`tests/integration/server/test_metrics_page.py` compares the page of a running member with that of etcd.
 """
 
 import time

@@ -14,8 +14,8 @@ from base64 import b64decode, b64encode
 from contextlib import suppress
 from typing import Any
 
+from etcd_client._tools.keyimport import Lookup, keys_of, whole_keys
 from etcd_client.errors import InputError
-from etcd_client.keyimport import Lookup, keys_of, whole_keys
 
 REFUSED = 2
 """The exit status if the output is the reason."""

@@ -1,0 +1,381 @@
+"""Renders keys to files: Jinja2 in a sandbox, with confd's function names. Reads templates and nothing else.
+
+Undefined names, missing keys and keys that are not watched are errors. There is no autoescaping; blocks are
+trimmed and the last newline is kept. The same snapshot always renders to the same bytes (see ``sandbox.py``).
+The exception is a resource with an interval, whose templates may read DNS, files and the clock.
+"""
+
+from __future__ import annotations
+
+import grp
+import os
+import posixpath
+import pwd
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache, lru_cache, partial
+from itertools import zip_longest
+from typing import Any
+
+import jinja2
+from jinja2 import meta
+from jinja2.exceptions import SecurityError
+
+from etcd_agent.errors import RenderError
+from etcd_agent.model import omissions
+from etcd_agent.model.results import RenderedFile, Snapshot
+from etcd_agent.model.settings import Resource, Template
+from etcd_agent.model.syntax import PluginTemplates
+from etcd_agent.render.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
+from etcd_agent.render.sandbox import ADDRESS, Item, Sandbox, printed
+from etcd_agent.render.template_check import mistakes
+from etcd_agent.store.keyspace import View
+from etcd_agent.templates import binary, reads
+from etcd_agent.templates.functions import FILTERS, FUNCTIONS, Function, functions_of
+from etcd_agent.templates.go_hint import explained
+from etcd_common import textfiles
+
+_DELIMITERS = ("variable_start_string", "variable_end_string", "block_start_string", "block_end_string")
+MAX_FILE_BYTES = 64 * 1024 * 1024
+_MOST_PARSED = 4096
+
+
+class _PluginLoader(jinja2.PrefixLoader):
+    """Compiles a plugin's template under its full name ``PLUGIN:FILE``, which identifies its syntax."""
+
+    load = jinja2.BaseLoader.load
+
+
+class _Loader(jinja2.FileSystemLoader):
+    """Names the encoding of a template that is not UTF-8. A byte order mark stays: it is text there."""
+
+    def __init__(self, directory: str) -> None:
+        super().__init__(directory, encoding="latin-1")  # which keeps each byte
+
+    def get_source(
+        self, environment: jinja2.Environment, template: str
+    ) -> tuple[str, str, Callable[[], bool]]:
+        source, path, _ = super().get_source(environment, template)
+
+        def is_current() -> bool:
+            """Jinja2 compares only the mtime, which `cp -p`, `rsync` and `tar` can keep."""
+            try:
+                with open(path, encoding=self.encoding) as file:
+                    return file.read() == source
+            except OSError:
+                return False
+
+        try:
+            return textfiles.decode(source.encode("latin-1")), path, is_current
+        except textfiles.TextError as error:
+            raise jinja2.TemplateSyntaxError(error.reason, error.line or 1, template, path) from None
+
+
+def _pinned(sources: Mapping[str, str]) -> jinja2.BaseLoader:
+    """Gives each text its name as its file name, so that errors have ``FILE:LINE``."""
+    return jinja2.FunctionLoader(
+        lambda name: (sources[name], name, lambda: True) if name in sources else None
+    )
+
+
+class Renderer:
+    """The templates of one configuration. ``plugin_templates`` maps plugin names to their templates.
+
+    ``sources``: the texts of templates by name, as ``sources()`` has returned them. No file is read then.
+    """
+
+    def __init__(
+        self,
+        template_dir: str,
+        *,
+        plugin_templates: Mapping[str, PluginTemplates] | None = None,
+        host_id: str = "",
+        labels: Mapping[str, str] | None = None,
+        error_on_missing_key: bool = True,
+        sources: Mapping[str, str] | None = None,
+    ) -> None:
+        self._host_id = host_id
+        self._labels = dict(labels or {})
+        self._error_on_missing_key = error_on_missing_key
+        packaged = {name: _Loader(each.directory) for name, each in (plugin_templates or {}).items()}
+        syntaxes = {
+            f"{name}:{file}": syntax
+            for name, each in (plugin_templates or {}).items()
+            for file, syntax in each.syntaxes.items()
+        }
+
+        @jinja2.pass_context
+        def checked(context: jinja2.runtime.Context, value: Any) -> Any:
+            if context.name in syntaxes:
+                return syntaxes[context.name].check(printed(value))
+            return value if type(value) is str else printed(value)
+
+        own = _Loader(template_dir) if sources is None else _pinned(sources)
+        loaders = [_PluginLoader(packaged, delimiter=":")] if sources is None else []
+        self._loader = jinja2.ChoiceLoader([*loaders, own])
+        self._own_names = own.list_templates if sources is None else sources.keys
+        self._references = lru_cache(_MOST_PARSED)(_references)
+        self._environment = Sandbox(
+            loader=self._loader,
+            undefined=jinja2.StrictUndefined,
+            keep_trailing_newline=True,
+            trim_blocks=True,
+            lstrip_blocks=True,
+            autoescape=False,  # the output is configuration, not HTML
+            finalize=checked,
+            extensions=["jinja2.ext.loopcontrols"],
+        )
+        self._compiled = cache(Sandbox.from_string)  # the texts are those of the configuration
+        self._delimited: dict[tuple[str, ...], Sandbox] = {(): self._environment}
+        self._environment.globals.update(FUNCTIONS)
+        self._environment.filters.update(FILTERS)
+
+    def _environment_of(self, template: Template) -> Sandbox:
+        """The shared environment, or a copy with the template's own delimiters."""
+        found = self._delimited.get(template.delimiters)
+        if found is None:
+            names = _DELIMITERS[: len(template.delimiters)]
+            options: dict[str, Any] = dict(zip(names, template.delimiters, strict=True))
+            found = self._delimited[template.delimiters] = self._environment.overlay(**options)
+        return found
+
+    def check(self, resource: Resource) -> None:
+        """Parse the resource's templates. RenderError names the file and line of the first error."""
+        for template in resource.templates:
+            self._load(template)
+
+    def sources(self, resource: Resource) -> dict[str, str]:
+        """The text of each template file that the resource can load, by name. Raises RenderError."""
+        found: dict[str, str] = {}
+        for template in resource.templates:
+            self._load(template)
+            found |= self._run(template.src, partial(self._sources_of, template))
+        return found
+
+    def _sources_of(self, template: Template) -> dict[str, str]:
+        """A name that the template computes can be that of any file in the template folder."""
+        environment, found = self._environment_of(template), {}
+        contents = template.contents
+        wanted: list[str | None]
+        wanted = [template.src] if contents is None else list(self._references(environment, contents, None))
+        while wanted:
+            name = wanted.pop()
+            if name is None:
+                for each in self._own_names():
+                    with suppress(OSError, jinja2.TemplateError):  # it need not be a template
+                        found[each] = self._loader.get_source(environment, each)[0]
+                        others = self._references(environment, found[each], each)
+                        wanted += (other for other in others if other is not None and other not in found)
+            elif name not in found:
+                with suppress(jinja2.TemplateNotFound):  # `ignore missing`, or one of a list
+                    found[name] = self._loader.get_source(environment, name)[0]
+                    wanted += self._references(environment, found[name], name)
+        return found
+
+    def mistakes(self, resource: Resource, functions: Mapping[str, Function]) -> list[str]:
+        """Errors in the templates that do not depend on the keys. The templates have passed ``check``."""
+        view = View(resource, Snapshot(0, 0, {}))
+        names = {*self._context(view, functions), "labels"}
+        return [
+            mistake
+            for template in resource.templates
+            for mistake in mistakes(self._environment_of(template), template, names, view)
+        ]
+
+    def render(
+        self, resource: Resource, snapshot: Snapshot, functions: Mapping[str, Function] | None = None
+    ) -> tuple[RenderedFile, ...]:
+        """Every file of the resource, in the order of its templates.
+
+        Raises RenderError, one line; nothing was written.
+        """
+        return files_of(resource, self.render_changes(resource, snapshot, functions or {}))
+
+    def render_changes(
+        self,
+        resource: Resource,
+        snapshot: Snapshot,
+        functions: Mapping[str, Function],
+        offers: Sequence[Offer] = (),
+    ) -> list[Rendered]:
+        """As ``render``, by template, without the files that can be taken from its offer."""
+        view = reads.RecordingView(resource, snapshot, error_on_missing_key=self._error_on_missing_key)
+        context = self._context(view, functions)
+        rendered = []
+        for index, (template, offer) in enumerate(zip_longest(resource.templates, offers)):
+            with reads.recorded() as loading:
+                compiled = self._load(template)
+            basis = Basis(frozenset(loading.templates), owner_ids(template), frozenset(functions))
+            known: frozenset[ItemName] = frozenset()
+            if offer is not None and self._still_holds(template, offer.basis, basis):
+                basis, known = offer
+            names, outputs, loaded = _item_names(template, view, known), {}, set(basis.templates)
+            for name in (name for name in names if name not in known):
+                with reads.recorded() as read:
+                    file = self._render_file(index, template, compiled, name, view, context, basis.owner)
+                outputs[name] = Output(file, None if read.is_volatile else tuple(read.subtrees))
+                loaded |= read.templates
+            rendered.append(Rendered(basis._replace(templates=frozenset(loaded)), names, outputs))
+        return rendered
+
+    def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
+        """``now`` has only the template's own file; the files that it has included are loaded here."""
+        with reads.recorded() as loading:
+            for name, _ in earlier.templates:
+                with suppress(OSError, jinja2.TemplateError):  # rendering reports it
+                    self._environment_of(template).get_template(name)
+        return earlier == now._replace(templates=now.templates | loading.templates)
+
+    def _context(self, view: View, functions: Mapping[str, Function]) -> dict[str, Any]:
+        def bound(function: Function) -> Function:
+            return reads.volatile(lambda *arguments, **named: function(view, *arguments, **named))
+
+        return {
+            **functions_of(view),
+            **{name: bound(function) for name, function in functions.items()},
+            "revision": view.revision,
+            "host": self._host_id,
+        }
+
+    def _render_file(
+        self,
+        index: int,
+        template: Template,
+        compiled: jinja2.Template,
+        name: ItemName,
+        view: View,
+        context: dict[str, Any],
+        owner: tuple[int | None, int | None],
+    ) -> RenderedFile:
+        variables = {**context, "labels": dict(self._labels)}
+        if name is not None:
+            key = f"{_top(template)}/{name}"
+            variables["item"] = Item(name, key, view.getv(key) if view.exists(key) else None)
+        with omissions.collected() as warnings, binary.noticed() as rendering:
+            text = self._run(template.src, partial(compiled.render, variables))
+        if " at 0x" in text:
+            _refuse_addresses(template.src, text, view)
+        content = _encoded(template.src, text, "surrogateescape" if rendering.has_bytes else "strict")
+        if len(content) > MAX_FILE_BYTES:
+            raise RenderError(f"{template.src}: renders to {len(content)} bytes; at most {MAX_FILE_BYTES}")
+        dest = template.dest if name is None else self._destination(template, variables)
+        return RenderedFile(dest, content, template.mode, *owner, template.sensitive, index, tuple(warnings))
+
+    def _destination(self, template: Template, variables: Mapping[str, Any]) -> str:
+        pattern = self._run(template.dest, lambda: self._compiled(self._environment, template.dest))
+        dest: str = self._run(template.dest, lambda: pattern.render(variables))
+        _encoded(template.dest, dest, "surrogateescape")  # a key, and so a file name, may contain any byte
+        name = posixpath.basename(dest)
+        inside = posixpath.dirname(dest) == posixpath.dirname(template.dest)
+        if (
+            not inside
+            or name in ("", ".", "..")
+            or "\0" in name
+            or "\n" in name
+            or len(os.fsencode(name)) > 200
+        ):
+            raise RenderError(
+                f"a key would make the destination {dest!r}, which is not a file beside {template.dest!r}"
+            )
+        return dest
+
+    def _load(self, template: Template) -> jinja2.Template:
+        contents = template.contents
+        environment = self._environment_of(template)
+        loaded: jinja2.Template = self._run(
+            template.src,
+            lambda: (
+                environment.get_template(template.src)
+                if contents is None
+                else self._compiled(environment, contents)
+            ),
+        )
+        return loaded
+
+    def _run(self, src: str, step: Callable[[], Any]) -> Any:
+        """Run one step of Jinja2 and convert any exception to one line with its position."""
+        try:
+            return step()
+        except MemoryError:
+            raise
+        except RenderError as error:
+            raise RenderError(f"{_position(src, error)}: {error}") from error
+        except jinja2.TemplateNotFound as error:
+            raise RenderError(f"template {error.name!r} does not exist (src = {src!r})") from error
+        except jinja2.TemplateSyntaxError as error:
+            raise RenderError(f"{error.name or src}:{error.lineno}: {explained(error)}") from error
+        except (jinja2.UndefinedError, SecurityError, jinja2.TemplateRuntimeError) as error:
+            raise RenderError(f"{_position(src, error)}: {error}") from error
+        except RecursionError as error:
+            raise RenderError(f"{src}: the template includes itself") from error
+        except OSError as error:
+            raise RenderError(f"{src}: cannot be read: {error.strerror}") from error
+        except Exception as error:  # a template may call any method of its values
+            raise RenderError(f"{_position(src, error)}: {type(error).__name__}: {error}") from error
+
+
+def _references(environment: Sandbox, text: str, name: str | None) -> tuple[str | None, ...]:
+    """The templates that a text includes, imports or extends; None for a computed name."""
+    return tuple(meta.find_referenced_templates(environment.parse(text, name)))
+
+
+def _refuse_addresses(src: str, text: str, view: View) -> None:
+    """RenderError if the output contains an object's address, which is different each time. In a value
+    it is allowed.
+    """
+    for found in ADDRESS.finditer(text):
+        if not view.holds(found[0]):
+            line = text.count("\n", 0, found.start()) + 1
+            raise RenderError(f"{src}: line {line} of the output holds an object, not its text")
+
+
+def _encoded(src: str, text: str, errors: str) -> bytes:
+    try:
+        return text.encode("utf-8", errors)
+    except UnicodeEncodeError as error:
+        line = text.count("\n", 0, error.start) + 1
+        raise RenderError(
+            f"{src}: line {line} of the output holds {text[error.start]!r}, which cannot be written as UTF-8"
+        ) from error
+
+
+def _item_names(template: Template, view: View, known: frozenset[ItemName]) -> list[ItemName]:
+    """The name of each child of ``for_each``, or a single None. The ``known`` ones need no test."""
+    if template.for_each is None:
+        return [None]
+    top = _top(template)
+    directories = set(view.lsdir(top or "/"))
+    return [
+        name
+        for name in view.ls(top or "/")
+        if name in known or view.exists(f"{top}/{name}") or name in directories
+    ]
+
+
+def _top(template: Template) -> str:
+    return (template.for_each or "").removesuffix("/*")
+
+
+def _position(src: str, error: BaseException) -> str:
+    """``FILE:LINE`` of the innermost template line in the traceback (Jinja2 maps it to the template)."""
+    position = src
+    trace = error.__traceback__
+    while trace is not None:
+        if "__jinja_exception__" in trace.tb_frame.f_globals:
+            file = posixpath.basename(trace.tb_frame.f_code.co_filename)
+            position = f"{src if file.startswith('<') else file}:{trace.tb_lineno}"
+        trace = trace.tb_next
+    return position
+
+
+def owner_ids(template: Template) -> tuple[int | None, int | None]:
+    """The numbers of the template's owner and group. RenderError if this host does not know them."""
+    try:
+        uid = pwd.getpwnam(template.owner).pw_uid if isinstance(template.owner, str) else template.owner
+    except KeyError as error:
+        raise RenderError(f"{template.dest}: this host has no user {template.owner!r}") from error
+    try:
+        gid = grp.getgrnam(template.group).gr_gid if isinstance(template.group, str) else template.group
+    except KeyError as error:
+        raise RenderError(f"{template.dest}: this host has no group {template.group!r}") from error
+    return uid, gid

@@ -1,0 +1,1 @@
+"""What `etcd-pyctl`, the agent and the console share on top of `Client`. Not for applications."""

@@ -1,0 +1,134 @@
+"""From files to the keys that they stand for. `etcd-pyctl apply` and the console's Import both run this.
+
+It does no I/O: the caller reads the files, and answers the questions about the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import PurePath
+from typing import NamedTuple
+
+from etcd_client._tools.keyfiles import PARSERS
+from etcd_client.errors import InputError
+from etcd_common import textfiles
+from etcd_common.display import printable
+
+
+class Lookup(NamedTuple):
+    """Questions to the store: whether one of some keys exists, and whether any key has a prefix."""
+
+    has_any: Callable[[list[bytes]], bool]
+    has_prefix: Callable[[bytes], bool]
+
+
+def form_of(name: str) -> str:
+    """The format of a file, by its name."""
+    path = PurePath(name)
+    return "env" if path.name == ".env" else path.suffix[1:].lower()
+
+
+def keys_of(name: str, content: bytes, warn: Callable[[str], object]) -> dict[bytes, bytes]:
+    """The keys of a file, as they are written. Warnings and InputError begin with the file's name."""
+    form = form_of(name)
+    if form not in PARSERS:
+        raise InputError(f"{name}: expected the suffix {', '.join(PARSERS)}")
+    try:
+        text = textfiles.decode(content).lstrip(textfiles.MARK)
+        # Only between the quotes of a shell can a carriage return be a part of a value.
+        text = text if form == "env" else textfiles.with_line_feeds(text)
+        return PARSERS[form](text, lambda doubt: warn(f"{name}: {doubt}"))
+    except ValueError as error:
+        raise InputError(f"{name}: {error}") from None
+
+
+def whole_keys(
+    files: Mapping[str, Mapping[bytes, bytes]],
+    prefix: bytes,
+    kind: str | None,
+    store: Lookup,
+    warn: Callable[[str], object],
+) -> dict[bytes, bytes]:
+    """The keys of all files, with the prefix. Raises InputError.
+
+    files: the `keys_of` each file, by name. kind: "whole" if they have the prefix, "relative" if not, and
+    None to find that out.
+    """
+    found: dict[bytes, bytes] = {}
+    for file, keys in files.items():
+        # `export` cuts the prefix from the names of variables, and from no other keys.
+        is_relative = kind == "relative" or form_of(file) == "env"
+        is_whole = not is_relative and (kind == "whole" or _are_whole(file, keys, prefix, store, warn))
+        if kind is None and not is_whole and (doubt := _two_slashes(keys, prefix)):
+            warn(f"{file}: {doubt}")
+        if kind is None and not is_whole and (doubt := _no_slash(file, keys, prefix, store)):
+            warn(f"{file}: {doubt}")
+        for key, value in keys.items():
+            name = key if is_whole else prefix + key
+            if not name.startswith(prefix):
+                raise InputError(f"{file}: {printable(key)} is not below {printable(prefix)}")
+            if not name:
+                raise InputError(f"{file}: a key is empty")
+            if name in found:
+                raise InputError(f"{file}: {printable(key)} is in another file, too")
+            found[name] = value
+    return found
+
+
+def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
+    """That happens when an export is applied below another prefix."""
+    key = next((key for key in keys if key.startswith(b"/")), None)
+    if key is None or not prefix.endswith(b"/"):
+        return None
+    return (
+        f"{printable(key)} becomes {printable(prefix + key)}, with two slashes; "
+        "give --prefix without its last slash, or --keys relative if that is meant"
+    )
+
+
+def _no_slash(file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup) -> str | None:
+    """That happens when the last slash of the prefix is forgotten."""
+    key = next((key for key in keys if key[:1].isalnum() or not key[:1].isascii()), None)
+    if key is None or not (prefix.startswith(b"/") and (prefix[-1:].isalnum() or not prefix[-1:].isascii())):
+        return None
+    # `export --as env /app` writes /appNAME as NAME.
+    if form_of(file) == "env" and not store.has_prefix(prefix + b"/"):
+        return None
+    return (
+        f"{printable(key)} becomes {printable(prefix + key)}, without a slash; "
+        "end --prefix with one, or give --keys relative if that is meant"
+    )
+
+
+def _are_whole(
+    file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup, warn: Callable[[str], object]
+) -> bool:
+    """Whether the keys of a file have the prefix, as those of `export` do. Raises InputError if unclear."""
+    inside = [key for key in keys if key.startswith(prefix)]
+    if not prefix or not inside:
+        return False
+    is_mixed = len(inside) < len(keys)
+    # /app/ before /app/db is never meant, but /prod before /products may be. The store then tells which.
+    if not (prefix.startswith(b"/") and prefix.endswith(b"/")):
+        as_whole = store.has_any(inside)
+        is_directory = any(key == prefix or key.startswith(prefix + b"/") for key in inside)
+        if prefix.startswith(b"/") and not is_directory:
+            # An export of /web can consist of /web1 and /web2, but it would have the keys below /web/ too.
+            has_directory = store.has_prefix(prefix + b"/")
+            if not (has_directory or as_whole or is_mixed):
+                becomes = f"{printable(inside[0])} becomes {printable(prefix + inside[0])}"
+                warn(f"{file}: {becomes}; for a file of `export` give --keys whole")
+            return as_whole and not (has_directory or is_mixed)
+        as_relative = store.has_any([prefix + key for key in inside if prefix + key not in keys])
+        if not as_whole and (as_relative or is_mixed):
+            return False
+        if as_relative:
+            raise InputError(
+                f"{file}: {printable(inside[0])} may or may not have the prefix already; "
+                "give --keys whole for a file of `export`, or --keys relative to put the prefix before it"
+            )
+    if is_mixed:
+        other = next(key for key in keys if not key.startswith(prefix))
+        text = f"{printable(inside[0])} begins with the prefix, but {printable(other)} does not"
+        raise InputError(f"{file}: {text}; write all keys in one way, or give --keys relative")
+    return True

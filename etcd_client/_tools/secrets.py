@@ -1,0 +1,134 @@
+"""Keys and fields that tools mask. It keeps them off screens; permissions keep them from users.
+
+Each declaration is a key `/_secrets/PATTERN`. The pattern names keys and all keys below them; `*` stands for
+any text without a slash, and `**` between slashes for any number of folders. The value is a JSON list of the
+names of fields; any other masks the whole value.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64decode
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+
+from etcd_client._tools import capabilities
+from etcd_client._tools.capabilities import Capability
+from etcd_client._tools.secret_places import MASK, Fields, Place, places, whole
+from etcd_client.client import Client
+from etcd_client.errors import Unsupported
+from etcd_client.internal_keys import LAST_GOOD, PROPOSALS, SECRETS
+from etcd_client.types import RangeResult
+
+__all__ = ["MASK", "PREFIX", "Secrets", "key_of", "read_secrets"]
+
+PREFIX = f"{SECRETS}/"
+_COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
+"""These have values of any keys, compressed or in base64."""
+_PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
+"""Below the agents' prefix. Its value has a key and the value that is proposed for it, both in base64."""
+
+
+class Secrets:
+    """declared: the names of the secret fields by pattern; none: the whole value is secret."""
+
+    def __init__(self, declared: Mapping[str, Sequence[str]] | None = None) -> None:
+        self.declared = dict(declared or {})
+        self._patterns = [
+            (re.sub(r"[?\[]", r"[\g<0>]", pattern).strip("/").split("/"), fields)
+            for pattern, fields in self.declared.items()
+        ]
+
+    def including(self, keys: Mapping[bytes, bytes]) -> Secrets:
+        """With the declarations among these keys too, such as those of a file. It never masks less."""
+        declared = dict(self.declared)
+        for key, value in keys.items():
+            if key.startswith(PREFIX.encode()):
+                pattern, fields = _pattern(key), _names(value)
+                known = declared.get(pattern, fields)
+                declared[pattern] = sorted({*known, *fields}) if known and fields else []
+        return Secrets(declared)
+
+    def masked(self, key: bytes, value: bytes) -> bytes:
+        """The value as it may be shown."""
+        shown: list[bytes] = []
+        at = 0
+        for start, end, mask in self._places(key, value):
+            shown += (value[at:start], mask)
+            at = end
+        return b"".join((*shown, value[at:]))
+
+    def parts(self, key: bytes, value: bytes) -> list[bytes]:
+        """What `masked` hides."""
+        return [value[start:end] for start, end, _ in self._places(key, value)]
+
+    def covers(self, key: bytes) -> bool:
+        """Whether a value of this key can have a secret."""
+        return bool(self._declarations(key))
+
+    def _declarations(self, key: bytes) -> list[Sequence[str]]:
+        """The fields of each declaration that applies; none if the key itself is named like a field."""
+        names = key.decode("utf-8", "surrogateescape").removeprefix("/").split("/")
+        found = []
+        for parts, fields in self._patterns:
+            if (depth := _matched_depth(parts, names)) is not None:
+                is_field = Fields(fields).are_in("/".join(names[depth:] or names[-1:]))
+                found.append(() if is_field else fields)
+        return found
+
+    def _places(self, key: bytes, value: bytes) -> list[Place]:
+        if not (self._patterns and value):
+            return []
+        if key.startswith(_COPIES) or (_PLAN_REQUEST.search(key) and self._proposes_secret(value)):
+            return whole(value)
+        found = self._declarations(key)
+        if not found:
+            return []
+        if not all(found):
+            return whole(value)
+        return places(value, Fields([name for fields in found for name in fields]))
+
+    def _proposes_secret(self, request: bytes) -> bool:
+        with suppress(ValueError, LookupError, TypeError, RecursionError):
+            return self.covers(b64decode(json.loads(request)["key"]))
+        return False
+
+
+def _matched_depth(parts: Sequence[str], names: Sequence[str]) -> int | None:
+    """The fewest first names of a key that the parts of a pattern match; None if it is not below it."""
+    depths = [0]
+    for part in parts:
+        if part == "**":
+            depths = list(range(depths[0], len(names) + 1))
+        else:
+            depths = [at + 1 for at in depths if at < len(names) and fnmatchcase(names[at], part)]
+        if not depths:
+            return None
+    return depths[0]
+
+
+def key_of(pattern: str) -> str:
+    """The key that declares a pattern."""
+    return PREFIX + pattern.strip("/")
+
+
+def read_secrets(client: Client) -> Secrets:
+    """The store's declarations. etcd raises PermissionDenied for a user who may not read PREFIX."""
+    try:
+        found = capabilities.call(client, Capability.SECRETS, {}, RangeResult.from_json)
+    except Unsupported:
+        found = client.get_prefix(PREFIX)
+    return Secrets({_pattern(kv.key): _names(kv.value) for kv in found.kvs})
+
+
+def _pattern(key: bytes) -> str:
+    return key.decode("utf-8", "surrogateescape")[len(PREFIX) - 1 :]
+
+
+def _names(value: bytes) -> list[str]:
+    with suppress(ValueError, RecursionError):
+        if isinstance(names := json.loads(value), list) and all(isinstance(name, str) for name in names):
+            return names
+    return []
