@@ -13,6 +13,8 @@ from typing import Any, NoReturn
 
 import click
 
+from etcd_common.display.questions import NoTerminal, require_confirmation
+
 FAILED, CONNECTION, INPUT, FEATURE, ENDED, ARGUMENTS, INTERRUPTED = 1, 2, 3, 4, 5, 128, 130
 """etcdctl's exit statuses (pkg/cobrautl/error.go), and that of an interruption from the keyboard."""
 UTILITY = "etcd-pyutl"
@@ -171,3 +173,13 @@ def _plain(args: list[str], command: click.Command) -> list[str]:
         else:
             raise Failure(f'invalid argument "{value}" for "{name}": expected true or false')
     return found
+
+
+def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") -> None:
+    """Ask before a change, unless `yes`. Raises click.Abort, and Failure if nobody can be asked."""
+    if yes:
+        return
+    try:
+        require_confirmation(question)
+    except NoTerminal:
+        raise Failure(f"without a terminal to confirm the changes: expected {otherwise}", ARGUMENTS) from None

@@ -17,6 +17,7 @@ from etcd_client.client import Client
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
 from etcd_common import durations
+from etcd_common.connection_options import endpoint_url, name_and_password, variable_of
 from etcd_ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
 from etcd_ctl.formats import FORMATS
 from etcd_ctl.protocols import Protocols
@@ -78,11 +79,9 @@ class Settings:
 
     def url(self, endpoint: str) -> str:
         """The URL of an endpoint: without a scheme it is https if an option about TLS is given."""
-        if "://" in endpoint:
-            return endpoint
         files = self.ca_file or self.cert_file or self.key_file
         secure = files or self.insecure_skip_tls_verify or not self.insecure_transport
-        return f"{'https' if secure else 'http'}://{endpoint}"
+        return endpoint_url(endpoint, uses_tls=bool(secure))
 
     def tls(self) -> Tls:
         """Raises Failure if only one of certificate and key is given."""
@@ -170,7 +169,7 @@ class Settings:
         if self.token is not None or not (self.user or self.cert_file):
             return None
         if self.user:
-            return self.user if self.password is not None else self.user.partition(":")[0]
+            return name_and_password(self.user, self.password)[0]
         from etcd_client.certificates import fields
 
         with open(self.cert_file or "", "rb") as file:
@@ -180,10 +179,10 @@ class Settings:
         """The user's name and password, as etcdctl takes them; asked for on a terminal if it is missing."""
         if self.user is None or self.token is not None:
             return None, ""
-        if self.password is not None:
-            return self.user, self.password
-        name, colon, password = self.user.partition(":")
-        return name, password if colon else click.prompt("Password", hide_input=True, err=True)
+        name, password = name_and_password(self.user, self.password)
+        if password is None:
+            return name, click.prompt("Password", hide_input=True, err=True)
+        return name, password
 
 
 class Duration(click.ParamType[float]):
@@ -251,7 +250,7 @@ COMMON = (
 
 def variable(common: Common) -> str:
     """The option's name in the environment."""
-    return "ETCDCTL_" + common.flags.split()[-1].removeprefix("--").replace("-", "_").upper()
+    return variable_of(common.flags.split()[-1])
 
 
 def common_options(*, shown: bool) -> Callable[[F], F]:

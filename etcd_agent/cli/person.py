@@ -10,8 +10,8 @@ import getpass
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import wraps
 from typing import Any
@@ -22,8 +22,7 @@ from etcd_agent.cli.support import common, config_of, with_options
 from etcd_agent.cli.terminal import echo
 from etcd_agent.config import converters
 from etcd_agent.config.agent_file import DEFAULT_PATH
-from etcd_agent.errors import AgentError, ConfigError, StoreError
-from etcd_agent.model.keys import subtree_range
+from etcd_agent.errors import AgentError, ConfigError
 from etcd_agent.model.settings import (
     AgentConfig,
     Backend,
@@ -33,13 +32,15 @@ from etcd_agent.model.settings import (
     Rollout,
     Safety,
 )
-from etcd_agent.store.follower import connect
-from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
+from etcd_agent.operations.client import check_permissions
+from etcd_agent.operations.client import client_of as client_of
+from etcd_agent.operations.client import error_of as error_of
+from etcd_client import PermissionDenied, Unauthenticated
+from etcd_common.connection_options import endpoint_url, name_and_password, variable_of
 
 _CREDENTIALS = ("user", "password", "cert", "key")
 # In click's context: the command will run again with the credentials of agent.toml if it is refused.
 _HAS_FALLBACK = f"{__name__}.has_fallback"
-_OPERATIONS_AT_ONCE = 100
 _OPTIONS = {
     "endpoints": ("URLS", "the store's members, separated by commas, instead of those of agent.toml"),
     "user": ("NAME[:PASSWORD]", "your user in the store, instead of the agent's"),
@@ -77,13 +78,8 @@ def check_access(config: AgentConfig, subtrees: Iterable[str], keys: Iterable[st
     """For a command that shows or asks something before it writes: find out first whether the credentials of
     the environment may read the subtrees and write the keys. Changes nothing. Raises as ``client_of``.
     """
-    if not click.get_current_context().meta.get(_HAS_FALLBACK):
-        return
-    operations = [*(ops.get(*subtree_range(top)) for top in subtrees), *map(ops.delete, keys)]
-    with client_of(config) as client, suppress(InvalidArgument):  # the write will report that
-        for at in range(0, len(operations), _OPERATIONS_AT_ONCE):
-            # The store checks the permissions of both branches; without a comparison it runs only the first.
-            client.txn(failure=operations[at : at + _OPERATIONS_AT_ONCE])
+    if click.get_current_context().meta.get(_HAS_FALLBACK):
+        check_permissions(config, subtrees, keys)
 
 
 def _configs(context: click.Context, given: dict[str, str | None]) -> tuple[AgentConfig, AgentConfig | None]:
@@ -93,7 +89,7 @@ def _configs(context: click.Context, given: dict[str, str | None]) -> tuple[Agen
     """
     has_agent = common(context, "path") or common(context, "instance") or os.access(DEFAULT_PATH, os.R_OK)
     names = (*_CREDENTIALS, *(() if has_agent else ("endpoints", "cacert")))
-    merged = given | {name: given[name] or os.environ.get(f"ETCDCTL_{name.upper()}") for name in names}
+    merged = given | {name: given[name] or os.environ.get(variable_of(name)) for name in names}
     if ":" in (given["user"] or ""):  # it has its own password
         merged["password"] = given["password"]
     if not has_agent:
@@ -135,10 +131,10 @@ def _fall_back(own: AgentConfig, reason: str) -> AgentConfig:
 def _as_given(config: AgentConfig, given: dict[str, str | None]) -> AgentConfig:
     credentials = _credentials(config.credentials, given)
     if given["endpoints"]:
-        scheme = "https" if credentials.client_cakeys or credentials.client_cert else "http"
-        names = [each.strip() for each in given["endpoints"].split(",")]
+        uses_tls = bool(credentials.client_cakeys or credentials.client_cert)
+        urls = [endpoint_url(name.strip(), uses_tls=uses_tls) for name in given["endpoints"].split(",")]
         try:
-            nodes = converters.endpoints([each if "://" in each else f"{scheme}://{each}" for each in names])
+            nodes = converters.endpoints(urls)
         except ValueError as error:
             raise ConfigError(f"--endpoints: {error}") from None
         config = replace(config, nodes=nodes, srv=None)
@@ -153,8 +149,7 @@ def _credentials(own: Credentials, given: dict[str, str | None]) -> Credentials:
     if cert:
         found = replace(found, client_cert=cert, client_key=key, username=None, password_file=None)
     if user:
-        if password is None and ":" in user:
-            user, _, password = user.partition(":")
+        user, password = name_and_password(user, password)
         if password is None:
             password = _ask_for_password(user)
         found = replace(found, username=user, password_file=None, password=password)
@@ -162,7 +157,7 @@ def _credentials(own: Credentials, given: dict[str, str | None]) -> Credentials:
 
 
 def _ask_for_password(user: str) -> str:
-    """At the terminal; a job that has none may give it on standard input."""
+    """Ask at the terminal; a job that has none may give it on standard input."""
     with suppress(OSError), open("/dev/tty", "rb"):
         return str(click.prompt("Password", hide_input=True, err=True, default="", show_default=False))
     if password := sys.stdin.readline().rstrip("\r\n"):
@@ -173,32 +168,27 @@ def _ask_for_password(user: str) -> str:
 def _without_agent(prefix: str | None) -> AgentConfig:
     top = (prefix or "/_agents").rstrip("/")
     return AgentConfig(
-        source="", confdir="", state_dir="", nodes=("http://127.0.0.1:2379",), prefix="", watch=False,
-        interval_s=0.0, start_grace_s=0.0, noop=False, log_level="warning", log_format="text", host_id="",
-        labels={}, backend=Backend(), on_error="exit", safety=Safety(), plugins=PluginsConfig(""),
-        resources=(), rollout=Rollout(prefix=f"{top}/rollout"), report=Report(prefix=f"{top}/status"),
-    )  # fmt: skip
-
-
-@contextmanager
-def client_of(config: AgentConfig) -> Iterator[Client]:
-    """A client whose errors become those of the agent."""
-    try:
-        client = connect(config)
-    except ValueError as error:
-        raise ConfigError(f"{config.source}: {error}" if config.source else str(error)) from error
-    try:
-        with client:
-            yield client
-    except EtcdError as error:
-        raise error_of(error) from error
-
-
-def error_of(error: EtcdError) -> AgentError:
-    """A store that refuses the user is not unreachable."""
-    if isinstance(error, PermissionDenied | Unauthenticated):
-        return ConfigError(f"store: {error}; give your own --user, or --cert and --key")
-    return StoreError(f"store: {error}")
+        source="",
+        confdir="",
+        state_dir="",
+        nodes=("http://127.0.0.1:2379",),
+        prefix="",
+        watch=False,
+        interval_s=0.0,
+        start_grace_s=0.0,
+        noop=False,
+        log_level="warning",
+        log_format="text",
+        host_id="",
+        labels={},
+        backend=Backend(),
+        on_error="exit",
+        safety=Safety(),
+        plugins=PluginsConfig(""),
+        resources=(),
+        rollout=Rollout(prefix=f"{top}/rollout"),
+        report=Report(prefix=f"{top}/status"),
+    )
 
 
 def author(config: AgentConfig) -> str:

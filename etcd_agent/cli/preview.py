@@ -8,24 +8,20 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, replace
-from functools import partial
 from typing import Any
 
 import click
 
-from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.plan import Plan
-from etcd_agent.apply.preview import Change, Preview, preview_of, readers
-from etcd_agent.cli.person import as_person, check_access, error_of
+from etcd_agent.apply.preview import Change, Preview, readers
+from etcd_agent.cli.person import as_person, check_access
 from etcd_agent.cli.proposal import proposed_change
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import (
     CHANGES,
     LoadConfig,
-    read,
     resource_arguments,
     selected,
     setting,
@@ -35,28 +31,18 @@ from etcd_agent.cli.support import (
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.config.resource_file import on_host
 from etcd_agent.daemon import logs
-from etcd_agent.daemon.passes import applier_of
-from etcd_agent.daemon.status import present_status
 from etcd_agent.errors import (
     ConfigError,
-    FilesError,
-    GuardError,
-    ReplacedStoreError,
     SchemaError,
-    StoreError,
     printable,
 )
-from etcd_agent.model.results import ActionKind, Snapshot
+from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store import schema
-from etcd_agent.store.follower import Store, declared_secrets
-from etcd_agent.store.history import ACCEPT
-from etcd_client import EtcdError, KeyValue, PermissionDenied, changeset, compare
+from etcd_agent.operations.previews import preview_all
+from etcd_agent.operations.put import Put, affected_resources, check_unread_values
+from etcd_agent.store.follower import Store
 from etcd_client.changelog import note_warning
-from etcd_client.changeset import KeyChange
-from etcd_client.compare import Compare
-from etcd_client.errors import InputError
-from etcd_client.types import prefix_range_end, to_bytes
+from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
 
 _SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")
@@ -98,46 +84,15 @@ def previews(
     check: bool = True,
     show_secrets: bool = False,
 ) -> list[Preview]:
-    """A preview of each resource. Raises ConfigError; all other errors are in the previews."""
-    applier = applier_of(config)
-    found: list[Preview] = []
-    try:
-        declared = (
-            None if show_secrets or not any(each.ranges for each in resources) else declared_secrets(store)
-        )
-    except StoreError as error:
-        return [Preview(resource, error=error) for resource in resources]
+    """Preview each resource, with a line of progress. Raises ConfigError; other errors are in the result."""
     with progress("planning"):
-        for number, resource in enumerate(resources, start=1):
-            with progress(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
-                found.append(
-                    preview_of(
-                        applier,
-                        resource,
-                        partial(read, config, store),
-                        change,
-                        check=check,
-                        declared=declared,
-                    )
-                )
-    return [replace(each, error=None) if _is_accepted(config, each) else each for each in found]
-
-
-def _is_accepted(config: AgentConfig, preview: Preview) -> bool:
-    """The files can still be those of a former store although the running agent has accepted the new one."""
-    if not isinstance(preview.error, ReplacedStoreError) or preview.snapshot is None:
-        return False
-    with suppress(FilesError):
-        status = present_status(config.state_dir)
-        own = [each for each in status.resources if each.name == preview.resource.name and each.passes]
-        errors = (status.store_error, *(each.error for each in own))
-        is_same = status.cluster_id == preview.snapshot.cluster_id
-        return is_same and bool(own) and not any(ACCEPT in each for each in errors)
-    return False
+        return preview_all(
+            config, store, resources, change, check=check, show_secrets=show_secrets, step=progress
+        )
 
 
 def exit_status(found: Iterable[Preview]) -> int:
-    """An error has priority, because the status ``CHANGES`` promises that no change would be refused."""
+    """The exit status of ``plan``. An error has priority: ``CHANGES`` promises that nothing is refused."""
     return max(map(_status, found), key=lambda each: (each not in (0, CHANGES), each), default=0)
 
 
@@ -375,112 +330,52 @@ def put(
     if not config.source:
         _put_unchecked(config, change, note, asks=planned and not yes)
         return
-    names = {resource.name for key in change.keys for resource in readers(config, key)}
-    concerned = [resource for resource in config.resources if resource.name in names]
-    check_access(config, (top for resource in concerned for top in resource.ranges), change.keys)
+    affected = affected_resources(config, change)
+    check_access(config, (top for resource in affected for top in resource.ranges), change.keys)
     with store_of(config) as store:
-        changes = _key_changes(store, change, guarded=planned)
-        found = previews(config, store, concerned, change, show_secrets=show_secrets)
-        unread_keys = _warn_of_unread(config, change)
+        pending = _prepare(store, change, guarded=planned)
+        found = previews(config, store, affected, change, show_secrets=show_secrets)
+        _warn_of_unread(config, change)
         if planned:
             show(found)
         else:
             _show_errors(found)
         status = exit_status(found)
-        if any(each.snapshot is None for each in found):
+        if any(preview.snapshot is None for preview in found):
             sys.exit(status)
-        if not _fit_schemas(
-            config, store, {key: change.values[key] for key in unread_keys if key in change.values}
-        ):
-            status = SchemaError.exit_status
+        try:
+            check_unread_values(config, store, change)
+        except SchemaError as error:
+            echo(styled(str(error), fg="red"), err=True)
+            status = error.exit_status
         if status not in (0, CHANGES) and not force:
             echo("Nothing was written. --force writes the keys in spite of this.", err=True)
             sys.exit(status)
-        if planned and not yes and not click.confirm("Write these keys?", err=True):
-            sys.exit(1)
-        with progress("writing to the store"):
-            revision = _write(store, changes, note, _unchanged(found) if planned else (), guarded=planned)
-    echo(f"written at revision {revision}")
+        _write(store, pending, note, found, asks=planned and not yes)
 
 
 def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
     with store_of(config) as store:
-        changes = _key_changes(store, change, guarded=asks)
+        pending = _prepare(store, change, guarded=asks)
         if asks:
-            echo(*map(str, changes), err=True)
-            if not click.confirm("Write these keys?", err=True):
-                sys.exit(1)
-        with progress("writing to the store"):
-            revision = _write(store, changes, note, (), guarded=asks)
-    echo(f"written at revision {revision}")
+            echo(*map(str, pending.changes), err=True)
+        _write(store, pending, note, (), asks=asks)
 
 
-def _fit_schemas(config: AgentConfig, store: Store, values: Mapping[str, bytes]) -> bool:
-    """Check values that only other hosts read, and print the error. Raises StoreError."""
-    if not values or not config.schema_prefix:
-        return True
-    schemas = schema.schemas_of(config.schema_prefix, store.read([config.schema_prefix]).entries)
-    try:
-        schema.check(snapshot_with(Snapshot(0, 0, {}, schemas), values))
-    except SchemaError as error:
-        echo(styled(str(error), fg="red"), err=True)
-        return False
-    return True
-
-
-def _unchanged(seen: Sequence[Preview]) -> list[Compare]:
-    """Conditions: since the preview no key of the resources was put, and none of them was deleted."""
-    none_put: list[Compare] = []
-    none_deleted: list[Compare] = []
-    for preview in seen:
-        snapshot = preview.snapshot
-        assert snapshot is not None
-        for top in preview.resource.ranges:
-            for start, end in ((top, None), (f"{top}/", prefix_range_end(f"{top}/"))):
-                none_put.append(compare.mod_revision(start, end) < snapshot.revision + 1)
-        none_deleted += [
-            compare.mod_revision(key) == entry.mod_revision for key, entry in snapshot.entries.items()
-        ]
-    return none_put + none_deleted
-
-
-def _key_changes(store: Store, change: Change, *, guarded: bool) -> list[KeyChange]:
-    """Also for values that stay the same: the put of a trigger is what makes the hosts apply."""
-    wanted: dict[bytes, bytes | None] = {to_bytes(key): None for key in change.deleted}
-    wanted |= {to_bytes(key): value for key, value in change.values.items()}
-    present: dict[bytes, KeyValue] = {}
-    # Without a guard, the permission to write is enough.
-    with _errors_of_the_agent(), suppress(*(() if guarded else (PermissionDenied,))):
-        present = changeset.stored(store.client, wanted)
-    for key in (key for key, kv in present.items() if kv.lease and wanted[key] is not None):
+def _prepare(store: Store, change: Change, *, guarded: bool) -> Put:
+    pending = Put(store, change, guarded=guarded)
+    for key in pending.losing_leases:
         name = printable(key.decode(errors="surrogateescape"))
         echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)
-    if not guarded:
-        present = {}
-    return [KeyChange.of(key, value, present.get(key), keeps_lease=False) for key, value in wanted.items()]
+    return pending
 
 
-def _write(
-    store: Store, changes: Sequence[KeyChange], note: str, unchanged: Sequence[Compare], *, guarded: bool
-) -> int:
-    with _errors_of_the_agent():
-        revision = changeset.write(store.client, changes, note=note, conditions=unchanged, guarded=guarded)
-    if warning := note_warning(store.client, note):
-        echo(warning, err=True)
-    return revision
-
-
-@contextmanager
-def _errors_of_the_agent() -> Iterator[None]:
-    try:
-        yield
-    except changeset.KeysChanged as error:
-        key = printable(error.keys[0].decode(errors="surrogateescape")) if error.keys else "a key"
-        raise GuardError(f"{key} was written since the preview; nothing was written now") from None
-    except changeset.TooLarge as error:
-        raise GuardError(f"{error}; nothing was written; `etcd-pyctl apply` can use several") from None
-    except InputError as error:
-        raise ConfigError(str(error)) from None
-    except EtcdError as error:
-        raise error_of(error) from error
+def _write(store: Store, pending: Put, note: str, found: Sequence[Preview], *, asks: bool) -> None:
+    if asks and not is_confirmed("Write these keys?"):
+        sys.exit(1)
+    with progress("writing to the store"):
+        revision = pending.write(note, found)
+        if warning := note_warning(store.client, note):
+            echo(warning, err=True)
+    echo(f"written at revision {revision}")

@@ -19,8 +19,8 @@ from etcd_agent.config.toml_table import nearest
 from etcd_agent.errors import ConfigError, printable
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store.follower import Store, read_resource
-from etcd_agent.store.layers import with_readable_layers
+from etcd_agent.store.follower import Store
+from etcd_agent.store.layers import read_keys
 
 LoadConfig = Callable[[], AgentConfig]
 USAGE, CHANGES, INTERRUPTED = 2, 6, 130
@@ -202,8 +202,7 @@ def store_of(config: AgentConfig) -> Iterator[Store]:
 def read(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
     """The keys of a resource, and the schemas of their values. Raises StoreError."""
     with progress(f"reading the keys of {resource.name} from the store"):
-        (resource,) = with_readable_layers(replace(config, resources=(resource,)), store).resources
-        return read_resource(store, config.schema_prefix, resource)
+        return read_keys(config, store, resource)
 
 
 def selected(config: AgentConfig, names: Sequence[str]) -> list[Resource]:

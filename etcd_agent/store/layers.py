@@ -7,8 +7,9 @@ from dataclasses import replace
 from functools import cache
 
 from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.store.follower import Store
+from etcd_agent.store.follower import Store, read_resource
 from etcd_client import EtcdError
 from etcd_client.connection.runtime import finish
 from etcd_client.layers import readable_layers, spellings
@@ -41,3 +42,9 @@ def _settled(config: AgentConfig, store: Store, resource: Resource) -> Resource:
 @cache
 def _warn_once(text: str) -> None:
     logger.warning("%s", text)
+
+
+def read_keys(config: AgentConfig, store: Store, resource: Resource) -> Snapshot:
+    """Read the keys of a resource, and the schemas of their values. Raises StoreError."""
+    (resource,) = with_readable_layers(replace(config, resources=(resource,)), store).resources
+    return read_resource(store, config.schema_prefix, resource)

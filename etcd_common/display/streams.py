@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 import click
 
-from etcd_common.display import LineFormatter, printable, safe_line, safe_text
+from etcd_common.display import LineFormatter, printable, progress, safe_line, safe_text
 
 
 class Styled(str):
@@ -43,7 +43,8 @@ def joined(separator: str, parts: Iterable[str]) -> Styled:
 
 def echo(*lines: str, err: bool = False) -> None:
     """Print each line, escaped. Styles are removed if the stream is no terminal, or if NO_COLOR is set."""
-    click.echo("\n".join(map(_safe, lines)), err=err, color=False if os.environ.get("NO_COLOR") else None)
+    with progress.erased():
+        click.echo("\n".join(map(_safe, lines)), err=err, color=False if os.environ.get("NO_COLOR") else None)
 
 
 def text_of(lines: Iterable[str]) -> str:

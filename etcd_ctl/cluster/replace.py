@@ -17,8 +17,7 @@ from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
 from etcd_ctl.cluster.endpoints import member_list
 from etcd_ctl.cluster.survey import Seen, quorum_of, survey
-from etcd_ctl.commandline import ARGUMENTS, Failure
-from etcd_ctl.data.confirmation import confirm
+from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.formats.simple import start_variables
 from etcd_ctl.hints import told
 from etcd_ctl.settings import Duration, Settings, with_settings

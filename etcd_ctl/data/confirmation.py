@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -12,7 +11,7 @@ from etcd_client.changeset import KeyChange
 from etcd_client.client import Client
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.commandline import confirm
 from etcd_ctl.data.changes import make, transactions
 from etcd_ctl.data.proposing import submit
 from etcd_ctl.data.secrets import secrets_of
@@ -46,14 +45,6 @@ def show_values(client: Client, changes: Sequence[KeyChange], source: str, *, sh
         secrets = secrets.including({each.key: each.value for each in changes if each.value is not None})
     for each in changes:
         echo_diff(difference(each.key, (each.old_value, each.value), ("now", source), secrets))
-
-
-def confirm(question: str, *, yes: bool, otherwise: str = "--yes or --dry-run") -> None:
-    """Raises click.Abort, and Failure if nobody can be asked."""
-    if not yes:
-        if not sys.stdin.isatty():
-            raise Failure(f"without a terminal to confirm the changes: expected {otherwise}", ARGUMENTS)
-        click.confirm(question, abort=True)
 
 
 def carry_out(

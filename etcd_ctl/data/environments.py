@@ -19,9 +19,9 @@ from etcd_client.types import KeyValue, to_bytes
 from etcd_common.display import printable
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
-from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.confirmation import PATCH, confirm, plan_options, show_plan
+from etcd_ctl.data.confirmation import PATCH, plan_options, show_plan
 from etcd_ctl.data.proposing import PROPOSE, submit
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of
 from etcd_ctl.data.selection import Selection

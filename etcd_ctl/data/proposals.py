@@ -20,9 +20,9 @@ from etcd_client.types import to_bytes
 from etcd_common.display import printable
 from etcd_common.display.streams import echo, styled
 from etcd_common.times import local_time
-from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.completion import complete_key
-from etcd_ctl.data.confirmation import confirm, show_plan
+from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
 from etcd_ctl.formats import Unsupported

@@ -4,7 +4,6 @@ file.
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import click
@@ -13,7 +12,7 @@ from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import Span, grants
 from etcd_client.types import prefix_range_end, to_bytes
 from etcd_common.display.streams import echo
-from etcd_ctl.commandline import ARGUMENTS, FAILED, Failure
+from etcd_ctl.commandline import FAILED, confirm
 from etcd_ctl.formats import write
 from etcd_ctl.output import show_answer, write_json
 from etcd_ctl.settings import Settings, with_settings
@@ -159,11 +158,6 @@ def apply(settings: Settings, *, file: Path, yes: bool, dry_run: bool) -> None:
             echo("users and roles are as in the file")
         if dry_run or not changes:
             return
-        if not yes:
-            if not sys.stdin.isatty():
-                raise Failure(
-                    "without a terminal to confirm the changes: expected --yes or --dry-run", ARGUMENTS
-                )
-            click.confirm(f"Make these {len(changes)} changes?", abort=True)
+        confirm(f"Make these {len(changes)} changes?", yes=yes)
         carry_out(users, changes, passwords(changes, file.parent))
         echo(f"{len(changes)} changes made")

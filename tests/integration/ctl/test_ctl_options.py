@@ -81,6 +81,7 @@ def test_a_long_request_is_announced_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(progress, "_SILENT_S", 0.0)
+    monkeypatch.setenv("TERM", "xterm")
     with progress.waiting("unseen"):
         assert threading.active_count() >= 1
     assert capsys.readouterr().err == "", "no terminal"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import sys
 from contextlib import closing
 from dataclasses import asdict, replace
@@ -16,6 +17,7 @@ from etcd_agent.daemon.http import CONTROL, Listener, Page
 from etcd_agent.daemon.status import AgentStatus, write_status
 from etcd_agent.disk.locks import state_lock
 from etcd_agent.model.results import ResourceStatus, State
+from etcd_common.display import progress
 from tests.unit.agent.command import run
 from tests.unit.agent.support import KEY, Host, configure, load_config, snapshot
 from tests.waiting import wait_until
@@ -36,12 +38,12 @@ def screen_for(stream: str, monkeypatch: pytest.MonkeyPatch) -> Screen:
 
 def test_progress_names_the_innermost_step_and_is_erased(monkeypatch: pytest.MonkeyPatch) -> None:
     screen = screen_for("stderr", monkeypatch)
-    monkeypatch.setattr(terminal, "QUIET_S", 3600.0)
+    monkeypatch.setattr(progress, "_SILENT_S", 3600.0)
     with terminal.progress("quick"):
         assert screen.getvalue() == ""
-    monkeypatch.setattr(terminal, "QUIET_S", 0.0)
+    monkeypatch.setattr(progress, "_SILENT_S", 0.0)
     with terminal.progress("outer"), terminal.progress("inner"):
-        wait_until(lambda: " s] inner ...\r" in screen.getvalue(), "the line of progress")
+        wait_until(lambda: re.search(r"inner: \d+ s\r", screen.getvalue()), "the line of progress")
     assert screen.getvalue().endswith("\x1b[K\r") and "\n" not in screen.getvalue()
 
 

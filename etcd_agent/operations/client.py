@@ -1,0 +1,46 @@
+"""A client of the store for the duration of a command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from etcd_agent.errors import AgentError, ConfigError, StoreError
+from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.settings import (
+    AgentConfig,
+)
+from etcd_agent.store.follower import connect
+from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
+
+_OPERATIONS_AT_ONCE = 100
+
+
+@contextmanager
+def client_of(config: AgentConfig) -> Iterator[Client]:
+    """A client whose errors become those of the agent."""
+    try:
+        client = connect(config)
+    except ValueError as error:
+        raise ConfigError(f"{config.source}: {error}" if config.source else str(error)) from error
+    try:
+        with client:
+            yield client
+    except EtcdError as error:
+        raise error_of(error) from error
+
+
+def error_of(error: EtcdError) -> AgentError:
+    """Convert an error of the library. A store that refuses the user does not count as unreachable."""
+    if isinstance(error, PermissionDenied | Unauthenticated):
+        return ConfigError(f"store: {error}; give your own --user, or --cert and --key")
+    return StoreError(f"store: {error}")
+
+
+def check_permissions(config: AgentConfig, subtrees: Iterable[str], keys: Iterable[str]) -> None:
+    """Raise ConfigError unless the user may read the subtrees and write the keys. Changes nothing."""
+    operations = [*(ops.get(*subtree_range(top)) for top in subtrees), *map(ops.delete, keys)]
+    with client_of(config) as client, suppress(InvalidArgument):  # the write will report that
+        for at in range(0, len(operations), _OPERATIONS_AT_ONCE):
+            # The store checks the permissions of both branches; without a comparison it runs only the first.
+            client.txn(failure=operations[at : at + _OPERATIONS_AT_ONCE])

@@ -1,0 +1,70 @@
+"""Previews of several resources with the keys that the store has now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
+
+from etcd_agent.apply.preview import Change, Preview, preview_of
+from etcd_agent.daemon.passes import applier_of
+from etcd_agent.daemon.status import present_status
+from etcd_agent.errors import (
+    FilesError,
+    ReplacedStoreError,
+    StoreError,
+)
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store, declared_secrets
+from etcd_agent.store.history import ACCEPT
+from etcd_agent.store.layers import read_keys
+
+
+def preview_all(
+    config: AgentConfig,
+    store: Store,
+    resources: Sequence[Resource],
+    change: Change,
+    *,
+    check: bool,
+    show_secrets: bool,
+    step: Callable[[str], AbstractContextManager[None]],
+) -> list[Preview]:
+    """Preview each resource. ``step`` is entered with a description of each part that may be slow.
+
+    Raises ConfigError; all other errors are in the previews.
+    """
+    applier = applier_of(config)
+    masks_secrets = not show_secrets and any(resource.ranges for resource in resources)
+    try:
+        declared = declared_secrets(store) if masks_secrets else None
+    except StoreError as error:
+        return [Preview(resource, error=error) for resource in resources]
+
+    def read(resource: Resource) -> Snapshot:
+        with step(f"reading the keys of {resource.name} from the store"):
+            return read_keys(config, store, resource)
+
+    previews = []
+    for number, resource in enumerate(resources, start=1):
+        with step(f"rendering and checking {resource.name} ({number} of {len(resources)})"):
+            preview = preview_of(applier, resource, read, change, check=check, declared=declared)
+        previews.append(replace(preview, error=None) if _is_accepted(config, preview) else preview)
+    return previews
+
+
+def _is_accepted(config: AgentConfig, preview: Preview) -> bool:
+    """Whether the preview refuses a replaced store that the running agent has accepted.
+
+    The files can still be those of the former store then.
+    """
+    if not isinstance(preview.error, ReplacedStoreError) or preview.snapshot is None:
+        return False
+    with suppress(FilesError):
+        status = present_status(config.state_dir)
+        own = [each for each in status.resources if each.name == preview.resource.name and each.passes]
+        errors = (status.store_error, *(each.error for each in own))
+        is_same = status.cluster_id == preview.snapshot.cluster_id
+        return is_same and bool(own) and not any(ACCEPT in each for each in errors)
+    return False
