@@ -16,24 +16,21 @@ from typing import Any
 
 import click
 
+from etcd_agent.adopt.place import Place
+from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, drop_in, make_folder, write
 from etcd_agent.apply.preview import Change
 from etcd_agent.cli import preview, terminal
 from etcd_agent.cli.agent_setup import (
     EXISTING_FILE,
-    LOCAL_STORE,
-    Place,
-    agent_file,
     agent_options,
     checked,
     dns_options,
-    drop_in,
     key_prefix,
-    make_folder,
     members,
+    place_of,
     warn_of_hidden,
-    write,
 )
-from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, literal, samples, template_text
+from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, samples, template_text
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import CHANGES, read, selected, store_of
 from etcd_agent.cli.terminal import echo
@@ -105,7 +102,7 @@ def init(context: click.Context, /, **options: Any) -> None:
       etcd-py-agent --config try/agent.toml init --plugin files --target try/app.json
     """
     logs.set_up("warning", "text")
-    place, dns = Place.of(context), dns_options(context)
+    place, dns = place_of(context), dns_options(context)
     if options["plugin"] is None:
         if not terminal.is_interactive():
             raise click.UsageError("expected --plugin, because there is no terminal for questions", context)
@@ -120,7 +117,7 @@ def init(context: click.Context, /, **options: Any) -> None:
         config = load(place.path, place.instance)
         applier = applier_of(config)  # the plugins check their settings
         # The unit can only be allowed to write a folder that exists.
-        done += [f"created    {each}/" for each in _folders(sample) if make_folder(Path(each), undo)]
+        done += [f"created    {folder}/" for folder in _folders(sample) if make_folder(Path(folder), undo)]
         undo.pop_all()
     echo(*done)
     warn_of_hidden(place, config, [sample.target])
@@ -181,7 +178,7 @@ def _files(
     files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
     if options["plugin"] == _NO_PLUGIN:
         source = f"{name}{Path(sample.target).suffix}.j2"
-        files[path] = files[path].replace(literal(sample.templates[0]["src"]), literal(source))
+        files[path] = Sample(files[path]).with_source(source).text
         files[f"{config.template_dir}/{source}"] = template_text()
     files[place.drop_in_path(config, name)] = drop_in(name, _folders(sample), sample.directives)
     return files
@@ -221,7 +218,7 @@ def _first_plan(
 def _next_steps(
     place: Place, resource: Resource, examples: Mapping[str, str], *, failed: bool
 ) -> Iterator[str]:
-    """Lines for a shell."""
+    """Yield the commands to run next, as lines for a shell."""
     if failed:
         yield f"# correct the error above; the settings of the resource are in {resource.source}"
     if examples:

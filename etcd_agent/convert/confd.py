@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import os
 import posixpath
-import re
 from typing import Any
 
 import tomli_w
+import tomlkit
+from tomlkit.items import InlineTable
 
 from etcd_agent.config.toml_table import parse_toml, read_text
 from etcd_agent.convert.calls import CONFD
@@ -20,7 +21,7 @@ from etcd_agent.convert.names import jinja_name, resource_name
 from etcd_agent.errors import ConfigError
 
 _DEFAULT_INTERVAL_S = 600
-_SRC = re.compile(r"""^([ \t]*)(src[ \t]*=[ \t]*)(?:"[^"\n]*"|'[^'\n]*')""", re.MULTILINE | re.IGNORECASE)
+
 _SAME_SETTINGS = (
     "client_cakeys", "client_cert", "client_key", "keep_stage_file", "noop", "srv_domain", "srv_record",
     "sync_only", "username",
@@ -95,20 +96,28 @@ def _resource(conversion: Conversion, directory: str, path: str, agent: dict[str
     text, data = _toml(path)
     table = {name.lower(): value for name, value in data.items()}.get("template")
     table = {name.lower(): value for name, value in table.items()} if isinstance(table, dict) else {}
-    src, line = table.get("src"), _SRC.search(text)
-    if not isinstance(src, str) or line is None:
+    src = table.get("src")
+    if not isinstance(src, str):
         raise ConfigError(f'{path}: expected [template] with a line src = "FILE"')
     src = posixpath.normpath(src.lstrip("/"))
-    new = line[1] + line[2] + tomli_w.dumps({"src": jinja_name(src)}).removeprefix("src = ").rstrip("\n")
+    document = tomlkit.parse(text)
+    template: Any = document[_as_spelt("template", document)]
+    template[_as_spelt("src", template)] = jinja_name(src)
     if _add_templates(conversion, directory, src) and "interval" not in table:
-        interval = agent.get("interval", f"{_DEFAULT_INTERVAL_S}s")
-        new = f'{line[1]}interval = "{interval}"  # the template reads more than keys\n{new}'
+        template["interval"] = agent.get("interval", f"{_DEFAULT_INTERVAL_S}s")
+        if not isinstance(template, InlineTable):
+            template["interval"].comment("the template reads more than keys")
     if "prefix" in agent and str(table.get("prefix", "")).strip("/"):
         conversion.problems.append(
             f"{path}: the agent joins its prefix and this one, as the fork of confd does; "
             "confd 0.16 ignores this one, so remove it if you run that version"
         )
-    return text[: line.start()] + new + text[line.end() :]
+    return document.as_string()
+
+
+def _as_spelt(name: str, table: dict[str, Any]) -> str:
+    """Return a name as the table spells it: confd ignores case."""
+    return {spelt.lower(): spelt for spelt in table}[name]
 
 
 def _add_templates(conversion: Conversion, directory: str, src: str) -> bool:

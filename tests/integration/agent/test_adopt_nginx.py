@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_agent.cli import agent_setup
+from etcd_agent.adopt import place
 from etcd_agent.config import agent_file
 from etcd_client import Client, PermissionDenied, Unavailable, changeset
 from tests.ctl import run_ctl
@@ -304,7 +304,7 @@ def test_a_host_without_settings_gets_them_and_a_drop_in(
     folder = host.agent.folder
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{folder}/new/agent.toml")
     monkeypatch.setattr(agent_file, "_state_dir", lambda _: f"{folder}/state")
-    monkeypatch.setattr(agent_setup, "_UNITS", f"{folder}/units")
+    monkeypatch.setattr(place, "_UNITS", f"{folder}/units")
     options = ("--store", store_url, "--conf", f"{host.etc}/nginx.conf")
     assert run("adopt", "nginx", *options, "--dry-run")[0] == 6 and not (folder / "new").exists()
     status, said, _ = run("adopt", "nginx", *options, "--yes")

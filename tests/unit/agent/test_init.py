@@ -12,9 +12,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from etcd_agent.adopt import place
 from etcd_agent.cli import agent_setup, terminal
-from etcd_agent.cli.samples import samples, with_settings
+from etcd_agent.cli.samples import samples
 from etcd_agent.config import agent_file
+from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.errors import ConfigError
 from tests.unit.agent.command import run
 from tests.unit.agent.support import ROOT, write_tree
@@ -59,7 +61,7 @@ def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
-    monkeypatch.setattr(agent_setup, "_UNITS", f"{tmp_path}/units")
+    monkeypatch.setattr(place, "_UNITS", f"{tmp_path}/units")
     monkeypatch.setattr(agent_setup, "_HIDDEN", (f"{tmp_path}/ca.crt",))
     monkeypatch.chdir(tmp_path)
     write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
@@ -135,6 +137,20 @@ def test_dns_replaces_the_nodes(tmp_path: Path) -> None:
     )
     config = agent_file.load(f"{tmp_path}/agent.toml")
     assert config.nodes == () and config.srv is not None and config.srv.domain == "a.test"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('[t]\na = [\n  "x",\n]  # why\n', "[t]\na = true  # why\n"),
+        ("t = { a = 1 }\n", "t = { a = true }\n"),
+        ("[ t ]\n  'a' = 1\n", "[ t ]\n  'a' = true\n"),
+        ("#a = 1\n#[t]\n#a = 2\n", "#a = 1\n[t]\na = true\n"),
+        ("[t]\nb = 1\n\n# Of u.\n#[u]\n#a = 2\n", "[t]\nb = 1\na = true\n\n# Of u.\n#[u]\n#a = 2\n"),
+    ],
+)
+def test_a_setting_is_changed_however_it_is_written(before: str, after: str) -> None:
+    assert with_settings(before, {"t.a": True}, "f.toml") == after
 
 
 LINES = ["a = 1", "#a = 2", "b = [", '"x"]', "[t]", "#[t]", "[u]", "t = 1", "t.a = 1", "# note", "", " a = 3"]

@@ -20,7 +20,7 @@ _INDEX = "index.json"
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """``resource`` is the new text of the file ``source``.
+    """The record of one ``adopt``. ``resource`` is the new text of the file ``source``.
 
     The three mappings have the SHA-256 of what ``adopt`` wrote, by path: for the administrator's files of the
     service, for the agent's settings, and for the files that follow keys. ``is_complete``: ``adopt`` has
@@ -45,7 +45,7 @@ class Backup:
         self._write_index()
 
     def complete(self, before: Backup | None) -> None:
-        """If the ``adopt`` before this one was killed, one ``--undo`` takes back both."""
+        """Mark the ``adopt`` as finished. If the one before was killed, one ``--undo`` takes back both."""
         if before is None or before.is_complete:
             replace(self, is_complete=True)._write_index()
             return
@@ -55,7 +55,7 @@ class Backup:
             for path in before.service_files
         }
         edited = {
-            path: each for path, each in before.service_files.items() if _has_digest(starts[path], each)
+            path: digest for path, digest in before.service_files.items() if _has_digest(starts[path], digest)
         }
         for path in edited:
             self._keep(path, _content(before._copy(path)))

@@ -1,0 +1,276 @@
+"""Takes a service that runs today to keys.
+
+The plugin proposes the change (``agent_adopt``); this module checks it and carries it out. The order is:
+backup, the service's files, keys, the agent's files. The keys come after the reload and the health check,
+because another host may use them as soon as they exist, so they could not be taken back. The resource file
+comes after the keys, because an agent would write upstreams without servers until then. After a kill at any
+point the service's files are valid, and the same command completes the work.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from typing import Any
+
+from etcd_agent.adopt import backup as backups
+from etcd_agent.adopt import settings_files
+from etcd_agent.adopt.backup import Backup, digests
+from etcd_agent.adopt.draft import Draft, extended, new_resource
+from etcd_agent.adopt.one_apply import OneApply, one_apply
+from etcd_agent.adopt.undo import changing, old_service_files, remove_rendered, restore_service
+from etcd_agent.apply.preview import Preview
+from etcd_agent.config import toml_table as tables
+from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.daemon.passes import applier_of, builtin_plugins
+from etcd_agent.errors import AgentError, ConfigError, GuardError, StoreError
+from etcd_agent.hooks.adoption import Adoption
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource
+from etcd_agent.selinux.denials import Denial
+from etcd_agent.store.follower import Store
+from etcd_agent.store.keyspace import View
+from etcd_agent.store.layers import read_keys
+from etcd_client import EtcdError, PermissionDenied, Unauthenticated, changeset
+from etcd_client.types import to_bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What the person has asked for. ``settings`` are the plugin's; ``name`` is that of the resource."""
+
+    plugin: str
+    name: str
+    prefix: str | None
+    settings: Mapping[str, Any]
+    health_url: str | None
+    use_keys: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Adopted:
+    """A finished adoption: what the reload said, a line for each write, and the saved old files."""
+
+    detail: str
+    writes: Sequence[str]
+    backup: Backup
+
+
+@dataclass(frozen=True, slots=True)
+class AdoptionPlan:
+    """A plugin's proposal, and the resource file ``text`` that it leads to.
+
+    ``stored`` are the keys in the store, ``values`` the new ones.
+    """
+
+    adoption: Adoption
+    resource: Resource
+    text: str
+    stored: Snapshot
+    values: Mapping[str, bytes]
+
+    @property
+    def changes(self) -> list[changeset.KeyChange]:
+        return [changeset.KeyChange(to_bytes(key), value) for key, value in self.values.items()]
+
+
+class Adopter:
+    """Adopts one service: call ``plan``, ``preview`` and ``carry_out``. Only the last changes anything."""
+
+    def __init__(self, draft: Draft, store: Store, request: Request) -> None:
+        self._place, self._draft, self._config = draft.place, draft, draft.config
+        self._store = store
+        self._request = request
+        self._plugin = request.plugin
+        self._plugins = PluginSet(self._config.plugins, builtin_plugins())
+        able = [name for name, _, _ in self._plugins.implementing("agent_adopt")]
+        if self._plugin not in able:
+            raise ConfigError(
+                f"adopt: expected a plugin that can adopt ({', '.join(able)}), not {self._plugin!r}"
+            )
+        self._text, self._resource = self._resource_so_far(request.name)
+        self._plugins.check_settings(self._resource)
+
+    def denials(self, plan: AdoptionPlan) -> list[Denial]:
+        """Return what SELinux denies to the service with the files on disk."""
+        with self._one_apply(plan) as apply:
+            return apply.applier.denials(plan.resource)
+
+    def carry_out(self, shown: AdoptionPlan, found: Preview) -> Adopted:
+        """Make the change that the person has seen. If that fails, restore all files and raise."""
+        settings = self.settings_files(shown)
+        with changing(self._config), ExitStack() as undo:
+            # A person may have thought for long, and other hosts may have run the same command meanwhile.
+            plan = self.plan()
+            if (plan.adoption.files, plan.text) != (shown.adoption.files, shown.text):
+                raise GuardError("a file has changed since the plan; nothing was changed")
+            self._refuse_conflicts(plan)
+            earlier = backups.latest(self._config.state_dir, plan.resource.name)
+            backup = self._backup(plan, found, settings)
+            backup.save()
+            try:
+                detail = self._apply(plan, backup, undo)
+                done = [self._write_keys(plan)]
+                done += [
+                    settings_files.write(path, text, undo, force=True) for path, text in settings.items()
+                ]
+            except AgentError as error:
+                try:
+                    undo.close()
+                except AgentError as again:
+                    remedy = f"try `{self.undo_command()}`; the old files are below {backup.folder}/files"
+                    raise AgentError(
+                        f"{error}; restoring the old files failed too ({again}); {remedy}"
+                    ) from error
+                backup.remove()
+                raise type(error)(f"{error}; all files are as before") from error
+            undo.pop_all()
+            backup.complete(earlier)
+        return Adopted(detail, done, backup)
+
+    def _resource_so_far(self, name: str) -> tuple[str, Resource]:
+        """The text of the resource's file with the options, and its resource. A new one has no templates."""
+        request, plugin = self._request, self._plugin
+        present = next((known for known in self._config.resources if known.name == name), None)
+        path = present.source if present else f"{self._draft.confdir}/conf.d/{name}.toml"
+        if present is None and os.path.lexists(path):
+            raise ConfigError(f"{path} is the file of another resource: choose another --name")
+        if present is not None and present.settings(plugin) is None:
+            raise ConfigError(f"{path}: the resource {name} has no [plugins.{plugin}]: choose another --name")
+        if present and request.prefix and present.prefix != self._config.prefix + request.prefix:
+            raise ConfigError(
+                f"{path} has the prefix {present.prefix}: omit --prefix, or choose another --name"
+            )
+        text = tables.read_text(path) if present else new_resource(plugin, request.prefix or f"/{plugin}")
+        settings = {f"plugins.{plugin}.{setting}": value for setting, value in request.settings.items()}
+        if request.health_url:
+            settings["health.http"] = request.health_url
+        text = with_settings(text, settings, path)
+        return text, self._draft.resource(path, text, has_templates=present is not None)
+
+    def plan(self) -> AdoptionPlan:
+        """Read the keys, and ask the plugin for its proposal."""
+        before = self._resource
+        everything = replace(before, keys=("",), plugins={self._plugin: before.plugins[self._plugin]})
+        stored = read_keys(self._config, self._store, everything)
+        adoption: Adoption = self._plugins.provide(
+            "agent_adopt", resource=everything, keys=View(everything, stored), generated=self._generated()
+        )
+        values = {before.prefix + key: value.encode() for key, value in adoption.keys.items()}
+        if not adoption.templates:
+            return AdoptionPlan(adoption, before, self._text, stored, values)
+        text = extended(self._text, before, self._plugin, adoption)
+        resource = self._draft.resource(before.source, text)
+        return AdoptionPlan(adoption, resource, text, read_keys(self._config, self._store, resource), values)
+
+    def _generated(self) -> set[str]:
+        """The files that the resources of this agent write."""
+        dests: list[str] = []
+        for resource in self._config.resources:
+            dests += (template.dest for template in resource.templates)
+            if any(template.for_each for template in resource.templates):
+                dests += applier_of(self._config).manifest(resource).owned
+        return set(map(os.path.realpath, dests))
+
+    def _refuse_conflicts(self, plan: AdoptionPlan) -> None:
+        # A resource with another template has other content, which ends the hold of a rollback.
+        bad = applier_of(self._config).manifest(self._resource).bad if self._resource.templates else None
+        if bad is not None and bad.is_by_hand:
+            name = self._resource.name
+            raise GuardError(
+                f"the resource {name} was {bad.error}, and adopt would apply its present keys again. Nothing "
+                "was changed. Correct the keys first, or accept them: "
+                f"{self._place.command} apply --force {name}"
+            )
+        if plan.adoption.conflicts and not self._request.use_keys:
+            raise GuardError(
+                f"the existing keys differ: {plan.adoption.conflicts[0]}. Nothing was changed. "
+                "Follow the keys with --use-keys, or give this host keys of its own with --prefix"
+            )
+
+    def preview(self, plan: AdoptionPlan) -> Preview:
+        """Plan the apply and run its checks. Raises if keys conflict, or the store would refuse them."""
+        self._refuse_conflicts(plan)
+        try:
+            changeset.check(self._store.client, plan.changes)
+        except EtcdError as error:
+            raise _store_error(error) from error
+        with self._one_apply(plan) as apply:
+            return apply.preview(plan.stored, plan.values)
+
+    def _one_apply(self, plan: AdoptionPlan) -> contextlib.AbstractContextManager[OneApply]:
+        new = [template for template in plan.resource.templates if template.dest in plan.adoption.templates]
+        return one_apply(self._config, plan.resource, new, plan.adoption.files)
+
+    def settings_files(self, plan: AdoptionPlan) -> dict[str, str]:
+        """The texts of the agent's own files that change, by path. The resource file is the last."""
+        texts = {self._place.path: self._draft.agent_text}
+        if self._place.is_packaged:
+            name = plan.resource.name
+            path = self._place.drop_in_path(self._config, f"{name}-adopted")
+            texts[path] = settings_files.drop_in(name, plan.adoption.writable)
+        texts[plan.resource.source] = plan.text
+        return {path: text for path, text in texts.items() if settings_files.would_change(path, text)}
+
+    def _backup(self, plan: AdoptionPlan, found: Preview, settings: Mapping[str, str]) -> Backup:
+        assert found.plan is not None
+        # agent.toml stays at --undo: other resources may have come to need it.
+        own = {path: os.fsencode(text) for path, text in settings.items() if path != self._place.path}
+        new = plan.adoption.templates.keys() - {template.dest for template in self._resource.templates}
+        rendered = {file.dest: file.content for file in found.plan.files if file.dest in new}
+        return Backup(
+            folder=backups.next_folder(self._config.state_dir, plan.resource.name),
+            source=plan.resource.source,
+            resource=plan.text,
+            service_files=digests(plan.adoption.files),
+            settings_files=digests(own),
+            rendered_files=digests(rendered),
+        )
+
+    def _apply(self, plan: AdoptionPlan, backup: Backup, undo: ExitStack) -> str:
+        """Change the service's files, and add their restoration to ``undo``. Returns what the reload said."""
+        new = [dest for dest in plan.adoption.templates if not os.path.exists(dest)]
+
+        @undo.callback
+        def restore() -> None:
+            if old_service_files(backup):  # a failed apply has usually restored them itself
+                restore_service(self._config, plan.resource, backup)
+            remove_rendered(new)
+
+        with self._one_apply(plan) as apply:
+            return apply.run(plan.stored, plan.values).detail or "the service has these files already"
+
+    def _write_keys(self, plan: AdoptionPlan) -> str:
+        """Create the keys. Hosts that adopt at the same time write the same ones; the first wins."""
+        client, changes = self._store.client, plan.changes
+        if not changes:
+            return "unchanged  the keys"
+        try:
+            try:
+                revision = changeset.write(client, changes, note=f"adopted from {self._config.host_id}")
+            except changeset.KeysChanged:
+                again = self.plan()
+                if again.adoption.conflicts or again.values:
+                    raise
+                return "unchanged  the keys: another host has just written the same"
+        except EtcdError as error:
+            raise _store_error(error) from error
+        return f"created    {len(changes)} {'key' if len(changes) == 1 else 'keys'} at revision {revision}"
+
+    def undo_command(self) -> str:
+        name = self._resource.name
+        return (
+            f"{self._place.command} adopt {self._plugin}{f' --name {name}' * (name != self._plugin)} --undo"
+        )
+
+
+def _store_error(error: EtcdError) -> AgentError:
+    if isinstance(error, changeset.KeysChanged | changeset.TooLarge):
+        return GuardError(str(error))
+    if isinstance(error, PermissionDenied | Unauthenticated):
+        return ConfigError(f"store: {error}; name a user who may write these keys with --user")
+    return StoreError(f"store: {error}")

@@ -1,0 +1,55 @@
+"""Tells a running agent of its new configuration, and finds out whether it may read the keys."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from etcd_agent.daemon.http import order
+from etcd_agent.daemon.passes import limit_s
+from etcd_agent.daemon.status import read_status
+from etcd_agent.disk.locks import is_locked
+from etcd_agent.errors import AgentError
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store
+from etcd_client import PermissionDenied
+
+
+def is_denied(config: AgentConfig, resource: Resource) -> bool:
+    """Whether the agent's user may not read the keys, which another user may have written."""
+    try:
+        with closing(Store(config)) as store:
+            store.read(resource.ranges)
+    except AgentError as error:
+        return isinstance(error.__cause__, PermissionDenied)
+    return False
+
+
+def tell(config: AgentConfig, resource: Resource) -> Mapping[str, Any] | None:
+    """Let the running agent load its configuration again, and apply the resource if it still has that.
+
+    Returns its answer, or None if no agent runs. Raises AgentError if it cannot be reached.
+    """
+    if not is_locked(config.state_dir):
+        return None
+    try:
+        pid = read_status(config.state_dir).pid
+        # The lock may be that of `once`, or of an agent in a container, where the pid means another process.
+        if not _holds_lock(pid, config.state_dir):
+            raise AgentError("its process is not known")
+        os.kill(pid, signal.SIGHUP)
+        # An order can overtake the signal. The agent's main loop refuses this one at once, and by then
+        # it has seen the signal, so the next order finds the new configuration.
+        order(config.state_dir, "/apply", {"resource": "/"}, limit_s(resource))
+        return order(config.state_dir, "/apply", {"resource": resource.name}, limit_s(resource))
+    except (AgentError, OSError) as error:
+        raise AgentError(f"the running agent could not be told ({error}); restart it") from error
+
+
+def _holds_lock(pid: int, state_dir: str) -> bool:
+    lock = os.path.realpath(f"{state_dir}/agent.lock")
+    return any(os.path.realpath(file) == lock for file in Path(f"/proc/{pid}/fd").iterdir())
