@@ -13,12 +13,13 @@ boot=systemd,systemd-sysv,dbus,libnss-systemd,polkitd,procps
 network=iproute2,nftables,netbase,iputils-ping,curl,firewalld
 packages=python3,rpm,dnf,nginx-light,etcd-client,sqlite3
 fleet=openssh-server,ansible-core,python3-apt,prometheus
-mmdebstrap --quiet --variant=apt --include="$boot,$network,$packages,$fleet" \
+services=postgresql,dnsmasq
+mmdebstrap --quiet --variant=apt --include="$boot,$network,$packages,$fleet,$services" \
     --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
     --customize-hook='chroot "$1" systemctl mask getty.target console-getty.service systemd-logind.service \
         systemd-networkd.service systemd-resolved.service systemd-timesyncd.service apt-daily.timer \
         apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer fstrim.timer >/dev/null 2>&1' \
-    --customize-hook='chroot "$1" systemctl disable firewalld nftables nginx ssh prometheus \
+    --customize-hook='chroot "$1" systemctl disable firewalld nftables nginx ssh prometheus postgresql dnsmasq \
         dnf-makecache.timer >/dev/null 2>&1' \
     --customize-hook='echo "disable *" >"$1/usr/lib/systemd/system-preset/99-default.preset"' \
     --customize-hook='mkdir -p "$1/etc/rpm" "$1/etc/yum.repos.d" && echo "%_dbpath /var/lib/rpm" >"$1/etc/rpm/macros"' \
