@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from etcd_client import errors
 from etcd_client.errors import EtcdError
+from etcd_common.member_errors import DISK_FULL
 
 # The first row whose class and text fit is used.
 _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.Compacted, "", "give a newer revision, or none"),
     (errors.FutureRevision, "", "`etcd-pyctl endpoint status -w fields` shows the present revision"),
-    (errors.NoSpace, "on device", "free some space on the member's disk; `etcd-pyctl doctor` names it"),
+    (errors.NoSpace, DISK_FULL, "free some space on the member's disk; `etcd-pyctl doctor` names it"),
     (errors.NoSpace, "", "`etcd-pyctl doctor` prints the commands that make room"),
     (errors.InvalidArgument, "key is not provided", 'with --prefix, "" is every key'),
     (errors.InvalidArgument, "trying to send message larger", "raise --max-request-bytes"),

@@ -51,6 +51,7 @@ DOCUMENTS = tuple(
         "*.md",
         "docs/**/*.md",
         "etcd_*/**/*.md",
+        "plugins/*.md",
         "plugins/*/*.md",
         "tests/**/*.md",
         "benchmarks/*.md",

@@ -102,13 +102,24 @@ def handshake_problem(error: OSError, attempt: Attempt | None = None) -> str | N
     alert = _alert(error)
     if alert is not None:
         return _ALERTS[alert] if attempt is None else _client_refused(alert, attempt)
-    if any(frame.f_code.co_name == "do_handshake" for frame, _ in walk_tb(error.__traceback__)):
+    if is_handshake_cut_short(error):
         if isinstance(error, TimeoutError):
             return "the TLS handshake timed out"
         reason = (error.reason or "") if isinstance(error, ssl.SSLError) else ""
         words = reason.lower().replace("_", " ") or error.strerror or "no reason given"
         return f"no TLS handshake: {words}; does the endpoint use https?"
     return None
+
+
+def is_client_refused(error: OSError) -> bool:
+    """Whether the server has refused this client's certificate, or its lack of one."""
+    return _alert(error) not in (None, "HANDSHAKE_FAILURE", "PROTOCOL_VERSION")
+
+
+def is_handshake_cut_short(error: OSError) -> bool:
+    """Whether the handshake has ended without an alert that explains it."""
+    functions = (frame.f_code.co_name for frame, _ in walk_tb(error.__traceback__))
+    return _alert(error) is None and "do_handshake" in functions
 
 
 def _alert(error: OSError) -> str | None:

@@ -17,6 +17,7 @@ from math import inf
 
 from etcd_client.admin.gateway import call
 from etcd_client.client import Client
+from etcd_client.connection.transport import causes_of
 from etcd_client.copies.calls import AT_ONCE, Trouble, call_each, until_answered
 from etcd_client.errors import Closed, EtcdError, InputError, Unreachable
 from etcd_client.types import LeaseInfo
@@ -149,7 +150,8 @@ class Leases:
             except Closed:
                 raise
             except EtcdError as error:
-                if not (isinstance(error, Unreachable) and "refused" in error.text):
+                is_down = any(isinstance(cause, ConnectionRefusedError) for cause in causes_of(error))
+                if not (isinstance(error, Unreachable) and is_down):
                     found = None
         return found
 

@@ -25,10 +25,11 @@ from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import all_at_once, member_list, own_version
-from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, EXPIRED, NO_LEADER, SNAPSHOT_TIME, SYNCS, record_of
+from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS, record_of
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
+from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
 
@@ -65,7 +66,7 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
     cluster.unchecked += [
         f"{each.name}, which could not be asked from here ({each.error}); {_how_to_ask(each)}"
         for each in cluster.unasked
-        if each.metrics.get(CONNECTIONS_LEFT) != 0 and EXPIRED not in each.error  # Those are findings.
+        if each.metrics.get(CONNECTIONS_LEFT) != 0 and each.fault != Fault.EXPIRED  # Those are findings.
     ]
     if not any(SNAPSHOT_TIME in each.metrics for each in cluster.members):
         cluster.unchecked.append("backups and certificates: only the metrics of etcd-py 0.2.0 have both")
@@ -89,9 +90,9 @@ def examine_endpoints(settings: Settings) -> Cluster:
 
 
 def _how_to_ask(seen: Seen) -> str:
-    if "certificate" in seen.error:
+    if seen.fault in CERTIFICATE_FAULTS:
         return "check its certificate and --cacert"
-    if "handshake" in seen.error or "closed" in seen.error:
+    if seen.fault == Fault.DROPPED:
         return "it may be out of file descriptors; see docs/sick-members.md"
     return "add its address to --endpoints"
 
@@ -139,6 +140,7 @@ def _examine_member(settings: Settings, client: Client, cluster: Cluster, seen: 
     except _OtherMember:
         seen.status, seen.metrics, seen.clock_offset_s = None, {}, None
         seen.error = f"{seen.url}: the members answer there in turn"
+        seen.fault = Fault.OTHER
 
 
 def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
@@ -153,7 +155,7 @@ def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
 def _measure_without_leader(settings: Settings, cluster: Cluster) -> None:
     """Such a member logs nobody in, but its metrics may show the cause: an expired peer certificate."""
     for seen in cluster.members:
-        if seen.status is None and NO_LEADER in seen.error:
+        if seen.status is None and seen.fault == Fault.NO_LEADER:
             with suppress(Failure, _OtherMember):
                 _measure(settings, seen, seen.member["clientURLs"][0])
 

@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from etcd_common.display.sizes import size
-from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, is_disk_full
+from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
+from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
 
 WARNING, CRITICAL = "warning", "critical"
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
@@ -26,9 +27,6 @@ _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
-EXPIRED = "the server's certificate expired"
-NO_LEADER = "the cluster has no leader"
-_LOST_WRITES = "lost committed writes"
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -92,19 +90,19 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             replace = f"etcd-pyctl member replace {shlex.quote(name)}"
             start += f"; if it has moved, run etcd-pyctl member update; if its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
-        if "certificate" in each.error:  # It has got as far as the handshake, so it runs.
+        if each.fault in CERTIFICATE_FAULTS:  # It has got as far as the handshake, so it runs.
             start = (
                 f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
                 "copy the current CA files and certificates to it; see docs/certificates.md"
             )
-        if status is None and _LOST_WRITES in each.error:
+        if status is None and each.fault == Fault.LOST_WRITES:
             # It has refused the login, and so it would that of `snapshot save`.
             fix = (
                 f"etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on {name}, before you replace "
                 f"anything: only {name} has these writes; see docs/recovery.md"
             )
             yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
-        elif status is None and cluster.reading and NO_LEADER in each.error:
+        elif status is None and cluster.reading and each.fault == Fault.NO_LEADER:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
                 f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
@@ -120,7 +118,7 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             fix = f"df -h /var/lib/etcd-py  # on {name}; free some space, and it accepts writes again"
             yield Finding(CRITICAL, "space", f"the disk of {name} is full: it refuses writes", fix)
         elif errors := errors_of(status):
-            if any(_LOST_WRITES in error for error in errors):
+            if has_lost_writes(status):
                 inspect = (
                     f"etcd-pyctl snapshot save kept.db --endpoints {shlex.quote(each.url)}"
                     f"  # before you replace anything: only {name} has these writes; see docs/recovery.md"
@@ -286,7 +284,7 @@ def certificates(cluster: Cluster) -> Iterator[Finding]:
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
             f"  # in the folder of the CA; then copy the changed files to {each.name}"
         )
-        if each.status is None and EXPIRED in each.error:
+        if each.status is None and each.fault == Fault.EXPIRED:
             yield Finding(CRITICAL, "certificate", f"{each.name}: {each.error}", fix)
         for name, days in each.metrics.items():
             found = re.fullmatch(r'etcdpy_tls_certificate_days_left\{file="(.*)"\}', name, re.DOTALL)

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from etcd_client.admin.gateway import Message
+from etcd_common.member_errors import DISK_FULL, LOST_WRITES
 from etcd_ctl.cluster.survey import Seen, quorum_of
 
 RETENTIONS_H = (720, 168, 24, 1)
 """Those that `doctor` may advise, the preferred one first."""
-_DISK_FULL = "no space left on device"
 
 
 class Agent(NamedTuple):
@@ -102,10 +102,15 @@ class Cluster:
 
 
 def is_disk_full(status: Message) -> bool:
-    return any(_DISK_FULL in each for each in status["errors"])
+    return any(DISK_FULL in each for each in status["errors"])
+
+
+def has_lost_writes(status: Message) -> bool:
+    """Whether this member holds committed writes that the cluster has lost."""
+    return any(LOST_WRITES in error for error in status["errors"])
 
 
 def errors_of(status: Message) -> list[str]:
     """What a member says about itself, apart from what has a finding of its own."""
-    known = (_DISK_FULL, "etcdserver: no leader", "alarm:")
+    known = (DISK_FULL, "etcdserver: no leader", "alarm:")
     return [each for each in status["errors"] if not any(part in each for part in known)]

@@ -13,6 +13,7 @@ from etcd_client.client import Client
 from etcd_client.connection.transport import IdleTimeout, causes_of
 from etcd_client.errors import EtcdError, ServerError, Unavailable, Unreachable
 from etcd_ctl.cluster.endpoints import all_at_once
+from etcd_ctl.faults import Fault, fault_of
 from etcd_ctl.hints import reason
 
 _CONNECT_S = 1.0
@@ -20,7 +21,7 @@ _CONNECT_S = 1.0
 
 @dataclass(slots=True)
 class Seen:
-    """A member. url: where it has answered with `status`. error: why it has not.
+    """A member. url: where it has answered with `status`. error, fault: why it has not, as text and code.
     is_stuck: it has accepted the request, so the fault is its own, not that of the way to it.
 
     `doctor` adds its metrics, its version of etcd-py, the compacted revision with the hash of its keys, why
@@ -32,6 +33,7 @@ class Seen:
     status: Message | None = None
     error: str = "it has not started"
     is_stuck: bool = False
+    fault: Fault = Fault.OTHER
     metrics: dict[str, float] = field(default_factory=dict)
     release: str = ""
     hash: tuple[int, int] | None = None
@@ -76,6 +78,7 @@ def survey(client: Client, members: Sequence[Message]) -> list[Seen]:
             if not seen.is_stuck:
                 why = reason(answer) if isinstance(answer, EtcdError) else "another member answers"
                 seen.error = f"{url}: {why}"
+                seen.fault = fault_of(answer) if isinstance(answer, EtcdError) else Fault.OTHER
                 seen.is_stuck = advertised[url] == 1 and seen.status is None and _is_stuck(url, answer)
     return sorted(found.values(), key=lambda seen: seen.name)
 

@@ -17,6 +17,7 @@ from etcd_client.errors import EtcdError, NoSpace, PermissionDenied, Unauthentic
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure
 from etcd_ctl.data.keeper import Keeper
+from etcd_ctl.faults import CERTIFICATE_FAULTS, fault_of
 from etcd_ctl.formats import write
 from etcd_ctl.hints import told
 from etcd_ctl.interruption import interrupted_by
@@ -196,7 +197,7 @@ def _told(error: EtcdError, copy: Client) -> str:
         )
     if isinstance(error, NoSpace):
         return f"destination: {error}; raise its --quota-backend-bytes, then `etcd-pyctl alarm disarm` there"
-    if isinstance(error, Unreachable) and "certificate" in error.text:
+    if isinstance(error, Unreachable) and fault_of(error) in CERTIFICATE_FAULTS:
         return f"destination: {error}; its files are given by --dest-cacert, --dest-cert and --dest-key"
     if "too many operations" in error.text:
         return f"destination: {error}; give the --max-txn-ops that its members have"

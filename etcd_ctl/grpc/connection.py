@@ -85,7 +85,7 @@ def connect(
         raise ConnectFailed(EXPECTS_TLS)
     if first:
         raise OtherProtocol("the server has no HTTP/2, which gRPC needs")
-    raise ConnectFailed("the server has closed the connection" + ("" if context else "; does it use https?"))
+    raise ClosedAtOnce("the server has closed the connection" + ("" if context else "; does it use https?"))
 
 
 def _explained(error: Exception, request: Request, tls: Tls) -> str:
@@ -94,6 +94,10 @@ def _explained(error: Exception, request: Request, tls: Tls) -> str:
     from etcd_client.connection import refusals  # A slow import; failures are rare.
 
     return refusals.problem_of(error, request, tls) or reason_of(error)
+
+
+class ClosedAtOnce(ConnectFailed):
+    """The server has accepted the connection, and closed it without sending anything."""
 
 
 def reason_of(error: Exception) -> str:

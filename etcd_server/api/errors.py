@@ -38,6 +38,8 @@ An instance can have another text than its class, for errors whose text etcd com
 from enum import IntEnum
 from typing import ClassVar
 
+from etcd_common.member_errors import DISK_FULL
+
 
 class Code(IntEnum):
     """The status codes of gRPC."""
@@ -384,7 +386,7 @@ class NoSpace(NotNow, code=Code.RESOURCE_EXHAUSTED, text="etcdserver: mvcc: data
     pass
 
 
-class DeviceFull(NotNow, code=Code.RESOURCE_EXHAUSTED, text="etcdserver: no space left on device"):
+class DeviceFull(NotNow, code=Code.RESOURCE_EXHAUSTED, text=f"etcdserver: {DISK_FULL}"):
     """The device of the data directory is full. NoSpace is about the quota."""
 
 

@@ -51,6 +51,7 @@ async function see({ name, ID, isLearner, origin = "" }: Located): Promise<Seen>
   const seen: Seen = {
     ...{ name, id: hexId(ID), url: origin, isVoter: !isLearner, metrics: {}, release: "", readError: "" },
     error: origin || t("This page cannot reach it."),
+    fault: "other", // A browser hides why a connection has failed.
     isStuck: false, // A browser cannot tell that from a firewall.
   };
   const ask = () => call("Status", {}, limited(origin)).catch(() => undefined);

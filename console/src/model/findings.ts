@@ -5,6 +5,7 @@ import { nameOf, textOf } from "./fleet";
 import {
   type Cluster,
   errorsOf,
+  hasLostWrites,
   isDiskFull,
   RETENTIONS_H,
   type Seen,
@@ -25,7 +26,6 @@ const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
-const LOST_WRITES = "lost committed writes";
 const CONNECTIONS_LEFT = "etcdpy_client_connections_left";
 const LAG_ENTRIES = 5000;
 const QUOTA_SHARE = 0.8;
@@ -99,17 +99,17 @@ function* eachMember({
       inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
     }
     // It has got as far as the handshake, so it runs.
-    if (member.error.includes("certificate"))
+    if (member.fault === "certificate" || member.fault === "expired")
       start =
         `journalctl -u etcd-py  # on ${name}; it runs, but no member has a link to it: ` +
         "copy the current CA files and certificates to it; see docs/certificates.md";
-    if (!status && member.error.includes(LOST_WRITES)) {
+    if (!status && member.fault === "lost_writes") {
       // It has refused the login, and so it would that of `snapshot save`.
       const fix =
         `etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on ${name}, before you replace ` +
         `anything: only ${name} has these writes; see docs/recovery.md`;
       yield critical("member", t("{name} reports: {error}", { name, error: member.error }), fix);
-    } else if (!status && reading.length && member.error.includes("the cluster has no leader")) {
+    } else if (!status && reading.length && member.fault === "no_leader") {
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
       const fix =
         `journalctl -u etcd-py  # on ${name}; if it has moved, run etcd-pyctl member update; ` +
@@ -128,8 +128,7 @@ function* eachMember({
       const keep =
         `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
         `  # before you replace anything: only ${name} has these writes; see docs/recovery.md`;
-      const hasOnlyCopy = errorsOf(status).some((each) => each.includes(LOST_WRITES));
-      yield hasOnlyCopy ? critical("member", text, keep) : found("member", text, inspect);
+      yield hasLostWrites(status) ? critical("member", text, keep) : found("member", text, inspect);
     } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {
       continue;
     } else if (!status.leader) {
@@ -319,12 +318,11 @@ function* clocks({ members }: Facts): Findings {
 }
 
 function* certificates({ members }: Facts): Findings {
-  for (const { name, metrics, status, error } of members) {
+  for (const { name, metrics, status, error, fault } of members) {
     const fix =
       `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
       `  # in the folder of the CA; then copy the changed files to ${name}`;
-    if (!status && error.includes("the server's certificate expired"))
-      yield critical("certificate", `${name}: ${error}`, fix);
+    if (!status && fault === "expired") yield critical("certificate", `${name}: ${error}`, fix);
     for (const [series, days] of Object.entries(metrics)) {
       const file = /^etcdpy_tls_certificate_days_left\{file="(.*)"\}$/s.exec(series)?.[1];
       if (file === undefined || days >= CERTIFICATE_DAYS) continue;

@@ -4,7 +4,12 @@ import type { Document } from "./fleet";
 import { quorumOf } from "./quorum";
 
 export const RETENTIONS_H = [720, 168, 24, 1] as const;
+// Part of the protocol: see etcd_common/member_errors.py.
 const DISK_FULL = "no space left on device";
+const LOST_WRITES = "lost committed writes";
+
+/** Why a member has not answered, as in etcd_ctl/faults.py. */
+export type Fault = "other" | "certificate" | "expired" | "dropped" | "no_leader" | "lost_writes";
 
 export interface Status {
   header: { revision: number };
@@ -29,6 +34,7 @@ export interface Seen {
   isVoter: boolean;
   status?: Status;
   error: string;
+  fault: Fault;
   isStuck: boolean;
   metrics: Record<string, number>;
   release: string;
@@ -54,6 +60,9 @@ export interface Cluster {
 }
 
 export const isDiskFull = ({ errors }: Status) => errors.some((each) => each.includes(DISK_FULL));
+
+/** Whether this member holds committed writes that the cluster has lost. */
+export const hasLostWrites = ({ errors }: Status) => errors.some((error) => error.includes(LOST_WRITES));
 
 /** What a member says about itself, apart from what has a finding of its own. */
 export const errorsOf = ({ errors }: Status) =>

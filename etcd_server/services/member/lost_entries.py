@@ -17,6 +17,7 @@ from __future__ import annotations
 from math import inf
 from typing import Any
 
+from etcd_common.member_errors import LOST_WRITES
 from etcd_server.api import errors
 from etcd_server.raft.errors import EntriesLost, LeaderLacksCommitted, LogSetBack
 from etcd_server.raft.messages import ForwardReadResponse, ForwardTransfer, Heartbeat, Message
@@ -32,7 +33,7 @@ SET_BACK = (
     "the leader or replace this member"
 )
 LEADER_LACKS_COMMITTED = (
-    "etcdserver: the cluster has lost committed writes that this member still has: another member's disk was "
+    f"etcdserver: the cluster has {LOST_WRITES} that this member still has: another member's disk was "
     "set back, as by a snapshot of its virtual machine; save them with 'etcd-pyctl snapshot save' at this "
     "member or 'etcd-pyutl backup copy' on its machine, then replace it, or restore the cluster from them"
 )
