@@ -5,7 +5,6 @@ Errors are those of `etcd_client.errors`; which calls are repeated, and which ne
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, Generic, TypeVar, Unp
 from weakref import WeakSet
 
 from etcd_client import ops
+from etcd_client._fork import ProcessLock
 from etcd_client.arguments import check, check_given
 from etcd_client.compare import Compare
 from etcd_client.connection.auth import Credentials, GivenToken, Tokens
@@ -116,7 +116,7 @@ class BaseClient(Scope, Generic[W]):
             # A program's own transport may know only the calls of the API.
             diagnoses=transport is None or getattr(transport, "has_pages", False),
         )
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._is_closed = False
         self._watches: WeakSet[W] = WeakSet()
 
@@ -303,7 +303,9 @@ class BaseClient(Scope, Generic[W]):
     ) -> W:
         """Follows a key, a range, or everything under `prefix`, from `start_revision` (0 = from now on).
 
-        Returns at once; the first `next` connects. The iterator resumes by itself (see watch.py) and
+        Returns at once. "Now" is the start of its `with` block, or without one the first `next`.
+
+        The iterator resumes by itself (see watch.py) and
         raises Compacted when history since its position is gone, StoreReplaced when the store was replaced:
         list again, then watch from the listing's revision + 1, or use `Follow`, which does so. prev_kv:
         events carry the value before. puts/deletes: False leaves those events out. idle_timeout_s: a stream

@@ -140,7 +140,8 @@ class Client(BaseClient["Watch"], With):
     def transact(self, function: Callable[[Transaction], T], *, timeout_s: float | None = None) -> T:
         """Calls `function` with a new transaction until that commits; returns the result of the last call.
 
-        timeout_s: after how long Conflict is raised instead of trying again; by default never.
+        timeout_s: after how long Conflict is raised instead of trying again; by default never. Within this
+        time it also waits for a store that is not available.
         """
         from etcd_client.recipes.transaction import Transaction, repeat
 

@@ -12,11 +12,11 @@ the store was replaced to the Listing after it.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from etcd_client._fork import ProcessLock
 from etcd_client.arguments import check
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.connection.runtime import Scope, With, finish
@@ -55,7 +55,7 @@ class BaseFollow(Scope):
         self._client = client
         self._prefix = prefix
         self._lag_check = LagCheck(client, *prefix_of(prefix), idle_timeout_s=idle_timeout_s)
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._cancelled = False
         self._watch: CheckedWatch | None = None
         self._listing_error: EtcdError | None = None

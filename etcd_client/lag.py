@@ -12,10 +12,10 @@ No check runs while the caller is busy with a batch: a slow caller is not a lagg
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Iterator
 from typing import Any
 
+from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient
 from etcd_client.connection.runtime import finish
 from etcd_client.errors import Closed, Compacted, EtcdError, StoreReplaced
@@ -89,16 +89,17 @@ class LagCheck:
         self.is_lagging = False
 
 
-class CheckedWatch:
+class CheckedWatch(ForkAware):
     """A watch that also raises Lagging. `_next` is for both runtimes, iteration for a blocking client."""
 
     def __init__(self, check: LagCheck, watch: BaseWatch) -> None:
+        super().__init__()
         self._check = check
         self._client = check.client
         self._watch = watch
         self._replacements = check.client.replacements
         self._ended = check.client._runtime.flag()
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._is_waiting = self._is_checking = self._has_delivered = False
         self._verdict: EtcdError | None = None
         # The last revision that was checked, and the number of keys there, which a compaction may delete.
@@ -119,7 +120,11 @@ class CheckedWatch:
         while (batch := finish(self._next())) is not None:
             yield batch
 
+    def _reset_in_child(self) -> None:
+        self._is_checking = False
+
     async def _next(self) -> WatchBatch | None:
+        self._notice_fork()
         with self._lock:
             self._is_waiting = True
             was_checking, self._is_checking = self._is_checking, True

@@ -7,12 +7,13 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 from etcd_client import ops
+from etcd_client._background import Background
 from etcd_client.calls import BaseClient
-from etcd_client.connection.runtime import Task
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError, PermissionDenied
 from etcd_client.follow import BaseFollow, Listing
@@ -131,7 +132,7 @@ class LayeredFollow:
         self._idle_timeout_s = idle_timeout_s
         self._prefixes: list[bytes] = []
         self._follows: list[BaseFollow] = []
-        self._tasks: list[Task] = []
+        self._watchers: list[Background] = []
         self._changed = client._runtime.flag()
         self._cancelled = client._runtime.flag()
         self._error: EtcdError | None = None
@@ -149,8 +150,8 @@ class LayeredFollow:
 
     async def stop(self) -> None:
         """After `cancel`: waits for the end of the watches."""
-        for task in self._tasks:
-            await task.stop()
+        for watcher in self._watchers:
+            await watcher.stop()
 
     async def _next(self) -> Listing | None:
         runtime = self._client._runtime
@@ -171,7 +172,10 @@ class LayeredFollow:
             self._follows = [BaseFollow(self._client, each, idle_timeout_s=idle_s) for each in self._prefixes]
             if self._cancelled.is_set():  # meanwhile, by another thread
                 self.cancel()
-            self._tasks = [runtime.start(self._watch(each), "etcd-layer") for each in self._follows]
+            for follow in self._follows:
+                watcher = Background(runtime, "etcd-layer")
+                watcher.start(partial(self._watch, follow))
+                self._watchers.append(watcher)
         return listing
 
     async def _read(self) -> Listing:

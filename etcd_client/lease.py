@@ -14,8 +14,9 @@ import logging
 import threading
 from collections.abc import Callable
 
+from etcd_client._background import Background
 from etcd_client.arguments import check, check_given
-from etcd_client.connection.runtime import Flag, Scope, Task, With, blocking
+from etcd_client.connection.runtime import Flag, Scope, With, blocking
 from etcd_client.connection.session import BaseSession, parsed
 from etcd_client.errors import Closed, EtcdError, NotFound
 from etcd_client.types import LeaseInfo
@@ -29,6 +30,9 @@ class BaseLease(Scope):
     """A granted lease, which `put(lease=...)` takes as it is. `ttl_s` is what the server granted.
 
     `lost`: an event that is set once the lease is known, or must be assumed, to be gone.
+
+    A lease that is kept alive at a fork stays the parent's. In the child `lost` is set, and `keep_alive`,
+    `revoke` and the end of the block do nothing.
     """
 
     def __init__(
@@ -39,13 +43,12 @@ class BaseLease(Scope):
         """
         self.lease_id = lease_id
         self.ttl_s = ttl_s
-        self.lost: Flag = session.runtime.flag()
+        self._renewals = Background(session.runtime, f"etcd-lease-{lease_id:x}")
+        self.lost: Flag = session.runtime.flag(set_in_child=lambda: self._renewals.is_inherited)
         self.last_error: EtcdError | None = None
         self._session = session
         self._ends_at_s = session.clock() + ttl_s if ends_at_s is None else ends_at_s
-        self._stopping = session.runtime.flag()
-        self._task: Task | None = None
-        self._on_lost: Callable[[], None] | None = None
+        self._on_lost: Callable[[], object] | None = None
 
     def __index__(self) -> int:
         """Its id: a lease may stand wherever the id of one is expected."""
@@ -81,26 +84,27 @@ class BaseLease(Scope):
         await self._end(repeatable=False)
 
     async def _end(self, *, repeatable: bool) -> None:
+        if self._renewals.is_inherited:
+            logger.debug("lease %x is left to the parent process", self.lease_id)
+            return
         await self._stop_keeping_alive()
         await self._session.call_async("/v3/lease/revoke", {"ID": str(self.lease_id)}, repeatable=repeatable)
         self.lost.set()
 
-    def keep_alive(self, on_lost: Callable[[], None] | None = None) -> None:
+    def keep_alive(self, on_lost: Callable[[], object] | None = None) -> None:
         """Starts a thread or task that renews the lease every third of its TTL, until it is stopped.
 
         on_lost: called once, from there, when `lost` has been set because the lease is gone or could not
-        be renewed; not for a revocation.
+        be renewed; not for a revocation. It may be a coroutine function.
         """
         check_given(on_lost=on_lost)
-        if self._task is None:
+        if not self._renewals.is_running and not self._renewals.is_inherited:
             self._on_lost = on_lost
-            self._task = self._session.runtime.start(self._keep_alive(), f"etcd-lease-{self.lease_id:x}")
+            self._renewals.start(self._keep_alive)
 
     async def _stop_keeping_alive(self) -> None:
         """Ends the renewals that `keep_alive` started; the lease runs out after its TTL."""
-        self._stopping.set()
-        if self._task is not None:
-            await self._task.stop()
+        await self._renewals.stop()
 
     async def _enter(self) -> None:
         self.keep_alive()
@@ -120,21 +124,21 @@ class BaseLease(Scope):
             )
 
     async def _keep_alive(self) -> None:
-        clock = self._session.clock
+        stopping, clock = self._renewals.stopping, self._session.clock
         third_s = self.ttl_s / 3
         pause_s = max(0.0, self._ends_at_s - 2 * third_s - clock())
-        while not await self._session.runtime.wait(self._stopping, pause_s):
+        while not await self._session.runtime.wait(stopping, pause_s):
             # A call that hangs must leave time for another, and must not outlast the lease.
             limit_s = min(third_s, self._session.timeout_s)
             if (left_s := self._ends_at_s - clock()) > 0:
                 limit_s = min(limit_s, left_s)
             elif self.last_error is not None:
-                self._lose()
+                await self._lose()
             try:
                 await self._keep_alive_once(timeout_s=limit_s)
             except (NotFound, Closed) as error:
                 self.last_error = error
-                self._lose()
+                await self._lose()
                 return
             except EtcdError as error:
                 if self.last_error is None:
@@ -145,16 +149,17 @@ class BaseLease(Scope):
                     pause_s = min(pause_s, left_s)
                 else:
                     # The server may have deleted the keys by now; programs that rely on them must know.
-                    self._lose()
+                    await self._lose()
             else:
                 self.last_error = None
                 pause_s = third_s
 
-    def _lose(self) -> None:
+    async def _lose(self) -> None:
         on_lost, self._on_lost = self._on_lost, None
         self.lost.set()
         if on_lost is not None:
-            on_lost()
+            # The program may leave the block as soon as `lost` is set, which cancels this task.
+            await self._renewals.call_back(on_lost, "on_lost", to_end=True)
 
 
 class Lease(BaseLease, With):

@@ -17,23 +17,32 @@ server can be reached, the last values stay in force.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from inspect import isawaitable
+from functools import partial
+from os import PathLike
 from socket import gethostname
+from time import monotonic
 from types import MappingProxyType
 from typing import Any
 
+from etcd_client._background import Background
+from etcd_client._local_copy import LocalCopy
+from etcd_client._versioned_mapping import VersionedMapping
 from etcd_client.arguments import all_of, check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
-from etcd_client.connection.runtime import Condition, Scope, Task, With, blocking, finish
+from etcd_client.connection.runtime import THREADS, Scope, With, blocking, finish
 from etcd_client.connection.session import Backoff
-from etcd_client.errors import Closed, EtcdError
+from etcd_client.errors import Closed, EtcdError, NotNow, ServerError, Unavailable
 from etcd_client.follow import BaseFollow, Listing
 from etcd_client.layers import LayeredFollow, spellings
 from etcd_client.types import BytesLike, EventKind, WatchBatch, to_bytes
 
 logger = logging.getLogger(__name__)
+
+_CATCH_UP_S = 1.0
+"""How long reads in a forked child wait for the present values, before they return the inherited ones."""
+_NOT_LOADED = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +65,7 @@ class Changes:
     removed: frozenset[str]
 
 
-class BaseLiveConfig(Scope, Mapping[str, str]):
+class BaseLiveConfig(Scope, VersionedMapping):
     """The keys under `prefix` as a read-only mapping that follows the store.
 
     It loads the prefix, and raises the errors of `etcd_client.errors` if it cannot. After that a thread or
@@ -66,6 +75,8 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
     gives a state that stays as it is, for reading several values that belong together.
 
     In `layers`, %H is `host` (by default this machine's name), and %{NAME} is one of `labels`.
+    `cache_file` keeps a local copy, which is loaded if the store is down at the start.
+    It continues to follow in a forked child, and a `with` block starts it again after `close`.
     """
 
     def __init__(
@@ -78,14 +89,15 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         layers: Sequence[str] = (),
         labels: Mapping[str, str] | None = None,
         host: str | None = None,
+        cache_file: str | PathLike[str] | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
-        check_given(on_change=on_change, labels=labels, host=host)
-        self._follow: BaseFollow | LayeredFollow
+        check_given(on_change=on_change, labels=labels, host=host, cache_file=cache_file)
+        self._new_follow: Callable[[], BaseFollow | LayeredFollow]
         if not layers:
             check(prefix=prefix)
             self._name = self._prefix = to_bytes(prefix or b"")
-            self._follow = BaseFollow(client, self._prefix, idle_timeout_s=idle_timeout_s)
+            self._new_follow = partial(BaseFollow, client, self._prefix, idle_timeout_s=idle_timeout_s)
         elif prefix is not None or isinstance(layers, str):
             raise TypeError("layers: expected a list of str, and no prefix")
         else:
@@ -94,45 +106,77 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
                 for each in all_of("layers", layers, str, "str")
             ]
             self._name, self._prefix = b",".join(to_bytes(f"{names[-1]}/") for names in spelled), b""
-            self._follow = LayeredFollow(client, spelled, idle_timeout_s=idle_timeout_s)
+            self._new_follow = partial(LayeredFollow, client, spelled, idle_timeout_s=idle_timeout_s)
         self._on_change = on_change
         self._client = client
-        self._backoff = Backoff(client.random)
-        self._closing = self._runtime.flag()
-        self._moved = Condition(self._runtime)
-        self._ended = False
-        self._replacements = -1
+        self._follow = self._new_follow()
+        self._copy = None if cache_file is None else LocalCopy(cache_file, _text(self._name))
+        self._background = Background(
+            self._runtime, f"etcd-live-{self._name.decode('utf-8', 'replace')}", self._resume_in_child
+        )
+        self._moved = self._background.progress
+        self._is_new = True  # neither started nor closed yet
+        self._replacements = _NOT_LOADED
         self._state = Snapshot(0, MappingProxyType({}))
-        self._task: Task | None = None
+        self._reported: Mapping[str, str] | None = None  # what the next Changes are relative to
+        self._catch_up_until_s = 0.0
         self._constructed()
 
     def _constructed(self) -> None:
         """A class whose calls block loads the prefix here."""
 
-    async def _load(self) -> None:
-        if (listing := await self._follow._next()) is None:
-            raise Closed("the live configuration is closed")
-        self._advance(listing)
-
-    def _start(self) -> None:
-        self._task = self._runtime.start(self._run(), f"etcd-live-{self._name.decode('utf-8', 'replace')}")
-
-    def __getitem__(self, key: str) -> str:
-        return self._state.values[key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._state.values)
-
-    def __len__(self) -> int:
-        return len(self._state.values)
+    def _newest(self) -> Mapping[str, str]:
+        return self.snapshot().values
 
     def __repr__(self) -> str:
-        return f"<LiveConfig {self._name!r} revision {self.revision}, {len(self)} keys>"
+        return f"<LiveConfig {self._name!r} revision {self._state.revision}, {len(self._state.values)} keys>"
 
     async def _enter(self) -> None:
-        if self._task is None:
-            await self._load()
-            self._start()
+        self._before_use()
+        if not self._background.is_running:
+            self._start(await self._load())
+
+    async def _load(self) -> BaseFollow | LayeredFollow:
+        """Loads the values from the store, or else from the local copy. Returns what follows them."""
+        self._follow = follow = self._new_follow()
+        try:
+            listing = await follow._next()
+        except (NotNow, ServerError) as error:
+            copied = await self._runtime.offload(self._copy.load) if self._copy else None
+            if copied is None:
+                raise
+            logger.warning("live configuration %r: %s; using the stale local copy", self._name, error)
+            self._replacements = _NOT_LOADED
+            if self._reported is None:  # Values from before a `close` are at least as new as the copy.
+                revision, values = copied
+                self._state = Snapshot(revision, MappingProxyType(values))
+        else:
+            if listing is None:
+                raise Closed("the live configuration is closed")
+            await self._advance(listing, follow)
+        if self._reported is None:
+            self._reported = self._state.values
+        return follow
+
+    def _start(self, follow: BaseFollow | LayeredFollow) -> None:
+        if self._background.start(partial(self._run, follow), follow.cancel):
+            self._follow, self._is_new = follow, False
+        else:  # Another thread or task was faster.
+            follow.cancel()
+
+    def _resume_in_child(self) -> None:
+        self._replacements = _NOT_LOADED
+        self._catch_up_until_s = monotonic() + _CATCH_UP_S
+        self._follow = self._new_follow()
+        self._start(self._follow)
+
+    def _before_use(self) -> None:
+        """In a forked child, resumes following. With threads it also waits briefly for the present values."""
+        self._background.resume_if_inherited()
+        if self._replacements != _NOT_LOADED or self._runtime is not THREADS:
+            return
+        if (left_s := self._catch_up_until_s - monotonic()) > 0:
+            finish(self._moved.wait_for(lambda: not self._outdated or self._ended, left_s))
 
     async def _exit(self, error: BaseException | None) -> None:
         await self._close()
@@ -143,11 +187,14 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
 
         It goes back only when the store was replaced by an older one.
         """
-        return self._state.revision
+        return self.snapshot().revision
 
     @property
     def last_error(self) -> EtcdError | None:
         """What keeps it from following now; None when nothing does."""
+        self._before_use()
+        if self._background.is_inherited:
+            return Unavailable("it has not resumed since the fork; with asyncio, use it in an event loop")
         return self._follow.last_error
 
     @property
@@ -155,10 +202,16 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         """It is following: a change in the store will be seen. False also while the store has been replaced
         and the values are still those of the old one.
         """
-        return not self._ended and self.last_error is None and not self._outdated
+        return self.last_error is None and not self._ended and not self._outdated
+
+    @property
+    def stale(self) -> bool:
+        """The store may have newer values: these are from the local copy, or it is not following."""
+        return not self.healthy
 
     def snapshot(self) -> Snapshot:
         """All values at one revision; it never changes."""
+        self._before_use()
         return self._state
 
     def bytes_of(self, key: str) -> bytes:
@@ -171,61 +224,60 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
         False when `timeout_s` is over, or when following has ended.
         """
         check(revision=revision, timeout_s=timeout_s)
+        self._background.resume_if_inherited()
 
         def reached() -> bool:
             # In this order: `_advance` replaces the values before they stop being outdated.
-            return not self._outdated and self.revision >= revision
+            return not self._outdated and self._state.revision >= revision
 
         await self._moved.wait_for(lambda: reached() or self._ended, timeout_s)
         return reached()
 
     async def _close(self) -> None:
         """Stops following; the last values stay readable. May be called from `on_change`."""
-        self._closing.set()
-        self._follow.cancel()
-        if self._task is not None:
-            await self._task.stop()
-        if isinstance(self._follow, LayeredFollow):
-            await self._follow.stop()
+        follow = self._follow
+        self._is_new = False
+        follow.cancel()  # It may still be loading.
+        await self._background.stop()
+        if isinstance(follow, LayeredFollow):
+            await follow.stop()
+
+    @property
+    def _ended(self) -> bool:
+        return not self._is_new and not self._background.is_running
 
     @property
     def _outdated(self) -> bool:
-        """The values are those of a store that was replaced since."""
+        """This process has not loaded the values from the store, or that was replaced since."""
         return self._replacements != self._client.replacements
 
-    async def _run(self) -> None:
-        try:
-            while not self._closing.is_set():
-                try:
-                    item = await self._follow._next()
-                except Closed:
-                    return
-                except EtcdError as error:
-                    logger.warning("live configuration %r: %s; keeping the last values", self._name, error)
-                    await self._runtime.wait(self._closing, self._backoff.next_s())
-                    continue
-                if item is None:
-                    return
-                self._backoff.reset()
-                changes = self._advance(item)
-                if changes is not None:
-                    await self._tell(changes)
-        finally:
-            self._ended = True
-            self._moved.notify()
+    async def _run(self, follow: BaseFollow | LayeredFollow) -> None:
+        stopping, backoff = self._background.stopping, Backoff(self._client.random)
+        await self._report_changes()  # those between a `close` and this start
+        while not stopping.is_set():
+            try:
+                item = await follow._next()
+            except Closed:
+                return
+            except EtcdError as error:
+                logger.warning("live configuration %r: %s; keeping the last values", self._name, error)
+                await self._runtime.wait(stopping, backoff.next_s())
+                continue
+            if item is None:
+                return
+            backoff.reset()
+            await self._advance(item, follow)
+            await self._report_changes()
 
-    def _advance(self, item: Listing | WatchBatch) -> Changes | None:
-        """Puts the state after `item` in force; what that changed, None for nothing."""
+    async def _advance(self, item: Listing | WatchBatch, follow: BaseFollow | LayeredFollow) -> None:
+        """Puts the state after `item` in force."""
         before = self._state.values
         after = self._listed(item) if isinstance(item, Listing) else self._changed(before, item)
+        if self._copy is not None:
+            await self._runtime.offload(partial(self._copy.save, item.revision, after))
         self._state = Snapshot(item.revision, before if after == before else MappingProxyType(after))
-        self._replacements = self._follow.replacements
+        self._replacements = follow.replacements
         self._moved.notify()
-        changed = {key: value for key, value in after.items() if before.get(key) != value}
-        removed = frozenset(before.keys() - after.keys())
-        if not changed and not removed:
-            return None
-        return Changes(item.revision, MappingProxyType(changed), removed)
 
     def _listed(self, listing: Listing) -> dict[str, str]:
         return {self._relative(kv.key): _text(kv.value) for kv in listing.kvs}
@@ -242,14 +294,18 @@ class BaseLiveConfig(Scope, Mapping[str, str]):
     def _relative(self, key: bytes) -> str:
         return _text(key[len(self._prefix) :])
 
-    async def _tell(self, changes: Changes) -> None:
+    async def _report_changes(self) -> None:
+        """Calls `on_change` if the values differ from those of its last call."""
+        before, state = self._reported or {}, self._state
+        self._reported = state.values
         if self._on_change is None:
             return
-        try:
-            if isawaitable(result := self._on_change(changes)):
-                await result
-        except Exception:
-            logger.exception("on_change failed for revision %d of %r", changes.revision, self._name)
+        changed = {key: value for key, value in state.values.items() if before.get(key) != value}
+        removed = frozenset(before.keys() - state.values.keys())
+        if changed or removed:
+            changes = Changes(state.revision, MappingProxyType(changed), removed)
+            name = f"revision {state.revision}: on_change"
+            await self._background.call_back(partial(self._on_change, changes), name)
 
 
 class LiveConfig(BaseLiveConfig, With):

@@ -19,26 +19,25 @@ from __future__ import annotations
 
 import json
 import logging
-import threading
+import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from inspect import isawaitable
 from typing import Any
 
+from etcd_client._background import Background
+from etcd_client._fork import ProcessLock
+from etcd_client._registered_key import RegisteredKey
 from etcd_client.arguments import check, check_given
 from etcd_client.calls import DEFAULT_IDLE_TIMEOUT_S, BaseClient, runtime_of
 from etcd_client.client import Client
-from etcd_client.connection.runtime import Condition, Scope, Task, With, blocking, finish
-from etcd_client.connection.session import Backoff
-from etcd_client.errors import EtcdError, NotFound, RequestError
-from etcd_client.lease import BaseLease
+from etcd_client.connection.runtime import Scope, With, blocking, finish
+from etcd_client.errors import EtcdError
 from etcd_client.live import BaseLiveConfig
 from etcd_client.types import BytesLike, KeyValue, to_bytes
 
 logger = logging.getLogger(__name__)
 
 DEFAULT_TTL_S = 15
-_VERIFY_TTLS = 2
 
 
 class NoEndpoint(LookupError):
@@ -109,6 +108,9 @@ class BaseRegistration(Scope):
 
     An existing key is replaced (an earlier run of this program may have left it). While another program
     holds the key, it is left to that program, and registered again when that program is gone.
+
+    Registrations with the same key and address share it: it stays until the last one stops. One that was
+    started before a fork stays the parent's; the child can `start` its own share.
     """
 
     def __init__(
@@ -128,33 +130,38 @@ class BaseRegistration(Scope):
         self._client = client
         self._value = dump(check_address(address), metadata or {})
         self._ttl_s = ttl_s
-        self._lease: BaseLease | None = None
-        self._wake = self._runtime.flag()
-        self._stopping = False
-        self._task: Task | None = None
-        self._ready = self._runtime.flag()
+        self._address = address
+        self._background = Background(self._runtime, f"register {key}")
+        self._run: RegisteredKey | None = None
 
     @property
     def registered(self) -> bool:
-        lease = self._lease
-        return lease is not None and not lease.lost.is_set()
+        return self._background.is_running and self._run is not None and self._run.is_registered
 
     def start(self) -> None:
-        """Registers in the background; does not wait for it."""
-        if self._task is None:
-            self._task = self._runtime.start(self._run(), f"register {self.key}")
+        """Registers in the background, also after `stop`; does not wait for it."""
+        run = RegisteredKey(
+            self._client,
+            self.key,
+            self._value,
+            self._ttl_s,
+            is_same_endpoint=self._is_same_endpoint,
+            report=self._report,
+        )
+        if self._background.start(run.keep, run.leave):
+            self._run = run
+            self._background.progress.notify()
 
     async def _wait(self, timeout_s: float) -> bool:
-        """Waits until the key stands in the store for the first time."""
+        """Waits until the key is in the store for the first time since `start`."""
         check(timeout_s=timeout_s)
-        return await self._runtime.wait(self._ready, timeout_s)
+        return await self._background.progress.wait_for(
+            lambda: self._run is not None and self._run.was_registered, timeout_s
+        )
 
     async def _stop(self) -> None:
         """Takes the key away; takes at most as long as a request may. Otherwise the lease does it."""
-        self._stopping = True
-        self._wake.set()
-        if self._task is not None:
-            await self._runtime.shield(self._task.join(self._client.timeout_s))
+        await self._background.stop_gracefully(self._client.timeout_s)
 
     async def _enter(self) -> None:
         self.start()
@@ -162,63 +169,19 @@ class BaseRegistration(Scope):
     async def _exit(self, error: BaseException | None) -> None:
         await self._stop()
 
-    async def _run(self) -> None:
-        backoff = Backoff(self._client.random, base_s=0.2, max_s=max(1.0, self._ttl_s / 2))
-        while not self._stopping:
-            try:
-                if self._lease is None or self._lease.lost.is_set():
-                    await self._register()
-                else:
-                    await self._verify(self._lease)
-                self.last_error = None
-                backoff.reset()
-                self._ready.set()
-                pause_s = float(_VERIFY_TTLS * self._ttl_s)
-            except EtcdError as error:
-                log = logger.warning if self.last_error is None else logger.debug
-                log("%s: not registered: %s", self.key, error)
-                self.last_error = error
-                pause_s = backoff.next_s()
-            await self._runtime.wait(self._wake, pause_s)
-            self._wake.clear()
-        await self._leave()
-
-    async def _register(self) -> None:
-        lease = BaseLease(self._client._session, *await self._client._grant(self._ttl_s))
+    def _is_same_endpoint(self, value: bytes) -> bool:
+        """Whether a stored value has this address. Workers can differ in metadata, as during an upgrade."""
         try:
-            await self._client._put(self.key, self._value, lease=lease)
-        except RequestError:
-            await lease._revoke()  # not to be left behind by each attempt
-            raise
-        if self._lease is not None:
-            await self._lease._stop_keeping_alive()
-        self._lease = lease
-        lease.keep_alive(on_lost=self._wake.set)
-        logger.info("%s: registered", self.key)
+            return value == to_bytes(self._value) or parse(self.key, value).address == self._address
+        except ValueError:
+            return False
 
-    async def _verify(self, lease: BaseLease) -> None:
-        """From time to time: is the key still there, and still ours?"""
-        found = await self._client._get(self.key)
-        if found is None:
-            logger.warning("%s: was deleted; registering again", self.key)
-            try:
-                await self._client._put(self.key, self._value, lease=lease)
-            except NotFound:
-                lease.lost.set()
-                self._wake.set()
-        elif found.lease != lease.lease_id:
-            logger.warning("%s: another program holds this key; give each endpoint its own key", self.key)
-
-    async def _leave(self) -> None:
-        if self._lease is None:
-            return
-        try:
-            await self._lease._revoke()
-            logger.info("%s: taken away", self.key)
-        except NotFound:
-            logger.info("%s: had run out", self.key)
-        except EtcdError as error:
-            logger.warning("%s: %s; it runs out in %d s", self.key, error, self._ttl_s)
+    def _report(self, error: EtcdError | None) -> None:
+        if error is not None:
+            level = logging.WARNING if self.last_error is None else logging.DEBUG
+            logger.log(level, "%s: not registered: %s", self.key, error)
+        self.last_error = error
+        self._background.progress.notify()
 
 
 class Registration(BaseRegistration, With):
@@ -244,16 +207,15 @@ class BaseService(Scope):
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
     ) -> None:
-        self._moved = Condition(runtime_of(client, self))
+        runtime_of(client, self)
         check(prefix=prefix)
         check_given(on_change=on_change)
         self.prefix = prefix
         self._on_change = on_change
-        self._lock = threading.Lock()
-        self._closed = False
-        self._number = 0
+        self._lock = ProcessLock()
         self._next = client.random.randrange(1 << 16)
-        self._endpoints: tuple[Endpoint, ...] = ()
+        self._parsed: tuple[Mapping[str, str], tuple[Endpoint, ...]] = ({}, ())
+        self._reported: tuple[Endpoint, ...] | None = None  # the last argument of `on_change`
         self._live = BaseLiveConfig(client, prefix, self._changed, idle_timeout_s=idle_timeout_s)
         self._constructed()
 
@@ -263,7 +225,12 @@ class BaseService(Scope):
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
         """All endpoints, by name."""
-        return self._endpoints
+        values = self._live.snapshot().values
+        parsed_values, endpoints = self._parsed
+        if values is not parsed_values:
+            endpoints = _endpoints(values)
+            self._parsed = (values, endpoints)
+        return endpoints
 
     @property
     def healthy(self) -> bool:
@@ -272,53 +239,44 @@ class BaseService(Scope):
 
     def pick(self) -> Endpoint:
         """The next endpoint, one after the other. Raises NoEndpoint."""
+        endpoints = self.endpoints
+        if not endpoints:
+            raise NoEndpoint(f"no endpoint under {self.prefix}")
         with self._lock:
-            if not self._endpoints:
-                raise NoEndpoint(f"no endpoint under {self.prefix}")
             self._next += 1
-            return self._endpoints[self._next % len(self._endpoints)]
+            # Forked workers inherit the counter, and should not all begin with the same endpoint.
+            return endpoints[(self._next + os.getpid()) % len(endpoints)]
 
     async def _wait_for(self, condition: Callable[[tuple[Endpoint, ...]], bool], timeout_s: float) -> bool:
         """Waits until the endpoints satisfy `condition`; False when `timeout_s` is over."""
         check(condition=condition, timeout_s=timeout_s)
-        await self._moved.wait_for(lambda: condition(self._endpoints) or self._closed, timeout_s)
-        return condition(self._endpoints)
+        await self._live._moved.wait_for(lambda: condition(self.endpoints) or self._live._ended, timeout_s)
+        return condition(self.endpoints)
 
     async def _close(self) -> None:
         """Ends following and every iterator; the last endpoints stay readable."""
-        self._closed = True
-        self._moved.notify()
         await self._live._close()
 
-    async def _after(self, seen: int) -> tuple[int, tuple[Endpoint, ...]] | None:
-        """Waits for another state than the one with the number `seen`: its number and its endpoints."""
-        await self._moved.wait_for(lambda: self._closed or self._number != seen, None)
-        with self._lock:
-            return None if self._closed else (self._number, self._endpoints)
+    async def _after(self, seen: tuple[Endpoint, ...] | None) -> tuple[Endpoint, ...] | None:
+        """Waits for other endpoints than `seen` and returns them; None when following has ended."""
+        await self._live._moved.wait_for(lambda: self.endpoints != seen or self._live._ended, None)
+        return None if self._live._ended else self.endpoints
 
     async def _enter(self) -> None:
-        if self._live._task is None:
-            await self._live._load()
-            self._take()
-            self._live._start()
+        if self._reported is None:
+            follow = await self._live._load()
+            self._reported = self.endpoints
+            self._live._start(follow)
+        else:
+            await self._live._enter()
 
     async def _exit(self, error: BaseException | None) -> None:
         await self._close()
 
-    async def _changed(self, changes: object) -> None:
-        if self._take() and self._on_change and isawaitable(result := self._on_change(self._endpoints)):
-            await result
-
-    def _take(self) -> bool:
-        """Put the present keys in force; False if the endpoints are the same."""
-        endpoints = _endpoints(self._live.snapshot().values)
-        with self._lock:
-            if endpoints == self._endpoints:
-                return False
-            self._endpoints = endpoints
-            self._number += 1
-        self._moved.notify()
-        return True
+    def _changed(self, changes: object) -> object:
+        """Calls `on_change` if the endpoints differ, and returns its result, which may be awaitable."""
+        before, self._reported = self._reported, self.endpoints
+        return self._on_change(self._reported) if self._on_change and self._reported != before else None
 
 
 class Service(BaseService, With):
@@ -331,9 +289,8 @@ class Service(BaseService, With):
     close = blocking(BaseService._close)
 
     def __iter__(self) -> Iterator[tuple[Endpoint, ...]]:
-        seen = -1
-        while state := finish(self._after(seen)):
-            seen, endpoints = state
+        endpoints = None
+        while (endpoints := finish(self._after(endpoints))) is not None:
             yield endpoints
 
 

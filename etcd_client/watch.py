@@ -13,11 +13,11 @@ order, whole revisions at a time. Safe to cancel from any thread; iterated by on
 from __future__ import annotations
 
 import logging
-import threading
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.auth import TOKEN_TEXTS
 from etcd_client.connection.history import Position
 from etcd_client.connection.runtime import Scope, With, finish
@@ -76,7 +76,7 @@ class _Stream:
     before: Position
 
 
-class BaseWatch(Scope):
+class BaseWatch(Scope, ForkAware):
     """The logic of a watch, for threads and for asyncio.
 
     `next_revision`: where it would resume (0 until the first answer when it starts at "now").
@@ -92,6 +92,7 @@ class BaseWatch(Scope):
         start_revision: int,
         idle_timeout_s: float,
     ) -> None:
+        super().__init__()
         self.next_revision = start_revision
         self.cluster_id = 0
         self.connected = False
@@ -102,13 +103,14 @@ class BaseWatch(Scope):
         self._create_request = create_request
         self._idle_timeout_s = idle_timeout_s
         self._backoff = Backoff(session.random)
-        self._lock = threading.RLock()  # a signal handler can call `cancel`
+        self._lock = ProcessLock(reentrant=True)  # a signal handler can call `cancel`
         self._cancelled = session.runtime.flag()
         self._stream: _Stream | None = None
         self._endpoint = ""
         self._opened_at_s = 0.0
         self._is_reading = False
         self._has_failed = False
+        self._refusal: EtcdError | None = None  # met by `with`, and raised by the first `next`
         self._token: str | None = None
         self._token_refused = False
         self._token_renewed = False
@@ -119,12 +121,55 @@ class BaseWatch(Scope):
 
     def cancel(self) -> None:
         """Ends the watch, from any thread and any number of times. A blocked `next` stops iterating."""
+        self._notice_fork()
         with self._lock:
             self._cancelled.set()
             if self._stream is not None:
                 self._stream.response.abort()
             if not self._is_reading:
                 self._close_stream()
+
+    def _reset_in_child(self) -> None:
+        self._stream = None
+        self.connected = self._is_reading = False
+
+    async def _enter(self) -> None:
+        """Connects a watch that starts "now", so that it delivers what happens inside the block."""
+        if self.next_revision or self._is_reading:
+            return
+        session = self._session
+        ends_at_s = session.clock() + session.timeout_s
+        try:
+            while not self.next_revision and not self.cancelled and not self._has_failed:
+                left_s = ends_at_s - session.clock()
+                if left_s <= 0:
+                    logger.warning("watch: not connected; it misses changes until a read of it has connected")
+                    return
+                await self._try_to_connect(min(left_s, session.timeout_s / max(1, len(session.endpoints))))
+        except EtcdError as error:
+            self._refusal = error
+        finally:
+            with self._lock:
+                if not self.connected or self.cancelled:
+                    self._close_stream()
+
+    async def _try_to_connect(self, limit_s: float) -> None:
+        """Opens a stream or reads its confirmation, for which the idle timeout would be too long."""
+        if self._stream is None:
+            with self._session.limited(limit_s):
+                await self._read_or_recover()
+            return
+        stop_timer = self._session.runtime.call_later(limit_s, self._abort_unconfirmed)
+        try:
+            await self._read_or_recover()
+        finally:
+            stop_timer()
+
+    def _abort_unconfirmed(self) -> None:
+        self._notice_fork()
+        with self._lock:
+            if self._stream is not None and not self.connected:
+                self._stream.response.abort()
 
     async def _exit(self, error: BaseException | None) -> None:
         self.cancel()
@@ -134,6 +179,7 @@ class BaseWatch(Scope):
 
         A call that is interrupted closes the stream, and the next call resumes.
         """
+        self._notice_fork()
         with self._lock:
             if self._is_reading:
                 raise ValueError("watch: another thread or task is waiting for its next batch")
@@ -141,6 +187,8 @@ class BaseWatch(Scope):
         batch = None
         try:
             while batch is None and not self.cancelled and not self._has_failed:
+                if self._refusal is not None:
+                    raise self._refusal
                 batch = await self._read_or_recover()
         except EtcdError:
             self._has_failed = True
@@ -181,11 +229,12 @@ class BaseWatch(Scope):
         if not isinstance(trouble.__cause__, IdleTimeout):
             if self._session.clock() - self._opened_at_s >= _STEADY_S:
                 self._backoff.reset()
-            await self._session.runtime.wait(self._cancelled, self._backoff.next_s())
+            await self._session.runtime.wait(self._cancelled, self._session.allowed_s(self._backoff.next_s()))
         return None
 
     def _close_stream(self) -> None:
         """The caller holds the lock."""
+        self._notice_fork()
         stream, self._stream = self._stream, None
         self.connected = False
         if stream is not None:

@@ -31,6 +31,7 @@ from typing import Any, NamedTuple, NoReturn
 from etcd_agent.errors import AgentError, RenderError
 from etcd_agent.model.settings import RenderLimits
 from etcd_agent.process import workers
+from etcd_client._background import never_resume
 
 # After this time a call no longer counts as a working pass, so that another one can run.
 _QUICK_S = 0.5
@@ -176,6 +177,7 @@ def _end(owner: int, pid: int, control: socket.socket) -> None:
 def _child(kept: socket.socket, run: Callable[[], None]) -> NoReturn:
     """Runs a forked child process until it ends."""
     gc.freeze()  # never finalize what was inherited: a finalizer may wait for a thread that is not here
+    never_resume()  # A plugin can have a LiveConfig.
     try:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)  # it ends when its socket is closed

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Awaitable
 from typing import Any
 
+from etcd_client._fork import ForkAware
 from etcd_client.connection.tls import LiveContext, Tls
 from etcd_client.connection.transport import (
     EXPECTS_TLS,
@@ -30,18 +31,20 @@ except ModuleNotFoundError as missing:
 _FAILURES = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError)
 
 
-class AiohttpTransport:
+class AiohttpTransport(ForkAware):
     """For the event loop that first uses it. Proxy settings and .netrc of the environment are not used.
 
     aiohttp repeats no POST by itself. Raises ValueError for TLS files that cannot be used.
     """
 
     def __init__(self, tls: Tls) -> None:
+        super().__init__()
         self._tls = tls
         self._live_context = LiveContext(tls)
         self._session: aiohttp.ClientSession | None = None
 
     async def send(self, request: Request) -> AsyncResponse:
+        self._notice_fork()
         if self._session is None:
             # Each watch has a connection, so a limit would let watches block the renewals of leases.
             connector = aiohttp.TCPConnector(limit=0, use_dns_cache=False)
@@ -71,8 +74,12 @@ class AiohttpTransport:
         return _Response(response, request.body_timeout_s)
 
     async def close(self) -> None:
+        self._notice_fork()
         if self._session is not None:
             await self._session.close()
+
+    def _reset_in_child(self) -> None:
+        self._session = None
 
     def _tls_problem(self, error: Exception, request: Request) -> str | None:
         from etcd_client.connection.refusals import problem_of  # A slow import; failures are rare.

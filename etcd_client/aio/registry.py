@@ -26,9 +26,8 @@ class Service(BaseService, AsyncWith):
     close = BaseService._close
 
     async def __aiter__(self) -> AsyncIterator[tuple[Endpoint, ...]]:
-        seen = -1
-        while state := await self._after(seen):
-            seen, endpoints = state
+        endpoints = None
+        while (endpoints := await self._after(endpoints)) is not None:
             yield endpoints
 
 

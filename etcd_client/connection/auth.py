@@ -15,11 +15,12 @@ read anew. The token and the password are never logged and never in an error.
 from __future__ import annotations
 
 import logging
-import threading
 from base64 import b64encode
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
+from etcd_client._fork import ProcessLock
 from etcd_client.connection.runtime import THREADS, Condition, Runtime
 from etcd_client.errors import (
     AtLearner,
@@ -61,7 +62,7 @@ class Tokens:
 
     def __init__(self, credentials: Credentials, runtime: Runtime = THREADS) -> None:
         self._credentials = credentials
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._released = Condition(runtime)
         self._token: str | None = None
         self._told = False
@@ -78,9 +79,18 @@ class Tokens:
 
     def basic(self) -> dict[str, str]:
         """The HTTP header for the v2 API, which takes the password itself. Raises Unauthenticated."""
-        credentials = self._credentials
-        pair = f"{credentials.user}:{credentials.current_password()}"
-        return {"Authorization": "Basic " + b64encode(pair.encode()).decode()}
+        return self.basic_logins()[-1]
+
+    def basic_logins(self) -> list[dict[str, str]]:
+        """Returns the header of `basic` for each form of the password, in the order to try them."""
+        pairs = [f"{self._credentials.user}:{password}" for password in self._passwords()]
+        return [{"Authorization": "Basic " + b64encode(pair.encode()).decode()} for pair in pairs]
+
+    def _passwords(self) -> list[str]:
+        """Returns the password without what an editor adds to a file, and then as it was given."""
+        given = self._credentials.current_password()
+        cleaned = given.removeprefix("\ufeff").rstrip("\r\n")
+        return [given] if cleaned == given else [cleaned, given]
 
     async def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
         """Another token than `refused`, obtained by one thread for all that wait for it.
@@ -98,8 +108,15 @@ class Tokens:
             self._released.notify()
 
     async def _authenticate(self, ask: Ask) -> str:
+        *cleaned, given = self._passwords()
+        for password in cleaned:
+            with suppress(Unauthenticated):
+                return await self._log_in(ask, password)
+        return await self._log_in(ask, given)
+
+    async def _log_in(self, ask: Ask, password: str) -> str:
         credentials = self._credentials
-        body = {"name": credentials.user, "password": credentials.current_password()}
+        body = {"name": credentials.user, "password": password}
         try:
             token = (await ask(AUTHENTICATE, body)).get("token")
         except AtLearner:
@@ -123,8 +140,8 @@ class GivenToken(Tokens):
         super().__init__(Credentials("", ""))
         self._token = token
 
-    def basic(self) -> dict[str, str]:
-        return header_of(self._token or "")
+    def basic_logins(self) -> list[dict[str, str]]:
+        return [header_of(self._token or "")]
 
     async def renew(self, refused: str | None, ask: Ask, timeout_s: float) -> str:
         return self._token or ""

@@ -6,10 +6,10 @@ They are given, or found by DNS. DNS is asked at the first call, and again when 
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable, Iterable
 from math import inf
 
+from etcd_client._fork import ProcessLock
 from etcd_client.errors import Unreachable
 
 logger = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ class Endpoints:
         self.known = known
         self._find = find
         self._clock = clock
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._asked_s = -inf
         self._preferred = ""
         self._failed: set[str] = set()

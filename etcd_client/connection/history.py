@@ -6,9 +6,9 @@ One below it can only come from a store that was replaced. Revisions from before
 
 from __future__ import annotations
 
-import threading
 from dataclasses import dataclass
 
+from etcd_client._fork import ProcessLock
 from etcd_client.types import Header
 
 
@@ -31,7 +31,7 @@ class History:
     def __init__(self) -> None:
         self.position = Position()
         self.reason = ""
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
 
     def record(self, before: Position, header: Header, *, linearizable: bool) -> None:
         """Takes note of an answer whose request was sent at the position `before`."""

@@ -5,7 +5,6 @@ because it takes more time to import than everything else together.
 from __future__ import annotations
 
 import ssl
-import threading
 from collections.abc import Iterator
 from socket import SHUT_WR
 from typing import Any
@@ -15,6 +14,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 from urllib3.connection import HTTPSConnection
 
+from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.tls import LiveContext, Tls
 from etcd_client.connection.transport import (
     ConnectFailed,
@@ -28,7 +28,7 @@ from etcd_client.connection.transport import (
 )
 
 
-class RequestsTransport:
+class RequestsTransport(ForkAware):
     """Transport over `requests`. Proxy settings and .netrc of the environment are deliberately not used.
 
     A `requests.Session` is not promised to be thread-safe, so each request borrows one of its own, and
@@ -37,13 +37,14 @@ class RequestsTransport:
     """
 
     def __init__(self, tls: Tls = Tls(), *, proxy: str = "") -> None:  # noqa: B008 (frozen)
+        super().__init__()
         self._proxies = {"all": proxy} if proxy else {}
         self._tls = tls
         self._live_context = LiveContext(tls)
         if tls.insecure_skip_verify:
             # It was asked for by name; a warning for each request would be noise.
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._idle: list[requests.Session] = []
         self._closed = False
 
@@ -73,13 +74,18 @@ class RequestsTransport:
         return _RequestsResponse(response, session, self)
 
     def close(self) -> None:
+        self._notice_fork()
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []
         for session in idle:
             session.close()
 
+    def _reset_in_child(self) -> None:
+        self._idle = []
+
     def _borrow(self) -> requests.Session:
+        self._notice_fork()
         with self._lock:
             if self._idle:
                 return self._idle.pop()

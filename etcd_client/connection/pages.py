@@ -87,11 +87,11 @@ class Pages:
                 response = self.session.open_page(
                     asked, method, target, body or {}, idle_timeout_s=idle_timeout_s
                 )
-            except (Unreachable, Unavailable):
+            except (Unreachable, Unavailable, OutcomeUnknown) as error:
                 failed += 1
                 if not endpoint:
                     self.session.rotate(asked)
-                if failed >= most:
+                if failed >= most or isinstance(error, OutcomeUnknown):
                     raise
                 continue
             if method != "GET" or response.status not in _ELECTING or failed + 1 >= most:

@@ -5,7 +5,6 @@ that `requests` takes. It needs a third of the CPU for a request, if it keeps co
 from __future__ import annotations
 
 import select
-import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -14,6 +13,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from socket import SHUT_RDWR, socket
 from urllib.parse import urlsplit
 
+from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.transport import (
     ConnectFailed,
     ConnectionLost,
@@ -25,18 +25,20 @@ from etcd_client.connection.transport import (
 )
 
 
-class PlainTransport:
+class PlainTransport(ForkAware):
     """Transport over `http.client`. Takes no account of proxies, as the other one.
 
     keep: use a connection again after its response has been read; otherwise each request has its own.
     """
 
     def __init__(self, *, keep: bool = False) -> None:
+        super().__init__()
         self._keep = keep
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._idle: dict[str, list[HTTPConnection]] = defaultdict(list)
 
     def send(self, request: Request) -> Response:
+        self._notice_fork()
         parts = urlsplit(request.url)
         connection = self._idle_one(parts.netloc)
         if connection is None:
@@ -61,12 +63,16 @@ class PlainTransport:
         return _PlainResponse(connection, response, sock, partial(self._give_back, parts.netloc))
 
     def close(self) -> None:
+        self._notice_fork()
         with self._lock:
             self._keep = False
             idle = [connection for found in self._idle.values() for connection in found]
             self._idle.clear()
         for connection in idle:
             connection.close()
+
+    def _reset_in_child(self) -> None:
+        self._idle = defaultdict(list)
 
     def _idle_one(self, address: str) -> HTTPConnection | None:
         """A kept connection that the server has not closed."""

@@ -6,15 +6,20 @@ of suspending, so `finish` runs such a coroutine to its end without an event loo
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
 from time import monotonic
 from types import TracebackType
 from typing import Any, ParamSpec, Protocol, Self, TypeVar
 
+from etcd_client._fork import ForkAware, ProcessLock
+from etcd_client._greenlets import Abandoned, run_in_this_process
+
 T = TypeVar("T")
 P = ParamSpec("P")
+logger = logging.getLogger(__name__)
 
 
 class Flag(Protocol):
@@ -33,19 +38,23 @@ class Task(Protocol):
     async def join(self, timeout_s: float | None = None) -> None:
         """Waits for its end. Returns at once if the task itself calls it."""
 
-    async def stop(self) -> None:
+    async def stop(self, timeout_s: float | None = None) -> None:
         """As `join`, for a task that was told to end. Interrupts it where that is possible."""
 
 
 class Runtime(Protocol):
     """Waiting and concurrency. Times are in seconds; None is no limit."""
 
-    def flag(self) -> Flag: ...
+    def flag(self, set_in_child: Callable[[], bool] | None = None) -> Flag:
+        """Makes an event. In a forked child it keeps its state, or is set if `set_in_child()` is true."""
 
     async def wait(self, flag: Any, timeout_s: float | None) -> bool:
         """Waits until a flag of this runtime is set; False if the time is over first."""
 
     def start(self, coroutine: Coroutine[Any, Any, None], name: str) -> Task: ...
+
+    def can_start(self) -> bool:
+        """Whether `start` works in the calling thread: asyncio needs a running event loop."""
 
     def call_later(self, delay_s: float, function: Callable[[], None]) -> Callable[[], None]:
         """Returns the function that cancels the call."""
@@ -56,29 +65,71 @@ class Runtime(Protocol):
     async def shield(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine to its end. A cancellation of the caller is raised only after that."""
 
+    async def call_back(self, callback: Callable[[], object], name: str, *, to_end: bool = False) -> None:
+        """Calls the program's function or coroutine function, and logs what it raises under `name`.
+
+        to_end: the callback continues if the caller is cancelled.
+        """
+
+
+class _Event(threading.Event, ForkAware):
+    """An event whose inner lock and waiters are not inherited by a forked child."""
+
+    def __init__(self, set_in_child: Callable[[], bool] | None) -> None:
+        threading.Event.__init__(self)
+        ForkAware.__init__(self)
+        self._set_in_child = set_in_child
+
+    def is_set(self) -> bool:
+        self._notice_fork()
+        return super().is_set()
+
+    def set(self) -> None:
+        self._notice_fork()
+        super().set()
+
+    def clear(self) -> None:
+        self._notice_fork()
+        super().clear()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        self._notice_fork()
+        return super().wait(timeout)
+
+    def _reset_in_child(self) -> None:
+        was_set = super().is_set()
+        threading.Event.__init__(self)
+        if was_set or (self._set_in_child and self._set_in_child()):
+            super().set()
+
 
 class _Thread:
     def __init__(self, coroutine: Coroutine[Any, Any, None], name: str) -> None:
-        self._thread = threading.Thread(target=finish, args=(coroutine,), name=name, daemon=True)
+        self._thread = threading.Thread(
+            target=run_in_this_process, args=(lambda: finish(coroutine),), name=name, daemon=True
+        )
         self._thread.start()
 
     async def join(self, timeout_s: float | None = None) -> None:
         if self._thread is not threading.current_thread():
             self._thread.join(timeout_s)
 
-    async def stop(self) -> None:
-        await self.join()
+    async def stop(self, timeout_s: float | None = None) -> None:
+        await self.join(timeout_s)
 
 
 class _Threads:
-    def flag(self) -> Flag:
-        return threading.Event()
+    def flag(self, set_in_child: Callable[[], bool] | None = None) -> Flag:
+        return _Event(set_in_child)
 
     async def wait(self, flag: threading.Event, timeout_s: float | None) -> bool:
         return flag.wait(timeout_s)
 
     def start(self, coroutine: Coroutine[Any, Any, None], name: str) -> Task:
         return _Thread(coroutine, name)
+
+    def can_start(self) -> bool:
+        return True
 
     def call_later(self, delay_s: float, function: Callable[[], None]) -> Callable[[], None]:
         timer = threading.Timer(delay_s, function)
@@ -91,6 +142,18 @@ class _Threads:
 
     async def shield(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return await coroutine
+
+    async def call_back(self, callback: Callable[[], object], name: str, *, to_end: bool = False) -> None:
+        try:
+            result = callback()
+            if isinstance(result, Awaitable):
+                import asyncio  # Commands start without it.
+
+                asyncio.run(asyncio.wait_for(result, None))
+        except Abandoned:
+            raise
+        except BaseException:  # Also SystemExit, which would end only this thread, and silently.
+            logger.exception("%s failed", name)
 
 
 THREADS: Runtime = _Threads()
@@ -123,7 +186,7 @@ class Condition:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._lock = threading.Lock()
+        self._lock = ProcessLock(reentrant=True)  # A signal handler can stop what notifies.
         self._changed = runtime.flag()
 
     def notify(self) -> None:

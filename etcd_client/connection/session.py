@@ -12,8 +12,9 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
@@ -73,6 +74,7 @@ _NO_SUCH_PATH = (404, "Not Found")
 """From 3.6 on, etcd's gateway gives an unknown path the code of a missing lease or member, with this text."""
 # etcd's words for a client certificate with a common name (server/embed/serve.go).
 _REFUSED_NAME = "CommonName of client sending a request against gateway"
+_operation_ends_at_s: ContextVar[float] = ContextVar("etcd_client.operation_ends_at_s", default=inf)
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> tuple[str, ...]:
@@ -210,6 +212,22 @@ class BaseSession:
         else:
             self._wait(pause_s)
 
+    @contextmanager
+    def limited(self, limit_s: float) -> Iterator[None]:
+        """Gives the calls of this thread or task inside the block `limit_s` in all.
+
+        The block must start no task, which would inherit the limit.
+        """
+        outer = _operation_ends_at_s.set(min(self.clock() + limit_s, _operation_ends_at_s.get()))
+        try:
+            yield
+        finally:
+            _operation_ends_at_s.reset(outer)
+
+    def allowed_s(self, timeout_s: float) -> float:
+        """Shortens `timeout_s` to what is left of a `limited` block."""
+        return min(timeout_s, max(_operation_ends_at_s.get() - self.clock(), _MIN_ATTEMPT_S))
+
     async def call_async(
         self,
         path: str,
@@ -227,11 +245,12 @@ class BaseSession:
         Raises the errors of etcd_client.errors: an answer of one endpoint rather than that another one is not
         there. `note`: why the change is made.
         """
-        limit_s = self.timeout_s if timeout_s is None else timeout_s
+        limit_s = self.allowed_s(self.timeout_s if timeout_s is None else timeout_s)
         try:
-            return await self._repeated(
-                path, body, repeatable, endpoint, stream, self.clock() + limit_s, note
-            )
+            with self.limited(limit_s):  # An attempt can be several requests, if it has to log in.
+                return await self._repeated(
+                    path, body, repeatable, endpoint, stream, self.clock() + limit_s, note
+                )
         except (Unreachable, Unavailable, OutcomeUnknown) as error:
             # A caller that sets a limit of its own, such as the rest of a lease, has no time beyond it.
             if timeout_s is None or timeout_s > self.timeout_s:
@@ -242,7 +261,7 @@ class BaseSession:
         """Sets the error's `diagnosis` if a member has no leader. only_there: ask no other endpoint."""
         there = [error.endpoint] if error.endpoint and not isinstance(error, Unreachable) else []
         others = [] if only_there else [each for each in self.endpoints if each != error.endpoint]
-        end_s = self.clock() + 2 * self._probe_s
+        end_s = min(self.clock() + 2 * self._probe_s, _operation_ends_at_s.get())
         for endpoint in (*there, *others):
             if error.diagnosis or self.clock() >= end_s:
                 return
@@ -328,6 +347,11 @@ class BaseSession:
                         raise  # only a person can promote it
                     if not endpoint:
                         await self.rotate_async(target, deadline - self.clock())
+                except OutcomeUnknown:
+                    # This write cannot be sent again, but the next call need not wait for the same member.
+                    if not endpoint:
+                        await self.rotate_async(target, deadline - self.clock())
+                    raise
                 except NoSpace as error:
                     # Unlike the quota, a disk is one member's. That member has refused before proposing.
                     if len(endpoints) == 1 or error.text != DISK_FULL:
@@ -366,8 +390,8 @@ class BaseSession:
         request = Request(
             url=endpoint + path,
             body=_encoded(body),
-            connect_timeout_s=self._connect_timeout_s,
-            read_timeout_s=self.timeout_s if head_timeout_s is None else head_timeout_s,
+            connect_timeout_s=self.allowed_s(self._connect_timeout_s),
+            read_timeout_s=self.allowed_s(self.timeout_s if head_timeout_s is None else head_timeout_s),
             body_timeout_s=idle_timeout_s,
             headers={**headers, **header_of(token)},
         )
@@ -424,8 +448,8 @@ class BaseSession:
         request = Request(
             url=endpoint + path,
             body=_encoded(body),
-            connect_timeout_s=max(attempt.connect_timeout_s, _MIN_ATTEMPT_S),
-            read_timeout_s=max(attempt.read_timeout_s, _MIN_ATTEMPT_S),
+            connect_timeout_s=max(self.allowed_s(attempt.connect_timeout_s), _MIN_ATTEMPT_S),
+            read_timeout_s=max(self.allowed_s(attempt.read_timeout_s), _MIN_ATTEMPT_S),
             headers=header_of(token)
             | ({NOTE: quote(attempt.note, errors="replace")} if attempt.note else {}),
         )
@@ -498,11 +522,15 @@ class Session(BaseSession):
             connect_timeout_s=self._connect_timeout_s,
             read_timeout_s=self.timeout_s,
             body_timeout_s=idle_timeout_s,
-            headers={**headers, **(self._tokens.basic() if self._tokens else {})},
             method=method,
         )
+        logins = self._tokens.basic_logins() if self._tokens else [{}]
         try:
-            response = self._blocking_transport.send(request)
+            for login in logins:
+                response = self._blocking_transport.send(replace(request, headers=headers | login))
+                if response.status != 401 or login is logins[-1]:
+                    break
+                response.close()
         except TransportError as error:
             raise no_answer(error, endpoint, repeatable=method == "GET") from error
         self._endpoints.answered()

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from etcd_client import compare, ops
 from etcd_client.arguments import check
 from etcd_client.calls import BaseClient
 from etcd_client.connection.runtime import With, blocking
-from etcd_client.errors import FailedPrecondition, NotNow, OutcomeUnknown, Unavailable, Unreachable
+from etcd_client.errors import FailedPrecondition, NotNow, OutcomeUnknown
 from etcd_client.lease import BaseLease
 from etcd_client.recipes.place import Place
 from etcd_client.recipes.waiting import Waiting, below
@@ -80,17 +81,18 @@ class BaseDoubleBarrier(Place):
             else:
                 # Each waiter may begin the round, because the last one can die before it does.
                 is_unchanged = compare.mod_revision(self._ready) == ready_revision
-                try:
-                    await self._client._txn([self.fence, is_unchanged], [ops.put(self._ready)])
-                except (OutcomeUnknown, Unavailable, Unreachable) as error:
-                    await waiting.pause(error)
+                await waiting.repeat(
+                    partial(self._client._txn, [self.fence, is_unchanged], [ops.put(self._ready)])
+                )
             revision, (ready, waiters) = await self._read(waiting, *reads)
             ready_revision = ready[0].mod_revision if ready else 0
         self._round_revision = ready_revision
 
     async def _exit(self, error: BaseException | None) -> None:
+        self._notice_fork()
+        has_entered_here = self._is_in_use
         await super()._exit(error)
-        if error is not None:
+        if error is not None or not has_entered_here:
             return
         waiting = Waiting(self._client, f"{self._what}: not left by all", self._timeout_s)
         keys = below(self._prefix)

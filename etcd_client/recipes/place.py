@@ -2,23 +2,27 @@
 
 Invariant: however an attempt to enter or the block ends, the lease is revoked, which deletes the key.
 A request for the key that is still on its way then fails, because it names that lease.
+A place stays with the process that took it: in a forked child `lost` is set, and nothing is revoked.
 """
 
 from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from etcd_client import compare, ops
+from etcd_client._background import Background
+from etcd_client._fork import ForkAware
 from etcd_client.arguments import check, check_given
 from etcd_client.calls import BaseClient, runtime_of
 from etcd_client.compare import Compare
-from etcd_client.connection.runtime import Flag, Scope, Task
-from etcd_client.errors import Closed, EtcdError, LeaseLost, NoSpace, NotFound, NotNow, OutcomeUnknown
+from etcd_client.connection.runtime import Flag, Scope
+from etcd_client.errors import Closed, EtcdError, LeaseLost, NotFound, NotNow, OutcomeUnknown
 from etcd_client.lease import BaseLease
 from etcd_client.ops import Operation
-from etcd_client.recipes.waiting import Waiting, found_by
+from etcd_client.recipes.waiting import LEAST_CALL_S, Waiting, found_by
 from etcd_client.types import BytesLike, KeyValue
 
 logger = logging.getLogger(__name__)
@@ -27,19 +31,20 @@ _UNWATCHED_S = 0.5
 """A place that is left sooner needs no watch of its key."""
 
 
-class Place(Scope):
+class Place(Scope, ForkAware):
     """key: the own key. revision: its create revision. `lost`: an event that is set when the key is gone or
     must be assumed to be, and at the end of the block. Each block has a new key and a new event."""
 
     def __init__(
         self, client: BaseClient[Any], what: str, prefix: str, ttl_s: int, timeout_s: float | None
     ) -> None:
+        super().__init__()
         self._runtime = runtime_of(client, self)
         check(ttl_s=ttl_s)
         check_given(timeout_s=timeout_s)
         self.key = b""
         self.revision = 0
-        self.lost: Flag = self._runtime.flag()
+        self.lost: Flag = self._new_lost_event()
         self._client = client
         self._what = what
         self._prefix = prefix
@@ -47,7 +52,7 @@ class Place(Scope):
         self._timeout_s = timeout_s
         self._is_in_use = False
         self._lease: BaseLease | None = None
-        self._guard: Task | None = None
+        self._guard = Background(self._runtime, f"etcd-place-{prefix}")
         self._waits: list[Waiting] = []
 
     @property
@@ -61,14 +66,26 @@ class Place(Scope):
         """Creates the key, and waits until the block may begin."""
         raise NotImplementedError
 
+    def _new_lost_event(self) -> Flag:
+        return self._runtime.flag(set_in_child=lambda: self._is_in_use)
+
+    def _reset_in_child(self) -> None:
+        if self._is_in_use:
+            self.lost.set()
+        self._is_in_use, self._lease, self._waits = False, None, []
+
     async def _enter(self) -> None:
+        self._notice_fork()
         if self._is_in_use:
             raise RuntimeError(f"{self._what}: this object is in use; make one for each thread or task")
         self._is_in_use = True
         if self.lost.is_set():
-            self.lost = self._runtime.flag()
+            self.lost = self._new_lost_event()
         try:
             await self._take()
+        except (NotNow, OutcomeUnknown):
+            await self._runtime.shield(self._release(LEAST_CALL_S if self._timeout_s else None))
+            raise
         except BaseException:
             await self._runtime.shield(self._release())
             raise
@@ -91,25 +108,23 @@ class Place(Scope):
 
         Both may be repeated: a second lease has no keys and runs out, and no other program has this key.
         """
-        granted = await self._client._grant(self._ttl_s, repeatable=True)
+        grant = partial(self._client._grant, self._ttl_s, repeatable=True)
+        # Without a time limit, wrong endpoints would make the program hang instead of fail.
+        granted = await (grant() if self._timeout_s is None else waiting.repeat(grant))
         self._lease = lease = BaseLease(self._client._session, *granted)
-        lease.keep_alive(self._lose)
+        lease.keep_alive(partial(self._lose, self.lost))
         self.key = f"{self._prefix}/{lease.lease_id:x}".encode(errors="surrogateescape")
         reads = (ops.get(self.key), *reads)
         write = ops.put(self.key, value, lease=lease)
-        while True:
-            try:
-                entered = await self._client._txn([compare.missing(self.key)], [write, *reads], reads)
-                break
-            except (OutcomeUnknown, NotNow) as error:
-                if isinstance(error, NoSpace):
-                    raise
-                await waiting.pause(error)
-            except NotFound as error:
-                raise self._loss() from error
+        try:
+            entered = await waiting.repeat(
+                partial(self._client._txn, [compare.missing(self.key)], [write, *reads], reads)
+            )
+        except NotFound as error:
+            raise self._loss() from error
         [own], *found = found_by(entered)
         self.revision = own.create_revision
-        self._guard = self._runtime.start(self._watch_own_key(), f"etcd-place-{lease.lease_id:x}")
+        self._guard.start(partial(self._watch_own_key, self.lost, self._waiting("still there", None)))
         return entered.revision, found
 
     async def _read(self, waiting: Waiting, *reads: Operation) -> tuple[int, list[tuple[KeyValue, ...]]]:
@@ -119,10 +134,9 @@ class Place(Scope):
             raise self._loss()
         return revision, found
 
-    async def _watch_own_key(self) -> None:
+    async def _watch_own_key(self, lost: Flag, waiting: Waiting) -> None:
         """Notices a deletion or a revocation long before the next renewal of the lease does."""
-        waiting = self._waiting("still there", None)
-        if await self._runtime.wait(self.lost, _UNWATCHED_S):
+        if await self._runtime.wait(lost, _UNWATCHED_S):
             return
         try:
             with suppress(LeaseLost, Closed):
@@ -132,22 +146,29 @@ class Place(Scope):
         except EtcdError as error:
             logger.info("%s: %s; only the renewals of the lease can notice its end", self._what, error)
         else:
-            self._lose()
+            self._lose(lost)
 
     def _loss(self) -> LeaseLost:
         return LeaseLost(f"{self._what}: the lease expired or was revoked while waiting")
 
-    def _lose(self) -> None:
-        self.lost.set()
-        for waiting in tuple(self._waits):
-            waiting.interrupt(self._loss())
+    def _lose(self, lost: Flag) -> None:
+        """Ends the waits of the block whose event is `lost`. Its threads can outlast it."""
+        lost.set()
+        if lost is self.lost:
+            for waiting in tuple(self._waits):
+                waiting.interrupt(self._loss())
 
-    async def _release(self) -> None:
-        self._lose()
-        lease, guard, self._lease, self._guard = self._lease, self._guard, None, None
+    async def _release(self, timeout_s: float | None = None) -> None:
+        """Revokes the lease. After `timeout_s` that continues in the background."""
+        self._notice_fork()
+        self._lose(self.lost)
+        lease, self._lease = self._lease, None
         if lease is not None:
-            await lease._give_up(repeatable=True)
-        if guard is not None:
-            await guard.stop()
+            revocation = lease._give_up(repeatable=True)
+            if timeout_s is None:
+                await revocation
+            else:
+                await self._runtime.start(revocation, "etcd-revoke").join(timeout_s)
+        await self._guard.stop(None if timeout_s is None else 0)
         self._waits.clear()
         self._is_in_use = False

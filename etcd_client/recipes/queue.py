@@ -13,7 +13,7 @@ from etcd_client import compare, ops
 from etcd_client.arguments import check
 from etcd_client.calls import BaseClient
 from etcd_client.connection.runtime import blocking
-from etcd_client.errors import EtcdError, OutcomeUnknown
+from etcd_client.errors import EtcdError, OutcomeUnknown, Unavailable, Unreachable
 from etcd_client.recipes.retries import at_most_once
 from etcd_client.recipes.waiting import Waiting, below
 from etcd_client.types import BytesLike, KeyValue, to_bytes
@@ -57,8 +57,12 @@ class BaseQueue:
             revision, [found] = await waiting.read(first)
             if not found:
                 await waiting.change(revision, *keys, puts=True, deletes=False)
-            elif await self._claim(found[0]):
-                return found[0].value
+                continue
+            try:
+                if await self._claim(found[0]):
+                    return found[0].value
+            except (Unavailable, Unreachable) as error:
+                await waiting.pause(error)
 
     async def _size(self) -> int:
         """The number of values."""

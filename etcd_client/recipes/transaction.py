@@ -21,7 +21,7 @@ from etcd_client.calls import BaseClient, runtime_of
 from etcd_client.compare import Compare
 from etcd_client.connection.runtime import Scope, With, blocking
 from etcd_client.connection.session import Backoff
-from etcd_client.errors import Compacted, Conflict, FailedPrecondition
+from etcd_client.errors import Compacted, Conflict, FailedPrecondition, TimedOut, Unavailable, Unreachable
 from etcd_client.lease import BaseLease
 from etcd_client.ops import Operation
 from etcd_client.recipes.retries import at_most_once
@@ -148,6 +148,7 @@ async def repeat(
     session = client._session
     ends_at_s = inf if timeout_s is None else session.clock() + timeout_s
     backoff = Backoff(client.random, base_s=0.005, max_s=0.5)
+    repeated = (Conflict,) if timeout_s is None else (Conflict, Unavailable, Unreachable)
     while True:
         transaction = kind(client)
         try:
@@ -158,7 +159,9 @@ async def repeat(
                 await transaction._exit(error)
                 raise
             await transaction._exit(None)
-        except Conflict:
+        except TimedOut:
+            raise  # of a lock or a queue in the function
+        except repeated:
             if (pause_s := backoff.next_s()) >= ends_at_s - session.clock():
                 raise
             await session.pause(pause_s)

@@ -6,17 +6,24 @@ accepts a watch from it but omits its deletions, while it refuses a watch from a
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from etcd_client import ops
 from etcd_client.arguments import check_given
 from etcd_client.calls import BaseClient
 from etcd_client.connection.session import Backoff
-from etcd_client.errors import ClusterChanged, Compacted, EtcdError, NotNow, TimedOut
+from etcd_client.errors import ClusterChanged, Compacted, EtcdError, NoSpace, NotNow, OutcomeUnknown, TimedOut
 from etcd_client.ops import Operation
 from etcd_client.types import KeyValue, RangeResult, TxnResult
 from etcd_client.watch import BaseWatch
+
+T = TypeVar("T")
+
+LEAST_CALL_S = 2.0
+"""A call gets this time even at the end of a wait: a short `timeout_s` must not fail at a healthy store."""
 
 
 def found_by(result: TxnResult) -> list[tuple[KeyValue, ...]]:
@@ -50,13 +57,23 @@ class Waiting:
 
     async def read(self, *reads: Operation) -> tuple[int, list[tuple[KeyValue, ...]]]:
         """A revision, and the keys of each read at it. Waits for a store that is not available."""
+        seen = await self.repeat(lambda: self._client._txn((), reads))
+        return seen.revision, found_by(seen)
+
+    async def repeat(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Makes a call that is safe to repeat, until the store answers or the time is over."""
         while True:
             try:
-                seen = await self._client._txn((), reads)
-            except NotNow as error:
+                with self._limited():
+                    return await call()
+            except NoSpace:
+                raise
+            except (NotNow, OutcomeUnknown) as error:
                 await self.pause(error)
-            else:
-                return seen.revision, found_by(seen)
+
+    def _limited(self) -> AbstractContextManager[None]:
+        """Limits calls to the rest of the wait. A `timeout_s` of 0 is one attempt of the usual length."""
+        return self._client._session.limited(max(self._left_s(), LEAST_CALL_S) if self._timeout_s else inf)
 
     async def pause(self, error: EtcdError) -> None:
         """Waits before the next attempt; raises `error` if there is no time for one."""
@@ -78,9 +95,10 @@ class Waiting:
         )
         stop_timer = None if left_s == inf else self._client._runtime.call_later(left_s, watch.cancel)
         try:
-            while self._interruption is None and (batch := await watch._next()):
-                if batch.revision > revision:
-                    break
+            with self._limited():
+                while self._interruption is None and (batch := await watch._next()):
+                    if batch.revision > revision:
+                        break
         except (Compacted, ClusterChanged):
             return  # The next read shows what has happened.
         finally:

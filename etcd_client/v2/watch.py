@@ -15,6 +15,7 @@ import logging
 import threading
 from collections.abc import Iterator
 
+from etcd_client._fork import ForkAware, ProcessLock
 from etcd_client.connection.pages import Pages
 from etcd_client.connection.session import Backoff, no_answer
 from etcd_client.connection.transport import IdleTimeout, Response, TransportError
@@ -24,7 +25,7 @@ from etcd_client.v2.keys import OUTDATED, Event, KeysV2, Refused, event_of, targ
 logger = logging.getLogger(__name__)
 
 
-class WatchV2:
+class WatchV2(ForkAware):
     """Changes of `key` and of everything below it; ends after `cancel`.
 
     pages: `Client.pages()`. idle_timeout_s: a request without a change for so long is replaced.
@@ -33,13 +34,14 @@ class WatchV2:
     """
 
     def __init__(self, pages: Pages, key: str, *, start_index: int, idle_timeout_s: float = 60.0) -> None:
+        super().__init__()
         self.next_index = start_index
         self.last_error: EtcdError | None = None
         self._pages = pages
         self._key = key
         self._idle_timeout_s = idle_timeout_s
         self._backoff = Backoff(pages.session.random)
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._cancelled = threading.Event()
         self._response: Response | None = None
         self._is_waiting = False
@@ -50,10 +52,16 @@ class WatchV2:
         return self
 
     def __next__(self) -> Event:
+        self._notice_fork()
         return next(self._events)
+
+    def _reset_in_child(self) -> None:
+        self._response = None
+        self._events = self._run()
 
     def cancel(self) -> None:
         """Ends the watch, from any thread and any number of times. A blocked `next` stops iterating."""
+        self._notice_fork()
         with self._lock:
             self._cancelled.set()
             if self._response is not None:
