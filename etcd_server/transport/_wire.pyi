@@ -50,11 +50,10 @@ RESUMED: Final[int]
 POSTED: Final[int]
 # (LINK_UP, link, url)            the link is connected, to this one of its URLs
 LINK_UP: Final[int]
-# (LINK_DOWN, link, reason)       the connection was lost (closed, failed, silent for `link_timeout_s`, ended
-#                 by the peer, replaced) or could not be established. Emitted once for each URL and reason
-#                 until the link is up again; attempts continue. Reason of a refusal: "refused by URL with
-#                 status 412: TEXT"; of an accepted link that the peer ended: "ended by URL with status 410:
-#                 TEXT"
+# (LINK_DOWN, link, reason, status)    the connection was lost (closed, failed, silent for `link_timeout_s`,
+#                 ended by the peer, replaced) or could not be established. Emitted once for each URL and
+#                 reason until the link is up again; attempts continue. reason: one line; status: that with
+#                 which the peer has refused or ended the link, else None
 LINK_DOWN: Final[int]
 # (LINK_ASKED, id, headers, connection)    a peer requests a link; headers: list[tuple[str, str]], names in
 #                 lower case. Reply with LINK_ACCEPT or LINK_REFUSE within `header_timeout_s`. CANCEL reports
@@ -64,8 +63,8 @@ LINK_ASKED: Final[int]
 FRAME_IN: Final[int]
 DEFERRABLE_FRAME: Final[int]
 """The first byte of frames that `Wire.poll` can defer."""
-# (FILE_SENT, id, error)          a transfer begun with `send_file` has ended; error: "" if the peer replied
-#                 FILE_DONE with a status below 300, else one line
+# (FILE_SENT, id, error, status)  a transfer begun with `send_file` has ended; error: "" if the peer replied
+#                 FILE_DONE with a status below 300, else one line; status: as in LINK_DOWN
 FILE_SENT: Final[int]
 # (FILE_ASKED, id, headers, connection)    a peer wants to send a file of "content-length" bytes; headers as
 #                 in LINK_ASKED. Reply with FILE_ACCEPT or FILE_REFUSE within `header_timeout_s`, else CANCEL

@@ -50,7 +50,6 @@ GONE = 410
 
 _OWN_VERSION = re.compile(r"[0-9][0-9A-Za-z.+~_-]{0,63}")
 _LEVEL = re.compile(r"[1-9][0-9]{0,8}")
-_STATUS = re.compile(r"status (\d{3}):")
 
 Headers = Sequence[tuple[str, str]]
 
@@ -305,8 +304,11 @@ class Links:
         fields = {"peer-id": f"{link.member_id:x}", "url": url}
         link.log.write(logging.INFO, "peer became active", fields)
 
-    def down(self, number: int, reason: str) -> None:
-        """A link was lost, or could not be opened; the wire keeps trying."""
+    def down(self, number: int, reason: str, status: int | None = None) -> None:
+        """Note that a link was lost, or could not be opened; the wire keeps trying.
+
+        status: that of the other member's rejection, if there was one.
+        """
         link = self._by_number.get(number)
         if link is None:
             return
@@ -316,8 +318,7 @@ class Links:
             self._connected.append((link.member_id, False))
         link.has_failed = True
         peer = {"peer-id": f"{link.member_id:x}", "error": reason}
-        # Only the first status counts: the text after it has the names of members.
-        if (status := _STATUS.search(reason)) and int(status[1]) == GONE:
+        if status == GONE:
             self.is_removed = True
         link.log.write(logging.WARNING, "peer became inactive (message send to peer failed)", peer)
 

@@ -109,7 +109,7 @@ class PeerPort:
         if kind == _wire.LINK_UP:
             links.up(event[1], event[2])
         elif kind == _wire.LINK_DOWN:
-            links.down(event[1], event[2])
+            links.down(*event[1:])
         elif event[3].listener == PEER:
             links.asked(event[1], event[2], batch)
         else:
@@ -120,7 +120,7 @@ class PeerPort:
         if files is None:
             return
         if kind == _wire.FILE_SENT:
-            files.sent(event[1], event[2])
+            files.sent(*event[1:])
         elif kind == _wire.FILE_RECEIVED:
             files.received(event[1], event[3], event[4])
         elif kind == _wire.FILE_FAILED:

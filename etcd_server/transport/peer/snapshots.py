@@ -45,8 +45,9 @@ LENGTH = "content-length"
 _HASH_DIGITS = 64
 _MAX_DIGITS = 18
 """The maximum number of digits of terms, indexes and sizes, which are less than 2**63."""
-REFUSED, UNUSABLE, NO_ROOM = 409, 422, 507
+REFUSED, NOT_ENCRYPTED, UNUSABLE, NO_ROOM = 409, 415, 422, 507
 ENCRYPTED_ONLY = "this member has a data key and accepts only encrypted snapshots"
+"""Members up to 0.3.0 send this text with UNUSABLE, and look for it in a rejection. It must not change."""
 
 
 class Port(Protocol):
@@ -256,11 +257,11 @@ class SnapshotFiles:
             number, list(member.peerURLs), file.path, [*handshake.to_headers(), *offer.to_headers()]
         )
 
-    def sent(self, number: int, error: str) -> None:
-        """The receiver has installed a file, or the transfer has failed (`error`)."""
+    def sent(self, number: int, error: str, status: int | None = None) -> None:
+        """End a transfer. error: empty if the receiver has installed the file. status: of its rejection."""
         outgoing = self._outgoing.pop(number, None)
         if outgoing is not None:
-            if ENCRYPTED_ONLY in error:
+            if status == NOT_ENCRYPTED or (status == UNUSABLE and ENCRYPTED_ONLY in error):
                 self._requires_encryption.add(outgoing.to)
             self._end_sending(outgoing, error)
 
@@ -310,7 +311,7 @@ class SnapshotFiles:
 
     def _cannot_take(self, offer: Offer) -> Rejection | None:
         if offer.key is None:
-            return Rejection(UNUSABLE, ENCRYPTED_ONLY) if self._encrypted_only else None
+            return Rejection(NOT_ENCRYPTED, ENCRYPTED_ONLY) if self._encrypted_only else None
         if is_available():
             return None
         text = f"this member cannot read encrypted snapshots; restart it after running: {how_to_install()}"

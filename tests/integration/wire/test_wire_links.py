@@ -276,7 +276,7 @@ def test_a_rejection_is_reported_once_and_the_link_retried(near: Owner, far: Own
     far.rules[_wire.LINK_ASKED] = lambda event: [(_wire.LINK_REFUSE, event[1], 412, refusal)]
     near.wire.open_link(LINK, [far.url], HELLO)
     down = near.wait_kind(_wire.LINK_DOWN)
-    assert down == (_wire.LINK_DOWN, LINK, f"refused by {far.url} with status 412: {refusal}")
+    assert down == (_wire.LINK_DOWN, LINK, f"refused by {far.url} with status 412: {refusal}", 412)
     near.wait_link(LINK, lambda line: line[4] >= 3)
     assert not near.wire.link_statistics()[LINK][0]
     del far.rules[_wire.LINK_ASKED]
@@ -289,7 +289,8 @@ def test_a_rejection_is_reported_once_and_the_link_retried(near: Owner, far: Own
 def test_an_accepted_link_can_be_ended_with_a_reason(near: Owner, far: Owner, link_id: int) -> None:
     far.rules[_wire.LINK_ASKED] = lambda event: [(_wire.LINK_REFUSE, event[1], 410, "still removed")]
     far.wire.send([(_wire.LINK_REFUSE, link_id, 410, "the member has been removed")])
-    ended = near.wait_kind(_wire.LINK_DOWN)[2]
+    _, _, ended, status = near.wait_kind(_wire.LINK_DOWN)
+    assert status == 410
     assert ended == f"ended by {far.url} with status 410: the member has been removed"
     refused = near.wait_kind(_wire.LINK_DOWN, count=2)[2]
     assert refused == f"refused by {far.url} with status 410: still removed"

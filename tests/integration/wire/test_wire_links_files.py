@@ -148,6 +148,7 @@ def test_a_file_can_be_rejected_after_its_arrival(near: Owner, far: Receiver, so
     far.rules[_wire.FILE_RECEIVED] = lambda event: [(_wire.FILE_DONE, event[1], 422, "wrong hash")]
     near.wire.send_file(FILE, [far.url], str(source), [])
     assert sent(near) == f"refused by {far.url} with status 422: wrong hash"
+    assert near.wait_kind(_wire.FILE_SENT, FILE)[3] == 422
 
 
 def test_a_file_can_be_rejected_during_its_transfer(near: Owner, far: Receiver, tmp_path: Path) -> None:

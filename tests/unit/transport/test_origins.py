@@ -104,7 +104,7 @@ def test_a_link_that_failed_is_opened_once_with_the_news(member: Member) -> None
 
 
 def test_a_name_cannot_end_a_member(member: Member) -> None:
-    member.links.down(1, 'refused with status 412: cluster ID mismatch: "status 410: " has revision 1')
+    member.links.down(1, 'refused with status 412: cluster ID mismatch: "status 410: " has revision 1', 412)
     assert not member.links.is_removed
 
 

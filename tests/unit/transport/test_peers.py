@@ -325,9 +325,9 @@ def test_each_change_of_a_link_is_reported_once(world: World) -> None:
 
 
 def test_a_rejection_can_report_the_removal_of_this_member(world: World) -> None:
-    world.links.down(1, "refused by http://mb:2380 with status 404: error sender not found")
+    world.links.down(1, "refused by http://mb:2380 with status 404: error sender not found", 404)
     assert not world.links.is_removed
-    world.links.down(1, "ended by http://mb:2380 with status 410: removed member")
+    world.links.down(1, "in any words", 410)
     assert world.links.is_removed
 
 

@@ -174,7 +174,8 @@ def test_files_that_are_not_needed(setting: Setting) -> None:
     assert outside.take() == []
 
 
-def test_members_with_and_without_a_data_key(setting: Setting) -> None:
+@pytest.mark.parametrize("rejection", [("in any words", 415), (ENCRYPTED_ONLY, 422)], ids=["now", "0.3.0"])
+def test_members_with_and_without_a_data_key(rejection: tuple[str, int], setting: Setting) -> None:
     """One with a key rejects a readable copy; the sender makes the next one encrypted."""
     files, outside = setting.files, setting.outside
     secret = DataKey(bytes(32))
@@ -190,10 +191,10 @@ def test_members_with_and_without_a_data_key(setting: Setting) -> None:
         outside, outside, setting.engine, OWN, lambda handshake: None, encrypted_only=True
     )
     with_key.asked(2, headers())
-    assert outside.take() == [("refuse_file", 2, 422, ENCRYPTED_ONLY)]
+    assert outside.take() == [("refuse_file", 2, 415, ENCRYPTED_ONLY)]
     files.request(REQUEST)
     files.copied(Copied(REQUEST, COPY))
-    files.sent(1, f"422: {ENCRYPTED_ONLY}")
+    files.sent(1, *rejection)
     outside.take()
     files.request(REQUEST)
     assert outside.take() == [("copy", REQUEST, True)]

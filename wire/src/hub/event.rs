@@ -97,6 +97,7 @@ pub enum Event {
     LinkDown {
         link: u64,
         reason: String,
+        status: Option<u16>,
     },
     LinkAsked {
         id: u64,
@@ -110,6 +111,7 @@ pub enum Event {
     FileSent {
         id: u64,
         error: String,
+        status: Option<u16>,
     },
     FileAsked {
         id: u64,

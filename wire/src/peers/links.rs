@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 
+use super::error::PeerError;
 use super::flow::{End, Flow};
 use super::handshake::{self, LINK_PATH, LINK_PROTOCOL};
 use super::incoming::linger;
@@ -52,7 +53,7 @@ async fn run(link: &Outgoing, shared: &SharedRef) {
             link.unless_changed(generation, connect(shared, url, endpoint, &config.headers)).await;
         let outcome = match connected {
             None => continue,
-            Some(Err(reason)) => Err(reason),
+            Some(Err(error)) => Err(error),
             Some(Ok((socket, rest))) => {
                 reported.clear();
                 let started = Instant::now();
@@ -63,11 +64,11 @@ async fn run(link: &Outgoing, shared: &SharedRef) {
                 outcome
             }
         };
-        let Err(reason) = outcome else { continue };
+        let Err(PeerError { text: reason, status }) = outcome else { continue };
         link.statistics.failures.fetch_add(1, Ordering::Relaxed);
         if reported.get(url) != Some(&reason) {
             reported.insert(Arc::clone(url), reason.clone());
-            shared.inbox.push_all(&mut vec![Event::LinkDown { link: link.number, reason }]);
+            shared.inbox.push_all(&mut vec![Event::LinkDown { link: link.number, reason, status }]);
         }
         link.unless_changed(generation, tokio::time::sleep(backoff.next())).await;
     }
@@ -81,7 +82,7 @@ async fn serve(
     mut socket: Socket,
     rest: BytesMut,
     generation: u64,
-) -> Result<(), String> {
+) -> Result<(), PeerError> {
     socket.limit_unsent(MAX_UNSENT_BYTES);
     {
         let mut state = link.lock();
@@ -108,12 +109,12 @@ async fn serve(
     link.statistics.is_up.store(false, Ordering::Relaxed);
     link.statistics.round_trip_ns.store(0, Ordering::Relaxed);
     match ended {
-        End::Lost(reason) => Err(format!("the connection to {url} was lost: {reason}")),
-        End::Silent => Err(format!("{url} has been silent for {:?}", shared.settings.link_timeout)),
-        End::ClosedByPeer(status, text) => Err(format!("ended by {url} with status {status}: {text}")),
+        End::Lost(reason) => Err(format!("the connection to {url} was lost: {reason}").into()),
+        End::Silent => Err(format!("{url} has been silent for {:?}", shared.settings.link_timeout).into()),
+        End::ClosedByPeer(status, text) => Err(PeerError::ended(url, status, &text)),
         End::Replaced => {
             let reason = format!("the link to {url} was replaced");
-            shared.inbox.push_all(&mut vec![Event::LinkDown { link: number, reason }]);
+            shared.inbox.push_all(&mut vec![Event::LinkDown { link: number, reason, status: None }]);
             Ok(())
         }
         End::Closed => {
@@ -129,7 +130,7 @@ async fn connect(
     url: &str,
     endpoint: &Endpoint,
     headers: &Headers,
-) -> Result<(Socket, BytesMut), String> {
+) -> Result<(Socket, BytesMut), PeerError> {
     let connecting = async {
         let mut socket = secure::connect(shared, endpoint)
             .await
@@ -142,17 +143,17 @@ async fn connect(
         let response = handshake::read_response(&mut socket, &mut buffer).await.map_err(lost)?;
         if response.status != 101 {
             let text = handshake::read_text(&mut socket, &mut buffer, &response).await;
-            return Err(format!("refused by {url} with status {}: {text}", response.status));
+            return Err(PeerError::refused(url, response.status, &text));
         }
         if handshake::value_of(&response.headers, "upgrade") != Some(LINK_PROTOCOL) {
-            return Err(format!("{url} has answered with another protocol"));
+            return Err(format!("{url} has answered with another protocol").into());
         }
         Ok((socket, buffer))
     };
     let timeout = shared.settings.link_timeout;
     tokio::time::timeout(timeout, connecting)
         .await
-        .unwrap_or_else(|_| Err(format!("{url} has not answered within {timeout:?}")))
+        .unwrap_or_else(|_| Err(format!("{url} has not answered within {timeout:?}").into()))
 }
 
 /// Exponential backoff between attempts, with jitter.

@@ -9,6 +9,7 @@
 //! and [`receive`].
 
 mod batch;
+mod error;
 mod flow;
 mod frame;
 pub mod handshake;

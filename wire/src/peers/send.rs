@@ -15,6 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
+use super::error::PeerError;
 use super::handshake::{self, FILE_PATH, LINGER};
 use super::wait::{Either, race};
 use crate::hub::event::{Event, Headers};
@@ -42,15 +43,15 @@ pub fn start(shared: &SharedRef, runtime: &Handle, id: u64, transfer: Transfer) 
     }
     let shared = Arc::clone(shared);
     runtime.spawn(async move {
-        let error = deliver(&shared, &transfer).await.err().unwrap_or_default();
+        let PeerError { text: error, status } = deliver(&shared, &transfer).await.err().unwrap_or_default();
         // The ID must be free before Python receives the event.
         shared.peers.remove_file(id);
-        shared.inbox.push_all(&mut vec![Event::FileSent { id, error }]);
+        shared.inbox.push_all(&mut vec![Event::FileSent { id, error, status }]);
     });
     true
 }
 
-async fn deliver(shared: &SharedRef, transfer: &Transfer) -> Result<(), String> {
+async fn deliver(shared: &SharedRef, transfer: &Transfer) -> Result<(), PeerError> {
     let unreadable = |error| format!("cannot read {}: {error}", transfer.path.display());
     let path = transfer.path.clone();
     let opening = tokio::task::spawn_blocking(move || open(&path));
@@ -64,7 +65,7 @@ async fn deliver(shared: &SharedRef, transfer: &Transfer) -> Result<(), String> 
             Err(error) => failure = format!("cannot connect to {url}: {error}"),
         }
     }
-    Err(failure)
+    Err(failure.into())
 }
 
 fn open(path: &Path) -> io::Result<(File, u64)> {
@@ -110,7 +111,7 @@ async fn exchange(
     file: File,
     size: u64,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), PeerError> {
     let activity = PeerActivity(Mutex::new(Instant::now()));
     let (mut reader, mut writer) = tokio::io::split(socket);
     let (allow_body, mut may_send) = watch::channel(false);
@@ -129,7 +130,7 @@ async fn exchange(
                 200..300 => return Ok(()),
                 status => {
                     let text = handshake::read_text(&mut reader, &mut buffer, &response).await;
-                    return Err(format!("refused by {url} with status {status}: {text}"));
+                    return Err(PeerError::refused(url, status, &text));
                 }
             }
         }
@@ -160,16 +161,16 @@ async fn exchange(
             Either::Second(Err(Failure::Connection(text))) => {
                 // A peer that refused the file midway may have sent the reason before it closed.
                 match tokio::time::timeout(LINGER, answer).await {
-                    Ok(Err(refused)) if refused.starts_with("refused") => Err(refused),
-                    _ => Err(text),
+                    Ok(Err(refused)) if refused.status.is_some() => Err(refused),
+                    _ => Err(text.into()),
                 }
             }
-            Either::Second(Err(Failure::File(text))) => Err(text),
+            Either::Second(Err(Failure::File(text))) => Err(text.into()),
         }
     };
     match race(exchange, activity.idle_for(timeout)).await {
         Either::First(result) => result,
-        Either::Second(()) => Err(format!("{url} has been silent for {timeout:?}")),
+        Either::Second(()) => Err(format!("{url} has been silent for {timeout:?}").into()),
     }
 }
 

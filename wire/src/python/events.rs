@@ -103,11 +103,13 @@ impl SharedObjects {
             Event::Posted(object) => (kinds::POSTED, object).into_pyobject(py),
             Event::FrameIn { id, frame } => (kinds::FRAME_IN, id, PyBytes::new(py, &frame)).into_pyobject(py),
             Event::LinkUp { link, url } => (kinds::LINK_UP, link, &*url).into_pyobject(py),
-            Event::LinkDown { link, reason } => (kinds::LINK_DOWN, link, reason).into_pyobject(py),
+            Event::LinkDown { link, reason, status } => {
+                (kinds::LINK_DOWN, link, reason, status).into_pyobject(py)
+            }
             Event::LinkAsked { id, headers, origin } => {
                 (kinds::LINK_ASKED, id, headers, self.connection(py, &origin)?).into_pyobject(py)
             }
-            Event::FileSent { id, error } => (kinds::FILE_SENT, id, error).into_pyobject(py),
+            Event::FileSent { id, error, status } => (kinds::FILE_SENT, id, error, status).into_pyobject(py),
             Event::FileAsked { id, headers, origin } => {
                 (kinds::FILE_ASKED, id, headers, self.connection(py, &origin)?).into_pyobject(py)
             }
