@@ -61,7 +61,7 @@ class KeyChange:
     def of(
         cls, key: bytes, value: bytes | None, before: KeyValue | None, *, keeps_lease: bool = True
     ) -> KeyChange:
-        """before: the key as it was read."""
+        """The change that gives a key this value; None deletes it. before: the key as it was read."""
         if before is None:
             return cls(key, value)
         return cls(key, value, before.mod_revision, before.value, keeps_lease or not before.lease)
@@ -102,7 +102,7 @@ def plan(present: Mapping[bytes, KeyValue], wanted: Mapping[bytes, bytes]) -> li
 
 
 def stored(client: Client, keys: Iterable[bytes], *, revision: int = 0) -> dict[bytes, KeyValue]:
-    """Those of the keys that exist now, or at `revision`."""
+    """Read those of the keys that exist now, or at `revision`."""
     return _read(client, list(keys), revision=revision)
 
 
@@ -149,7 +149,7 @@ def write(
 def _write_by_ranges(
     client: Client, changes: Sequence[KeyChange], note: str, conditions: Sequence[Compare]
 ) -> int:
-    """For more keys than a txn can compare.
+    """Write a change for more keys than a txn can compare.
 
     The keys are read once more, and the txn compares ranges: nothing in them was put since. Other keys that
     change within a range are left out at the next attempt. A range does not show deletions, but the server
@@ -209,7 +209,7 @@ def _send(
 
 
 def _test(client: Client, conditions: Sequence[Compare]) -> None:
-    """Raises KeysChanged unless all of them hold."""
+    """Have the server evaluate the conditions. Raises KeysChanged unless all of them hold."""
     for start in range(0, len(conditions), MAX_TXN_OPS):
         portion = conditions[start : start + MAX_TXN_OPS]
         # One member alone would answer a txn without a read, possibly from old data.

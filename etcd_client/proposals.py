@@ -167,7 +167,7 @@ class Proposals:
         return [decode(kv, is_ambiguous=uses[kv.mod_revision] > 1) for kv in found], len(listed)
 
     def get(self, number: int) -> Proposal:
-        """Raises NotOpen."""
+        """Read the open proposal with this number. Raises NotOpen."""
         spans = self._spans()
         found: list[KeyValue] = []
         for span in spans if number > 0 else ():
@@ -230,14 +230,20 @@ class Proposals:
         return self._close("approved", proposal, review.proposer, comment, proposal.changes)
 
     def reject(self, proposal: Proposal, *, comment: str = "") -> int:
-        """For those who could approve it. Raises NotOpen, PermissionDenied."""
+        """Close a proposal without applying it; for those who could approve it.
+
+        Raises NotOpen, PermissionDenied.
+        """
         deletions = [replace(each, value=None) for each in proposal.changes]
         with suppress(changeset.TooLarge):  # nobody could approve it
             changeset.check(self._client, deletions)
         return self._close("rejected", proposal, self.proposer(proposal), comment)
 
     def withdraw(self, proposal: Proposal, *, comment: str = "") -> int:
-        """For the proposer. Raises NotOpen, and FailedPrecondition if it is known to be another's."""
+        """Close one's own proposal without applying it.
+
+        Raises NotOpen, and FailedPrecondition if it is known to be another's.
+        """
         proposer = self.proposer(proposal)
         if proposer.user and self._user() and proposer.user != self._user():
             raise FailedPrecondition(
@@ -313,7 +319,7 @@ def check(changes: Sequence[KeyChange]) -> bytes:
 
 
 def _known_as(client: Client, user: str | None) -> str | None:
-    """Empty while authentication is off."""
+    """The name under which the store knows this user. Empty while authentication is off."""
     with suppress(PermissionDenied):  # etcd tells only root
         if Users(client).is_off():
             return ""

@@ -22,7 +22,7 @@ class Syntax:
         self.part = re.compile(f"({number})({units})")
 
     def seconds(self, text: str) -> float | None:
-        """None unless the text consists of one or more numbers with units."""
+        """The duration in seconds. None unless the text consists of one or more numbers with units."""
         parts = self.part.findall(text)
         if not parts or "".join(number + unit for number, unit in parts) != text:
             return None

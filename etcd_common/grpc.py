@@ -62,7 +62,10 @@ End: TypeAlias = Status | Failure | None
 
 @dataclass(slots=True, eq=False)
 class Call(Generic[T]):
-    """uncredited_bytes: received, and not yet added to its window again. untaken: responses."""
+    """The state of one open call.
+
+    uncredited_bytes: received, and not yet added to its window again. untaken: responses.
+    """
 
     owner: T
     stream_id: int
@@ -163,7 +166,7 @@ class Channel(Generic[T]):
         self._send_data(call)
 
     def taken(self, call: Call[T]) -> None:
-        """The owner has dealt with a response, so the server may send more."""
+        """Note that the owner has dealt with a response, so the server may send more."""
         call.untaken -= 1
         self._credit(call)
 

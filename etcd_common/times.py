@@ -80,7 +80,9 @@ def parse_time(text: str, now: datetime) -> datetime:
 
 
 def local_time(moment: datetime) -> str:
-    """In the host's zone, so that `parse_time` reads it back: with the offset if the time occurs twice."""
+    """Format a time in the host's zone, so that `parse_time` reads it back: with the offset if the time
+    occurs twice.
+    """
     local = moment.astimezone().replace(microsecond=0)
     first, second = _readings(local.replace(tzinfo=None), None)
     return str(local.replace(tzinfo=None) if first == second else local)
@@ -174,7 +176,9 @@ def _time_of_day(fields: dict[str, str]) -> time:
 
 
 def _readings(wall: datetime, zone: tzinfo | None) -> tuple[datetime, datetime]:
-    """With the offsets before and after a change of the clocks; they are equal unless there is one then."""
+    """The two readings of a local time, with the offsets before and after a change of the clocks; they are
+    equal unless there is one then.
+    """
     first, second = (
         wall.replace(tzinfo=timezone(wall - _in_utc(wall.replace(tzinfo=zone, fold=fold)))) for fold in (0, 1)
     )
@@ -182,7 +186,10 @@ def _readings(wall: datetime, zone: tzinfo | None) -> tuple[datetime, datetime]:
 
 
 def _in_utc(moment: datetime) -> datetime:
-    """Without a zone. Of the ways to convert a host's time, only `timestamp` heeds `fold` in a gap."""
+    """Convert a time to UTC, without a zone.
+
+    Of the ways to convert a host's time, only `timestamp` heeds `fold` in a gap.
+    """
     whole = datetime.fromtimestamp(moment.replace(microsecond=0).timestamp(), UTC)
     return whole.replace(tzinfo=None, microsecond=moment.microsecond)
 

@@ -10,7 +10,7 @@ from etcd_common.display.streams import echo
 
 
 def _checked(context: click.Context, option: click.Parameter, note: str) -> str:
-    """Before an editor is opened, or a plan is made."""
+    """Validate the note before an editor is opened, or a plan is made."""
     check_note(note)
     return note
 
@@ -19,7 +19,7 @@ NOTE = click.option("-m", "--message", "note", default="", callback=_checked, he
 
 
 def warn_of_lost_note(client: Client, note: str) -> None:
-    """After a change, which no failure here may put in doubt."""
+    """Warn if the store keeps no notes. This runs after a change, which no failure here may put in doubt."""
     if note:
         from etcd_client.changelog import note_warning  # most commands have no note
 

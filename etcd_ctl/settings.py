@@ -84,7 +84,10 @@ class Settings:
         return endpoint_url(endpoint, uses_tls=bool(secure))
 
     def tls(self) -> Tls:
-        """Raises Failure if only one of certificate and key is given."""
+        """The TLS settings that the options give.
+
+        Raises Failure if only one of certificate and key is given.
+        """
         if (self.cert_file is None) != (self.key_file is None):
             raise Failure("--cert and --key are only of use together", ARGUMENTS)
         cert = (self.cert_file, self.key_file) if self.cert_file and self.key_file else None
@@ -93,7 +96,7 @@ class Settings:
 
     @property
     def grpc_options(self) -> tuple[float, float, int, int]:
-        """Those of `grpc.connection.Options`, which most commands do not import."""
+        """The fields of `grpc.connection.Options`, which most commands do not import."""
         return (
             self.keepalive_time_s,
             self.keepalive_timeout_s,

@@ -36,7 +36,9 @@ _VERBS = {True: ("reads it", "green"), False: ("ignores it", None), None: ("unkn
 
 @dataclass(frozen=True, slots=True)
 class TemplateUse:
-    """``reads`` is None if it is unknown: the template fails now with ``error``, or has no keys to try.
+    """Whether one template reads the key.
+
+    ``reads`` is None if it is unknown: the template fails now with ``error``, or has no keys to try.
 
     ``files`` are the destinations that depend on the key; the template's ``dest`` if that is not known.
     """
@@ -49,7 +51,9 @@ class TemplateUse:
 
 @dataclass(frozen=True, slots=True)
 class ResourceUse:
-    """``follows`` are those of the resource's absolute ``keys`` that meet the key.
+    """How one resource uses the key.
+
+    ``follows`` are those of the resource's absolute ``keys`` that meet the key.
 
     ``trigger`` is the absolute key whose put applies the resource, if it has one. ``layers``: for each key
     that templates see there, the layers that have it; the last one gives the value.
@@ -117,7 +121,7 @@ def _templates(
 
 
 def _layers(resource: Resource, snapshot: Snapshot, key: str) -> dict[str, list[str]]:
-    """Of the keys that are `key` or below it in any layer, whether or not that layer has them."""
+    """The layers of the keys that are `key` or below it in any layer, whether or not that layer has them."""
     names = View(resource, snapshot).keys() if resource.layers else []
     return {
         name: [layer for layer in resource.layers if layer + name in snapshot.entries]
@@ -155,7 +159,7 @@ def _revisions(store: Store, key: str) -> dict[str, int] | None:
 
 
 def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
-    """Raises StoreError."""
+    """Collect the resources, templates and hosts that read the key. Raises StoreError."""
     applier = applier_of(config)
     resources = []
     followed: dict[str, int] = {}

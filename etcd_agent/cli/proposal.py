@@ -15,7 +15,10 @@ _REMEDY = "the agent needs the reader's role of `etcd-pyctl proposal roles` for 
 
 
 def proposed_change(config: AgentConfig, client: Client, number: int) -> Change:
-    """Also says whose it is. Raises GuardError if it cannot be approved, ConfigError and StoreError."""
+    """Read the change of a proposal, and print whose it is.
+
+    Raises GuardError if it cannot be approved, ConfigError and StoreError.
+    """
     if config.backend.type == "etcd":
         raise ConfigError('--proposal: proposals are keys of v3, and this agent has backend = "etcd"')
     proposals = Proposals(client, config.credentials.username)

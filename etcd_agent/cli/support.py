@@ -164,12 +164,12 @@ def config_of(context: click.Context) -> AgentConfig:
 
 
 def complete_resource(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    """For a shell: the resources whose names start with what was typed; empty after an error."""
+    """Complete the name of a resource for a shell; nothing after an error."""
     return [each.name for each in _resources(context) if each.name.startswith(incomplete)]
 
 
 def complete_key(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    """For a shell: the ``keys`` of the resources that start with what was typed."""
+    """Complete a key for a shell, from the ``keys`` of the resources."""
     return sorted(
         {top for each in _resources(context) for top in each.ranges if top and top.startswith(incomplete)}
     )

@@ -24,7 +24,10 @@ _NEEDS_A_PERSON = ("paused", "blocked", "halted")
 def group_applier(
     config: AgentConfig, store: Store, resources: Sequence[Resource]
 ) -> Iterator[ResourceApplier]:
-    """The host is a member of its group meanwhile. Raises ConfigError."""
+    """Open an applier that keeps the rules of the rollout group.
+
+    The host is a member of its group meanwhile. Raises ConfigError.
+    """
     own = replace(config, resources=tuple(resources))  # the group must not wait for the others
     gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
     try:

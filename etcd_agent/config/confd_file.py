@@ -35,10 +35,25 @@ _RENAMED = {
     "retry_max_delay": "backend.retry.max_backoff",
 }
 _WITHOUT_EFFECT = (
-    "basic_auth", "batch_interval", "debug", "failure_mode", "metrics_addr", "onetime", "preflight_timeout",
-    "quiet", "read_timeout", "retry_max_attempts", "shutdown_timeout", "stat_cache_ttl", "systemd_notify",
-    "template_cache", "verbose", "watch_error_backoff", "watchdog_interval", "write_timeout",
-)  # fmt: skip
+    "basic_auth",
+    "batch_interval",
+    "debug",
+    "failure_mode",
+    "metrics_addr",
+    "onetime",
+    "preflight_timeout",
+    "quiet",
+    "read_timeout",
+    "retry_max_attempts",
+    "shutdown_timeout",
+    "stat_cache_ttl",
+    "systemd_notify",
+    "template_cache",
+    "verbose",
+    "watch_error_backoff",
+    "watchdog_interval",
+    "write_timeout",
+)
 _REFUSED = {
     "password": "put it into a file of mode 0600, and set password_file",
     "auth_token": "set username and password_file",
@@ -94,7 +109,7 @@ def _with_scheme(nodes: Iterable[Any], scheme: str) -> list[Any]:
 
 
 def _clean(key: str) -> str:
-    """As Go's ``path.Join("/", key)``."""
+    """Normalise a key as Go's ``path.Join("/", key)``."""
     return posixpath.normpath("/" + key.lstrip("/"))
 
 
@@ -153,7 +168,9 @@ def split_keys(prefix: str, keys: Iterable[str]) -> tuple[tuple[str, ...], tuple
 
 
 def check_backend(table: Table, nodes: Sequence[str]) -> None:
-    """The fork's ``[backend]`` of a resource must be the agent's store, whose members are ``nodes``.
+    """Refuse a resource that names another store.
+
+    The fork's ``[backend]`` of a resource must be the agent's store, whose members are ``nodes``.
 
     Revisions, rollouts and reports all refer to one store. Raises ConfigError.
     """

@@ -71,7 +71,10 @@ def of_file(kind: str, plugins: Mapping[str, Callable[[], object]]) -> Schema:
 
 
 def _plugin(name: str, read: Callable[[], object]) -> Schema:
-    """No setting is required, because agent.toml and the resource file each may have a part of them."""
+    """The schema of a plugin's settings.
+
+    No setting is required, because agent.toml and the resource file each may have a part of them.
+    """
     with recording() as asked:
         read()
     schema = _table(asked, ("plugins", name))

@@ -260,7 +260,7 @@ class Table:
                 raise self.error(f"unknown key {self._dotted(key)!r}; {hint}", key)
 
     def _record(self, way: str, *details: Any) -> bool:
-        """False if there is no ``recording``."""
+        """Note that a loader has asked for a setting. False if there is no ``recording``."""
         asked = _RECORD.get()
         if asked is not None:
             asked.append(Asked(_names(self._at), way, *details))
@@ -366,7 +366,7 @@ def file_mode(value: Any) -> int:
 
 @accepts(anyOf=[{"type": "array", "items": _STRING, "minItems": 1}, _STRING])
 def command(value: Any) -> tuple[str, ...] | str:
-    """A list is executed directly; a string is passed to ``/bin/sh -c``."""
+    """Convert a setting to a command. A list is executed directly; a string is passed to ``/bin/sh -c``."""
     if isinstance(value, str) and value.strip():
         return string(value)
     if isinstance(value, list) and value and all(isinstance(item, str) for item in value) and value[0]:

@@ -28,7 +28,10 @@ _OWNERS = {"user": "owner", "uid": "owner", "group": "group", "gid": "group"}
 
 
 def convert(path: str) -> Conversion:
-    """``path`` is a file, or a folder whose files are all read, whatever their names. Raises ConfigError."""
+    """Convert a configuration of consul-template.
+
+    ``path`` is a file, or a folder whose files are all read, whatever their names. Raises ConfigError.
+    """
     conversion = Conversion()
     agent: dict[str, Any] = {}
     files = _configurations(conversion, path)
@@ -90,7 +93,7 @@ def _configurations(conversion: Conversion, path: str) -> dict[str, dict[str, An
 
 
 def _has_template_block(path: str) -> bool:
-    """True also if that is not known."""
+    """Whether the file has a ``template`` block. True also if that is not known."""
     try:
         return bool(re.search(r"""^[\s{]*"?template"?\s*[{=:]""", read_text(path), re.MULTILINE))
     except ConfigError:
@@ -115,7 +118,7 @@ def _blocks(value: Any) -> Iterator[dict[str, Any]]:
 
 
 def _wait(value: Any) -> dict[str, str]:
-    """From a block, or from "MIN:MAX"."""
+    """Read the limits of ``wait`` from a block, or from "MIN:MAX"."""
     if isinstance(value, str):
         return dict(zip(("min", "max"), value.split(":"), strict=False))
     return {name: str(block[name]) for block in _blocks(value) for name in ("min", "max") if name in block}

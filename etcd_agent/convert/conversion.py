@@ -30,7 +30,9 @@ def read_text(path: str) -> str:
 
 @dataclass
 class Conversion:
-    """files: texts by their paths below the agent's folder. problems: what must be done by hand.
+    """The result of converting a configuration.
+
+    files: texts by their paths below the agent's folder. problems: what must be done by hand.
 
     notes: settings and files that are left out without an effect on the rendered files.
     Both are ``FILE[:LINE]: what``.
@@ -63,7 +65,7 @@ class Conversion:
         return sorted(found.values())
 
     def read_template(self, path: str) -> str:
-        """Raises ConfigError."""
+        """Read a template, and note that it is used. Raises ConfigError."""
         text = read_text(path)
         self.templates.add(os.path.realpath(path))
         return text

@@ -62,7 +62,9 @@ class Expression:
         return self.kind[2:] if self.kind.startswith((LIST, MAP)) else ANY
 
     def shortened(self) -> Expression:
-        """For places where a missing field is an error anyway, or is printed."""
+        """The shorter form of the expression, for places where a missing field is an error anyway, or is
+        printed.
+        """
         return Expression(self.short, self.kind, noun=self.noun) if self.short else self
 
 

@@ -31,14 +31,14 @@ class SourceError(Exception):
 
 
 class Token(NamedTuple):
-    """``kind`` is a group of _TOKEN. ``is_joined``: no space precedes the token."""
+    """One token of an action. ``kind`` is a group of _TOKEN. ``is_joined``: no space precedes the token."""
 
     kind: str
     text: str
     is_joined: bool
 
 
-class Action(NamedTuple):
+class GoAction(NamedTuple):
     """What stands between the delimiters. ``indent`` is that of its line. A comment has no tokens."""
 
     tokens: list[Token]
@@ -47,7 +47,7 @@ class Action(NamedTuple):
     indent: str
 
 
-def pieces(source: str, delimiters: tuple[str, str] = DELIMITERS) -> Iterator[str | Action]:
+def pieces(source: str, delimiters: tuple[str, str] = DELIMITERS) -> Iterator[str | GoAction]:
     """The texts, none of them empty, and the actions. Raises SourceError."""
     left, right = delimiters
     opening = re.compile(f"{re.escape(left)}(-[{_SPACE}])?")
@@ -60,7 +60,7 @@ def pieces(source: str, delimiters: tuple[str, str] = DELIMITERS) -> Iterator[st
         line, counted = line + source.count("\n", counted, opened.start()), opened.start()
         tokens, closed = _tokens(source, opened.end(), closing, line)
         indent = _run(_INDENT, source, source.rfind("\n", 0, opened.start()) + 1)
-        yield Action(tokens, source[opened.end() : closed.start()].strip(), line, indent)
+        yield GoAction(tokens, source[opened.end() : closed.start()].strip(), line, indent)
         at = closed.end() + (len(_run(_BLANKS, source, closed.end())) if closed[1] else 0)
     if at < len(source):
         yield source[at:]

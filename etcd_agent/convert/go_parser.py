@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, NoReturn
 
-from etcd_agent.convert.go_lexer import DELIMITERS, Action, SourceError, Token, pieces, unquoted
+from etcd_agent.convert.go_lexer import DELIMITERS, GoAction, SourceError, Token, pieces, unquoted
 
 _MAX_DEPTH = 80
 _CONSTANTS = {"true": True, "false": False, "nil": None}
@@ -49,13 +49,15 @@ Operand = Literal | Variable | Function | Fields | Pipeline
 
 
 class Statement(NamedTuple):
-    """``word``: if, with, range, template, break, continue, comment, or "" for a pipeline alone.
+    """One action of a template, with the nodes that it encloses.
+
+    ``word``: if, with, range, template, break, continue, comment, or "" for a pipeline alone.
 
     ``name`` is that of the called template.
     """
 
     word: str
-    action: Action
+    action: GoAction
     pipeline: Pipeline | None = None
     body: tuple[Node, ...] = ()
     otherwise: tuple[Node, ...] = ()
@@ -65,26 +67,26 @@ class Statement(NamedTuple):
 Node = str | Statement
 
 
-class Tree(NamedTuple):
-    """``defined``: the bodies of ``define`` and ``block``, by name."""
+class ParsedTemplate(NamedTuple):
+    """A parsed template. ``defined``: the bodies of ``define`` and ``block``, by name."""
 
     body: tuple[Node, ...]
     defined: dict[str, tuple[Node, ...]]
 
 
-def parse(source: str, delimiters: tuple[str, str] = DELIMITERS) -> Tree:
-    """Raises SourceError."""
-    parser = _Parser(pieces(source, delimiters))
+def parse(source: str, delimiters: tuple[str, str] = DELIMITERS) -> ParsedTemplate:
+    """Parse the text of a Go template. Raises SourceError."""
+    parser = _GoParser(pieces(source, delimiters))
     body, end = parser.body(0)
     if end is not None:
         end.fail(f"{end.action.tokens[0].text} has no if, with or range")
-    return Tree(body, parser.defined)
+    return ParsedTemplate(body, parser.defined)
 
 
 class _Tokens:
     """Reads one action."""
 
-    def __init__(self, action: Action) -> None:
+    def __init__(self, action: GoAction) -> None:
         self.action = action
         self._at = 0
 
@@ -182,8 +184,8 @@ def _number(text: str) -> int | float:
     return number
 
 
-class _Parser:
-    def __init__(self, source: Iterator[str | Action]) -> None:
+class _GoParser:
+    def __init__(self, source: Iterator[str | GoAction]) -> None:
         self.defined: dict[str, tuple[Node, ...]] = {}
         self._pieces = source
 

@@ -23,11 +23,11 @@ _TOKEN = re.compile(
 
 
 def parse(source: str) -> dict[str, Any]:
-    """Raises SourceError."""
-    return _Parser(source).members("", 0)
+    """Parse a text of HCL. Raises SourceError."""
+    return _HclParser(source).members("", 0)
 
 
-class _Parser:
+class _HclParser:
     def __init__(self, source: str) -> None:
         self._source = source
         self._at = 0

@@ -19,7 +19,7 @@ _SPECIAL = re.compile(r"(\{[{%#]|\r)")
 _JUMPS = ("{% break %}", "{% continue %}")
 
 
-class Output(NamedTuple):
+class Interpolation(NamedTuple):
     """``{{ code }}``."""
 
     code: str
@@ -34,14 +34,17 @@ class Tag(NamedTuple):
 
 
 class Block(NamedTuple):
-    """``word`` is if, for or macro. A branch is the statement that opens it, and its body."""
+    """A statement of Jinja2 that has a body.
+
+    ``word`` is if, for or macro. A branch is the statement that opens it, and its body.
+    """
 
     word: str
     branches: list[tuple[str, list[Part]]]
     indent: str = ""
 
 
-Part = str | Output | Tag | Block
+Part = str | Interpolation | Tag | Block
 
 
 def statement(code: str) -> str:
@@ -55,7 +58,7 @@ def written(parts: Sequence[Part]) -> str:
     return "".join(writer.chunks)
 
 
-def _leaves(parts: Sequence[Part]) -> Iterator[str | Output | Tag]:
+def _leaves(parts: Sequence[Part]) -> Iterator[str | Interpolation | Tag]:
     for part in parts:
         if isinstance(part, Block):
             yield from _leaves([each for _, body in part.branches for each in body])
@@ -118,7 +121,7 @@ class _Writer:
             if isinstance(part, str):
                 for number, piece in enumerate(_SPECIAL.split(part)):
                     self._output(literal(piece).code) if number % 2 else self._text(piece)
-            elif isinstance(part, Output):
+            elif isinstance(part, Interpolation):
                 self._output(part.code)
             elif isinstance(part, Tag):
                 self._tag(part.text, part.indent, is_inline)

@@ -26,7 +26,7 @@ from etcd_agent.convert.expression import (
     called,
     literal,
 )
-from etcd_agent.convert.go_lexer import DELIMITERS, Action, SourceError
+from etcd_agent.convert.go_lexer import DELIMITERS, GoAction, SourceError
 from etcd_agent.convert.go_parser import (
     Fields,
     Function,
@@ -37,7 +37,7 @@ from etcd_agent.convert.go_parser import (
     Statement,
     Variable,
 )
-from etcd_agent.convert.layout import Block, Output, Part, Tag, statement
+from etcd_agent.convert.layout import Block, Interpolation, Part, Tag, statement
 from etcd_agent.convert.names import KEYWORDS, element_noun, jinja_name, noun_of, unused
 from etcd_agent.templates import consul, outside
 from etcd_agent.templates.functions import FILTERS, FUNCTIONS
@@ -47,14 +47,23 @@ _GIVEN = frozenset(
     {*FUNCTIONS, *outside.FUNCTIONS, *consul.READERS, "exists", "get", "gets", "getv", "getvs", "ls", "lsdir"}
 )
 _PRINTERS = (
-    "print", "printf", "println", "toJSON", "toJSONPretty", "toTOML", "toUnescapedJSON",
-    "toUnescapedJSONPretty", "toYAML",
-)  # fmt: skip
+    "print",
+    "printf",
+    "println",
+    "toJSON",
+    "toJSONPretty",
+    "toTOML",
+    "toUnescapedJSON",
+    "toUnescapedJSONPretty",
+    "toYAML",
+)
 _KEY_READERS = ("key", "keyExists", "keyOrDefault", "ls", "safeLs", "tree", "safeTree")
 
 
 class Translation(NamedTuple):
-    """problems: lines of the source, and reasons. includes: the files that it includes, by their old names.
+    """A template in Jinja2, with what its resource needs.
+
+    problems: lines of the source, and reasons. includes: the files that it includes, by their old names.
 
     keys: for consul-template, the subtrees that it may read.
     """
@@ -73,12 +82,15 @@ def translate(
     *,
     is_included: bool = False,
 ) -> Translation:
-    """``rules`` is CONFD or CONSUL_TEMPLATE. What cannot be translated becomes a call of ``untranslated``."""
+    """Translate the text of a Go template.
+
+    ``rules`` is CONFD or CONSUL_TEMPLATE. What cannot be translated becomes a call of ``untranslated``.
+    """
     try:
         tree = go_parser.parse(source, delimiters)
     except SourceError as error:
         reason = f"not a Go template: {error}"
-        mark = Output(called("untranslated", [literal(f"line {error.line}: {reason}")]).code)
+        mark = Interpolation(called("untranslated", [literal(f"line {error.line}: {reason}")]).code)
         return Translation(layout.written([mark, f"\n{source}"]), [(error.line, reason)], [], [], False)
     facts = _Facts()
     while True:
@@ -112,7 +124,10 @@ class _Facts:
 
 
 class _Binding(NamedTuple):
-    """``name`` is that in Jinja2. ``loops`` is the number of loops around the declaration."""
+    """What a variable of Go stands for.
+
+    ``name`` is that in Jinja2. ``loops`` is the number of loops around the declaration.
+    """
 
     name: str
     value: Expression
@@ -121,7 +136,7 @@ class _Binding(NamedTuple):
 
 
 class _Pass:
-    def __init__(self, tree: go_parser.Tree, rules: Mapping[str, Rule], facts: _Facts) -> None:
+    def __init__(self, tree: go_parser.ParsedTemplate, rules: Mapping[str, Rule], facts: _Facts) -> None:
         self._tree, self._rules, self._facts = tree, rules, facts
         self._macros: dict[str, str] = {}
         for name in tree.defined:
@@ -236,10 +251,10 @@ class _Pass:
             return [Tag(f"{{# {action.source[2:-2].strip().replace('#}', '# }')} #}}", action.indent)]
         if node.word in ("break", "continue"):
             if self._loops[-1:] != [True]:
-                return [Output(self._mark(action, f"{node.word} is not in the body of a range").code)]
+                return [Interpolation(self._mark(action, f"{node.word} is not in the body of a range").code)]
             return [Tag(statement(node.word), action.indent)]
         if node.word == "template":
-            return [Output(self._call_template(node).code)]
+            return [Interpolation(self._call_template(node).code)]
         assert node.pipeline is not None
         if node.word:
             with self._scope():
@@ -254,19 +269,19 @@ class _Pass:
         except Untranslatable as error:
             value = self._mark(action, str(error))
         is_text = value.kind in (STRING, INT, "time") or value.code.startswith("untranslated(")
-        return [Output(value.code if is_text else f"{value:filter} | text")]
+        return [Interpolation(value.code if is_text else f"{value:filter} | text")]
 
-    def _mark(self, action: Action, reason: str) -> Expression:
+    def _mark(self, action: GoAction, reason: str) -> Expression:
         self._problems.append((action.line, reason))
         return called("untranslated", [literal(f"{reason} (line {action.line}: {action.source})")])
 
-    def _evaluated(self, pipeline: Pipeline, action: Action) -> Expression:
+    def _evaluated(self, pipeline: Pipeline, action: GoAction) -> Expression:
         try:
             return self._pipeline(pipeline)
         except Untranslatable as error:
             return self._mark(action, str(error))
 
-    def _value(self, pipeline: Pipeline, action: Action) -> Expression:
+    def _value(self, pipeline: Pipeline, action: GoAction) -> Expression:
         """The value of an action's pipeline, after its declaration or assignment."""
         value = self._evaluated(pipeline, action)
         if pipeline.sign == ":=":
@@ -274,7 +289,7 @@ class _Pass:
         try:
             return self._assign(pipeline.variables[0], value, action.indent) if pipeline.sign else value
         except Untranslatable as error:
-            self._before.append(Output(self._mark(action, str(error)).code))
+            self._before.append(Interpolation(self._mark(action, str(error)).code))
             return value
 
     def _call_template(self, node: Statement) -> Expression:

@@ -80,10 +80,12 @@ class Gate(Protocol):
         """Run a pass: call ``apply`` for each of its steps. The other methods are called from within that."""
 
     def rendered(self, resource: Resource, files_hash: str) -> None:
-        """The step would lead to these files."""
+        """Note that the step would lead to these files."""
 
     def acquire(self, resource: Resource, revision: int) -> str | None:
-        """Between check and swap. None: this host holds a slot until the step ends. A line: why it must wait.
+        """Ask for a slot, between check and swap.
+
+        None: this host holds a slot until the step ends. A line: why it must wait.
 
         Raises StoreError if the store cannot be reached; the pass is then repeated with backoff.
         """

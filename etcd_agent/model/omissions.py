@@ -10,7 +10,7 @@ _warnings: ContextVar[list[str]] = ContextVar("warnings")
 
 
 def warn(line: str) -> None:
-    """For a function in a template: the files are applied nevertheless, and the status shows the line."""
+    """Warn from a function in a template. The files are still applied, and the status shows the line."""
     _warnings.get([]).append(line)
 
 

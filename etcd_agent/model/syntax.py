@@ -71,7 +71,10 @@ def _nginx_string(text: str) -> str:
 
 
 def _haproxy_string(text: str) -> str:
-    """Between single quotes HAProxy interprets neither backslashes nor variables of its environment."""
+    """Quote a text for HAProxy.
+
+    Between single quotes HAProxy interprets neither backslashes nor variables of its environment.
+    """
     return "'" + text.replace("'", "'\\''") + "'"
 
 

@@ -44,7 +44,10 @@ _LENGTH = struct.Struct("!Q")
 
 
 class _Answer(NamedTuple):
-    """``goes_on``: the worker takes further calls. ``logged``: names of loggers, levels and messages."""
+    """What a worker process returns for one call.
+
+    ``goes_on``: the worker takes further calls. ``logged``: names of loggers, levels and messages.
+    """
 
     result: Any = None
     error: AgentError | None = None

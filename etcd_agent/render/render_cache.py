@@ -44,7 +44,10 @@ class Offer(NamedTuple):
 
 
 class Rendered(NamedTuple):
-    """``names``: all files of a template, in order. ``outputs`` lacks those taken from an offer."""
+    """The result of rendering one template.
+
+    ``names``: all files of a template, in order. ``outputs`` lacks those taken from an offer.
+    """
 
     basis: Basis
     names: Sequence[ItemName]
@@ -62,7 +65,7 @@ class _Kept(NamedTuple):
 
 
 class RenderCache:
-    """Safe from any thread."""
+    """The latest rendered files of each resource. Safe from any thread."""
 
     def __init__(self) -> None:
         self._kept: dict[str, _Kept] = {}

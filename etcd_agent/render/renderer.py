@@ -219,7 +219,10 @@ class Renderer:
         return rendered
 
     def _still_holds(self, template: Template, earlier: Basis, now: Basis) -> bool:
-        """``now`` has only the template's own file; the files that it has included are loaded here."""
+        """Whether the basis of an earlier rendering is unchanged.
+
+        ``now`` has only the template's own file; the files that it has included are loaded here.
+        """
         with reads.recorded() as loading:
             for name, _ in earlier.templates:
                 with suppress(OSError, jinja2.TemplateError):  # rendering reports it

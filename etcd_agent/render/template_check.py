@@ -20,8 +20,16 @@ from etcd_agent.templates.functions import untranslated
 from etcd_agent.templates.go_hint import explained
 
 # Functions that read a key, and the method of ``View`` that checks the key without reading its value.
-_READERS = {"getv": "exists", "get": "exists", "exists": "exists", "gets": "gets", "getvs": "gets",
-            "ls": "ls", "lsdir": "ls", "getBytes": "exists"}  # fmt: skip
+_READERS = {
+    "getv": "exists",
+    "get": "exists",
+    "exists": "exists",
+    "gets": "gets",
+    "getvs": "gets",
+    "ls": "ls",
+    "lsdir": "ls",
+    "getBytes": "exists",
+}
 _REFERENCES = (nodes.Include, nodes.Import, nodes.FromImport, nodes.Extends)
 
 
@@ -46,7 +54,7 @@ class _Search:
         self._seen: set[str] = set()
 
     def load(self, name: str, known: set[str]) -> None:
-        """Raises TemplateNotFound."""
+        """Load and check a template, unless it was seen before. Raises TemplateNotFound."""
         if name in self._seen:
             return
         self._seen.add(name)
@@ -76,8 +84,11 @@ class _Search:
                 tell(variable, f"{variable.name!r} is undefined")
                 undeclared.discard(variable.name)
         for each in tree.find_all((nodes.Filter, nodes.Test)):
-            kind, there = ("filter", self._environment.filters) if isinstance(each, nodes.Filter) else (
-                "test", self._environment.tests)  # fmt: skip
+            kind, there = (
+                ("filter", self._environment.filters)
+                if isinstance(each, nodes.Filter)
+                else ("test", self._environment.tests)
+            )
             if each.name not in there:
                 tell(each, f"no {kind} named {each.name!r}")
         calls = list(tree.find_all(nodes.Call))
@@ -147,7 +158,9 @@ def _only_key(call: nodes.Call, functions: Collection[str]) -> str:
 
 
 def _undeclared(environment: Environment, tree: nodes.Template) -> set[str]:
-    """As Jinja2's ``find_undeclared_variables``, but without evaluating constants such as 10 ** 10 ** 7."""
+    """The variables that a template does not declare, as Jinja2's ``find_undeclared_variables``, but without
+    evaluating constants such as 10 ** 10 ** 7.
+    """
     generator = meta.TrackingCodeGenerator(environment)
     generator.optimizer = None
     generator.visit(tree)

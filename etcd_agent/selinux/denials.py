@@ -58,13 +58,16 @@ Commands = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class Denial:
-    """``commands`` are lines for root's shell. Advice that is no command is a comment."""
+    """An access that SELinux would deny, and how to allow it.
+
+    ``commands`` are lines for root's shell. Advice that is no command is a comment.
+    """
 
     message: str
     commands: Commands = ()
 
     def masked(self, mask: Callable[[str], str]) -> Denial:
-        """A port or a path may come from a secret."""
+        """The denial without secrets. A port or a path may come from a secret."""
         return Denial(mask(self.message), tuple(map(mask, self.commands)))
 
 
@@ -117,7 +120,7 @@ class _Review:
                 yield Denial(f"{name} may not {access.use.value} {access.target}{where}", commands)
 
     def _remedy(self, use: Use, target: int | str) -> Commands:
-        """Empty if the access is allowed."""
+        """The commands that would allow an access. Empty if the access is allowed."""
         if isinstance(target, int):
             return self._for_port(use, target)
         if use is Use.SET_LIMITS:
@@ -210,7 +213,10 @@ class _Review:
 
     @cached_property
     def _own_folders(self) -> set[str]:
-        """Those that hold nothing but paths of one use, and rotated logs. Others must keep their label."""
+        """The folders that hold nothing but paths of one use, and rotated logs.
+
+        Others must keep their label.
+        """
         named: dict[str, dict[str, Use]] = {}
         for each in self._service.accesses:
             if isinstance(each.target, str) and each.use is not Use.SET_LIMITS:

@@ -83,7 +83,10 @@ class Domain:
 
 @contextmanager
 def labelling_new_files(service: Callable[[], ServiceAccess]) -> Iterator[None]:
-    """Around a check that creates the service's missing pid file, logs and folders, as ``nginx -t`` does.
+    """Label the files that the block creates.
+
+    It is used around a check that creates the service's missing pid file, logs and folders, as ``nginx -t``
+    does.
 
     They would keep the label of their folder, and the service could not start. ``service`` is called only
     on a host with SELinux.

@@ -16,7 +16,10 @@ logger = logging.getLogger(__name__)
 
 
 def for_new(host: Policy, path: str, mode: int, inherited: str) -> str:
-    """``mode`` is ``stat.S_IFREG`` or the like. ``inherited`` is the label that the kernel gives."""
+    """The label that a new file should have.
+
+    ``mode`` is ``stat.S_IFREG`` or the like. ``inherited`` is the label that the kernel gives.
+    """
     default = None if host.is_customizable(inherited) else host.default_label(path, mode)
     return default if default and type_of(default) != type_of(inherited) else inherited
 

@@ -32,7 +32,7 @@ class PortRule:
 
 
 def type_of(label: str) -> str:
-    """A label is ``USER:ROLE:TYPE`` or ``USER:ROLE:TYPE:LEVEL``."""
+    """The type of a label. A label is ``USER:ROLE:TYPE`` or ``USER:ROLE:TYPE:LEVEL``."""
     return label.split(":")[2]
 
 
@@ -43,7 +43,7 @@ def with_type(label: str, name: str) -> str:
 
 @cache
 def loaded() -> Policy | None:
-    """None if SELinux is disabled or hidden, as in a container."""
+    """The policy that is in force. None if SELinux is disabled or hidden, as in a container."""
     return Policy() if os.path.exists(f"{SELINUXFS}/enforce") else None
 
 
@@ -87,12 +87,15 @@ class Policy:
         return Path("/proc/1/attr/current").read_text().rstrip("\0\n")
 
     def boolean(self, name: str) -> bool | None:
-        """None if this policy has no such boolean."""
+        """The value of a boolean. None if this policy has no such boolean."""
         value = self._library.security_get_boolean_active(name.encode())
         return None if value < 0 else bool(value)
 
     def allows(self, domain: str, label: str, kind: str, permissions: Sequence[str]) -> bool:
-        """False also for a label that this policy does not have."""
+        """Whether the domain has these permissions on the label.
+
+        False also for a label that this policy does not have.
+        """
         number = self._library.string_to_security_class(kind.encode())
         wanted = sum(self._library.string_to_av_perm(number, each.encode()) for each in permissions)
         decision = (self._c.c_uint * 6)()  # struct av_decision
@@ -117,7 +120,7 @@ class Policy:
     # --- files
 
     def label(self, file: int | str) -> str | None:
-        """That of an open file or of a path, without following a link. None if there is no such file."""
+        """The label of an open file or of a path, without following a link. None if there is no such file."""
         try:
             value = os.getxattr(file, LABEL, follow_symlinks=isinstance(file, int))
         except (FileNotFoundError, NotADirectoryError):
@@ -141,7 +144,9 @@ class Policy:
         return self._taken(found)
 
     def _open_contexts(self) -> None:
-        """Again after each ``semanage fcontext``, because the agent runs for months."""
+        """Open the table of default labels; again after each ``semanage fcontext``, because the agent runs
+        for months.
+        """
         version = [each.stat().st_mtime_ns for each in self._context_files("", ".local", ".subs")]
         if self._contexts and version == self._contexts_version:
             return

@@ -48,7 +48,7 @@ from etcd_client.v2.keys import NotPermitted
 from etcd_common.textfiles import TextError, doubt_about, read_password
 
 if TYPE_CHECKING:
-    from etcd_agent.store.tree_v2 import Tree
+    from etcd_agent.store.tree_v2 import TreeV2
 
 logger = logging.getLogger(__name__)
 
@@ -133,12 +133,12 @@ class Store:
             raise ConfigError(f"{config.source}: {error}") from error
         self._credentials = config.credentials
         self._lag_checks: dict[tuple[str, str], LagCheck] = {}
-        self._tree: Tree | None = None
+        self._tree: TreeV2 | None = None
         self._falls_back = backend.type == "etcd"
         if backend.type == "etcd":
-            from etcd_agent.store.tree_v2 import Tree
+            from etcd_agent.store.tree_v2 import TreeV2
 
-            self._tree = Tree(self.client, quorum=not backend.serializable, idle_s=backend.watch_idle_s)
+            self._tree = TreeV2(self.client, quorum=not backend.serializable, idle_s=backend.watch_idle_s)
 
     @property
     def v2(self) -> Store:
@@ -294,7 +294,10 @@ def with_remedy(error: Exception) -> str:
 
 
 def _at(result: RangeResult, revision: int) -> RangeResult:
-    """A range in a transaction has no header of its own: the transaction's revision applies."""
+    """The result with this revision.
+
+    A range in a transaction has no header of its own: the transaction's revision applies.
+    """
     return RangeResult(revision, result.kvs, result.more, result.count, result.cluster_id)
 
 

@@ -27,7 +27,7 @@ class _Span(NamedTuple):
     positions: range
 
 
-class _Words:
+class _WordIndex:
     """Keys by the beginning of a word. Each word ends with a slash, so that a whole word can be asked for."""
 
     def __init__(self, pairs: Iterable[tuple[str, str]]) -> None:
@@ -76,12 +76,12 @@ class KeyIndex:
                     yield self._backwards.starting(word[0][::-1])
 
     @cached_property
-    def _forwards(self) -> _Words:
-        return _Words((f"{word}/", key) for key in self._keys for word in _WORD.findall(key))
+    def _forwards(self) -> _WordIndex:
+        return _WordIndex((f"{word}/", key) for key in self._keys for word in _WORD.findall(key))
 
     @cached_property
-    def _backwards(self) -> _Words:
-        return _Words((f"{word[::-1]}/", key) for key in self._keys for word in _WORD.findall(key))
+    def _backwards(self) -> _WordIndex:
+        return _WordIndex((f"{word[::-1]}/", key) for key in self._keys for word in _WORD.findall(key))
 
 
 def _starting(texts: Sequence[str], head: str) -> range:

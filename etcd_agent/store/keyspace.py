@@ -302,7 +302,10 @@ class View:
             ) from error
 
     def _is_directory(self, key: str) -> bool:
-        """In confd a name with a slash at its end is never that of a key."""
+        """Whether the name can only mean a directory.
+
+        In confd a name with a slash at its end is never that of a key.
+        """
         return self._resource.is_confd and key != "/" and key.endswith("/")
 
     def _absolute(self, key: str) -> str:

@@ -18,7 +18,10 @@ logger = logging.getLogger(__name__)
 
 
 class Sources:
-    """Has the methods of ``WatchGroups``, and passes each to the groups that the resource's keys are from."""
+    """Follows the keys of each resource in v2 or v3.
+
+    It has the methods of ``WatchGroups``, and passes each to the groups that the resource's keys are from.
+    """
 
     def __init__(self, put: Callable[[GroupEvent], None]) -> None:
         self.trouble = ""

@@ -19,7 +19,7 @@ from etcd_client.v2.watch import WatchV2
 _ATTEMPTS = 10
 
 
-class Tree:
+class TreeV2:
     """The v2 keys of a store."""
 
     def __init__(self, client: Client, *, quorum: bool, idle_s: float) -> None:

@@ -190,7 +190,7 @@ class WatchGroups:
         return found.values()
 
     def _split(self, group: Group) -> None:
-        """The user may read the subtrees, but not everything below ``above``: use one watch for each."""
+        """Use one watch for each subtree, because the user may not read everything below ``above``."""
         assert group.follower is not None
         group.follower.stop()
         tops = minimal_ranges(group.tops)

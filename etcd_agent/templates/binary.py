@@ -14,7 +14,10 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Rendering:
-    """``has_bytes``: a function has returned bytes that are not UTF-8."""
+    """What has happened while one template was rendered.
+
+    ``has_bytes``: a function has returned bytes that are not UTF-8.
+    """
 
     has_bytes: bool = False
 

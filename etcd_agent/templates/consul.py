@@ -21,7 +21,10 @@ SERVICES = "/services"
 
 
 class Leaf(NamedTuple):
-    """``Path`` is the whole key without its first slash; ``Key`` is the part below the listed directory."""
+    """A key as consul-template lists it.
+
+    ``Path`` is the whole key without its first slash; ``Key`` is the part below the listed directory.
+    """
 
     Path: str
     Key: str
@@ -96,7 +99,7 @@ def _tree(view: View, directory: str) -> list[Leaf]:
 
 
 def _instances(view: View, query: str) -> list[Instance]:
-    """``query``: NAME or TAG.NAME."""
+    """The registered instances of a service. ``query``: NAME or TAG.NAME."""
     if set(query) & set("@|~?"):
         raise RenderError("service: expected NAME or TAG.NAME, without a datacenter or a filter")
     tag, _, name = query.rpartition(".")
@@ -159,7 +162,10 @@ def _split_trimmed(text: str, separator: str) -> list[str]:
 
 
 def _is_in(value: Any, within: Any) -> bool:
-    """In a text or a list, and only with the same type. Nothing is in a map, or in a missing field."""
+    """Whether the value is in a text or a list, and only with the same type.
+
+    Nothing is in a map, or in a missing field.
+    """
     if isinstance(within, str):
         return isinstance(value, str) and value in within
     is_searched = isinstance(within, list | range) and type(value) in (str, int, float)

@@ -24,9 +24,18 @@ Function = Callable[..., Any]
 
 # The position of the filtered value among the arguments, where it is not the first.
 _SUBJECTS = {
-    "nindent": 1, "pluck": 1, "printf": 1, "regexFind": 1, "regexFindAll": 1, "regexGroups": 1,
-    "regexMatch": 1, "regexReplaceAll": 1, "regexSplit": 1, "repeat": 1, "ternary": 2,
-}  # fmt: skip
+    "nindent": 1,
+    "pluck": 1,
+    "printf": 1,
+    "regexFind": 1,
+    "regexFindAll": 1,
+    "regexGroups": 1,
+    "regexMatch": 1,
+    "regexReplaceAll": 1,
+    "regexSplit": 1,
+    "repeat": 1,
+    "ternary": 2,
+}
 
 
 def _fail(message: str) -> NoReturn:

@@ -44,7 +44,7 @@ def sprint(*values: Any) -> str:
 
 
 def quote(value: str) -> str:
-    """In double quotes, with Go's escapes."""
+    """The text in double quotes, with Go's escapes."""
     return '"' + "".join(map(_escaped, value)) + '"'
 
 
@@ -129,7 +129,10 @@ def _string(value: str, verb: str) -> str | None:
 
 
 def _number(value: float, verb: str, flags: str, precision: int | None) -> str | None:
-    """``value`` is not negative. Integers take the verbs of floats too: in Go, JSON has only floats."""
+    """Format a number for a verb of printf.
+
+    ``value`` is not negative. Integers take the verbs of floats too: in Go, JSON has only floats.
+    """
     if isinstance(value, int):
         if verb in "vdboxX":
             prefix = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}.get(verb, "") if "#" in flags else ""

@@ -21,15 +21,22 @@ from etcd_agent.templates.go_format import is_nil, text
 
 _TAG = "tag:yaml.org,2002:"
 _PLAIN = "!plain"
-_WORDS: Mapping[str, Any] = {
-    form: value
-    for words, value in (
-        ("y yes true on", True), ("n no false off", False), ("~ null", None),
-        (".inf +.inf", math.inf), ("-.inf", -math.inf),
-    )
-    for word in words.split()
-    for form in (word, word.title(), word.upper())
-} | {"": None} | dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan)  # fmt: skip
+_WORDS: Mapping[str, Any] = (
+    {
+        form: value
+        for words, value in (
+            ("y yes true on", True),
+            ("n no false off", False),
+            ("~ null", None),
+            (".inf +.inf", math.inf),
+            ("-.inf", -math.inf),
+        )
+        for word in words.split()
+        for form in (word, word.title(), word.upper())
+    }
+    | {"": None}
+    | dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan)
+)
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 _BASE_60 = re.compile(r"[-+]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?")
 _TIME = re.compile(
@@ -66,21 +73,21 @@ def _is_time(word: str) -> bool:
     return True
 
 
-class _Loader(yaml.SafeLoader):
+class _YamlLoader(yaml.SafeLoader):
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         if kind is yaml.ScalarNode and implicit[0] and value != "<<":
             return _PLAIN
         return super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
 
 
-_Loader.add_constructor(_PLAIN, lambda _, node: _resolved(node.value))
-_Loader.add_constructor(f"{_TAG}merge", lambda _, node: node.value)
+_YamlLoader.add_constructor(_PLAIN, lambda _, node: _resolved(node.value))
+_YamlLoader.add_constructor(f"{_TAG}merge", lambda _, node: node.value)
 
 
 def parse_yaml(source: str) -> Any:
     """The first document."""
     try:
-        return next(iter(yaml.load_all(source, _Loader)), None) if source else {}
+        return next(iter(yaml.load_all(source, _YamlLoader)), None) if source else {}
     except (yaml.YAMLError, ValueError, KeyError, AttributeError) as error:  # the last two: wrong tags
         mark = getattr(error, "problem_mark", None)
         raise RenderError(f"parseYAML: not YAML{f' at line {mark.line + 1}' if mark else ''}") from error

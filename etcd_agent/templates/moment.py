@@ -8,10 +8,30 @@ from datetime import UTC, datetime
 
 # Go writes a layout as the text of one particular time: Mon Jan 2 15:04:05 MST 2006.
 _DIRECTIVES = {
-    "January": "%B", "Jan": "%b", "Monday": "%A", "Mon": "%a", "MST": "%Z", "2006": "%Y", "002": "%j",
-    "01": "%m", "02": "%d", "03": "%I", "04": "%M", "05": "%S", "06": "%y", "15": "%H", "_2006": "_%Y",
-    "_2": "%e", "1": "%-m", "2": "%-d", "3": "%-I", "4": "%-M", "5": "%-S", "PM": "%p", "pm": "%P",
-}  # fmt: skip
+    "January": "%B",
+    "Jan": "%b",
+    "Monday": "%A",
+    "Mon": "%a",
+    "MST": "%Z",
+    "2006": "%Y",
+    "002": "%j",
+    "01": "%m",
+    "02": "%d",
+    "03": "%I",
+    "04": "%M",
+    "05": "%S",
+    "06": "%y",
+    "15": "%H",
+    "_2006": "_%Y",
+    "_2": "%e",
+    "1": "%-m",
+    "2": "%-d",
+    "3": "%-I",
+    "4": "%-M",
+    "5": "%-S",
+    "PM": "%p",
+    "pm": "%P",
+}
 _PART = re.compile(rf"([-Z]07(?::?00)?)|([.,](?:0+|9+)(?![0-9]))|{'|'.join(_DIRECTIVES)}")
 
 

@@ -25,7 +25,10 @@ LoadedTemplate = tuple[str, bytes | None]
 
 @dataclass(slots=True)
 class Reads:
-    """``subtrees`` are relative to the resource's prefix, and have no slash at their end."""
+    """What the rendering of a file has read.
+
+    ``subtrees`` are relative to the resource's prefix, and have no slash at their end.
+    """
 
     subtrees: set[str] = field(default_factory=set)
     templates: set[LoadedTemplate] = field(default_factory=set)
@@ -57,7 +60,7 @@ def note_volatile() -> None:
 
 
 def volatile(function: Callable[..., Any]) -> Callable[..., Any]:
-    """For a function whose result does not follow from its arguments and the keys."""
+    """Mark a function whose result does not follow from its arguments and the keys."""
 
     @wraps(function)
     def noted(*arguments: Any, **named: Any) -> Any:
@@ -82,7 +85,10 @@ def _note_subtree(top: str) -> str:
 
 
 class RecordingView(View):
-    """Each method of a View that takes a key first asks whether it is watched; the others are here."""
+    """A view that records the subtrees that are read.
+
+    Each method of a View that takes a key first asks whether it is watched; the others are here.
+    """
 
     def _watched(self, key: str) -> str:
         return _note_subtree(super()._watched(key))

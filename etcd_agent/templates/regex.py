@@ -17,7 +17,7 @@ _REFERENCE = re.compile(r"\$(?:(\$)|(\w+)|\{(\w+)\})")
 
 @lru_cache(maxsize=256)
 def _compiled(pattern: str) -> Any:
-    """Raises RenderError."""
+    """Compile a pattern with RE2. Raises RenderError."""
     import re2  # Most templates do not need it.
 
     options = re2.Options()

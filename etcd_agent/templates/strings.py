@@ -78,7 +78,10 @@ def _camel_case(text: str) -> str:
 
 
 def _upper(text: str) -> str:
-    """As in Go, each letter becomes one letter, whatever stands beside it: the sharp s stays."""
+    """Convert to upper case.
+
+    As in Go, each letter becomes one letter, whatever stands beside it: the sharp s stays.
+    """
     if text.isascii():
         return text.upper()
     return "".join(

@@ -140,7 +140,7 @@ def _to_json(value: Any, indent: int | None = None, escape_html: bool = True) ->
 
 
 def _to_yaml(value: Any) -> str:
-    """In block style and without a last line feed, so that it can be indented."""
+    """Write a value as YAML, in block style and without a last line feed, so that it can be indented."""
     import yaml
 
     class Dumper(yaml.SafeDumper):

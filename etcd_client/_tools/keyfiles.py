@@ -32,7 +32,7 @@ _SURROGATE = re.compile("[\udc80-\udcff]")
 
 
 def _ignore(_: TextError) -> None:
-    """For callers that show no warnings."""
+    """Drop a warning, for callers that show no warnings."""
 
 
 @contextmanager
@@ -45,7 +45,7 @@ def _as_input_error() -> Iterator[None]:
 
 @_as_input_error()
 def parse_yaml(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
-    """Raises InputError with the line."""
+    """Read keys and values from YAML. Raises InputError with the line."""
     from etcd_common.textfiles.yaml_text import TAG, compose_yaml  # imported here: YAML is slow to load
 
     root, slips = compose_yaml(text)
@@ -73,7 +73,7 @@ def parse_yaml(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
 
 @_as_input_error()
 def parse_json(text: str, warn: Warn = _ignore) -> dict[bytes, bytes]:
-    """Raises InputError."""
+    """Read keys and values from JSON. Raises InputError."""
 
     def value(key: str, found: Any) -> str | bytes:
         if isinstance(found, bool):
@@ -184,7 +184,7 @@ def yaml_of(keys: Mapping[bytes, bytes]) -> str:
     from etcd_common.textfiles.yaml_text import needs_double_quotes
 
     class Dumper(yaml.SafeDumper):
-        """Has its own way to write strings."""
+        """A dumper that has its own way to write strings."""
 
     def string(dumper: Any, text: str) -> Any:
         style = '"' if needs_double_quotes(text) else None
@@ -206,7 +206,10 @@ def json_of(keys: Mapping[bytes, bytes]) -> str:
 
 
 def env_of(keys: Mapping[bytes, bytes]) -> str:
-    """Raises InputError for a key that cannot be the name of a variable, and for bytes that are no text."""
+    """Write the keys as lines NAME=value.
+
+    Raises InputError for a key that cannot be the name of a variable, and for bytes that are no text.
+    """
     lines = []
     for key, value in keys.items():
         name, found = key.decode("utf-8", "backslashreplace"), _scalar(value)

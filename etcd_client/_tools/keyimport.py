@@ -76,7 +76,10 @@ def whole_keys(
 
 
 def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
-    """That happens when an export is applied below another prefix."""
+    """The message for keys that would get two slashes after the prefix, or None.
+
+    That happens when an export is applied below another prefix.
+    """
     key = next((key for key in keys if key.startswith(b"/")), None)
     if key is None or not prefix.endswith(b"/"):
         return None
@@ -87,7 +90,10 @@ def _two_slashes(keys: Mapping[bytes, bytes], prefix: bytes) -> str | None:
 
 
 def _no_slash(file: str, keys: Mapping[bytes, bytes], prefix: bytes, store: Lookup) -> str | None:
-    """That happens when the last slash of the prefix is forgotten."""
+    """The message for keys that would follow the prefix without a slash, or None.
+
+    That happens when the last slash of the prefix is forgotten.
+    """
     key = next((key for key in keys if key[:1].isalnum() or not key[:1].isascii()), None)
     if key is None or not (prefix.startswith(b"/") and (prefix[-1:].isalnum() or not prefix[-1:].isascii())):
         return None

@@ -82,7 +82,7 @@ def _revisions(client: Client, spans: Sequence[Span], revision: int) -> dict[byt
 
 
 def _until(client: Client, span: Span, first: int, last: int) -> Iterator[Event]:
-    """For a span that has an event at revision `last`."""
+    """The events from `first` to `last`, for a span that has an event at revision `last`."""
     if first > last:
         return
     end = span.range_end or None
@@ -94,7 +94,7 @@ def _until(client: Client, span: Span, first: int, last: int) -> Iterator[Event]
 
 
 def _until_silent(client: Client, span: Span, first: int, last: int) -> Iterator[Event]:
-    """For a span whose last event is unknown.
+    """The events from `first` to `last`, for a span whose last event is unknown.
 
     It waits without a limit for the events that lead from the keys before `first` to those at `last`. No
     read shows a key that was created and deleted after these; for that it waits until the store is silent.
@@ -124,7 +124,10 @@ def _until_silent(client: Client, span: Span, first: int, last: int) -> Iterator
 
 
 def _next_within(watch: Watch, silence_s: float) -> WatchBatch | None:
-    """None if the store accepts the watch, and then is silent for so long. Raises NotNow if it is away."""
+    """The next batch of a watch.
+
+    None if the store accepts the watch, and then is silent for so long. Raises NotNow if it is away.
+    """
     has_answer = threading.Event()
 
     def cancel_after_silence() -> None:

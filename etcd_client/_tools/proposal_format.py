@@ -52,8 +52,11 @@ class Caveat(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """key: where it is stored. changes: in the order of their keys, without `old_value`; none if it has a
-    `problem`. digest: of its key and value."""
+    """A change of keys that waits for approval.
+
+    key: where it is stored. changes: in the order of their keys, without `old_value`; none if it has a
+    `problem`. digest: of its key and value.
+    """
 
     number: int
     key: bytes
@@ -93,7 +96,10 @@ def encode(changes: Sequence[KeyChange], note: str) -> bytes:
 
 
 def decode(kv: KeyValue, *, is_ambiguous: bool = False) -> Proposal:
-    """is_ambiguous: another proposal was written by the same transaction."""
+    """Read the proposal that a key holds.
+
+    is_ambiguous: another proposal was written by the same transaction.
+    """
     number, digest = kv.mod_revision, sha256(b"%d:%b%b" % (len(kv.key), kv.key, kv.value)).hexdigest()[:16]
     note, changes = _parsed(kv.value)
     problem = problem_of(changes, Proposal(number, kv.key, digest).folder)
@@ -105,7 +111,10 @@ def decode(kv: KeyValue, *, is_ambiguous: bool = False) -> Proposal:
 
 
 def _parsed(value: bytes) -> tuple[str, tuple[KeyChange, ...]]:
-    """Only the bytes that `encode` writes are accepted, so no two parsers can read different changes."""
+    """The note and the changes in a stored value.
+
+    Only the bytes that `encode` writes are accepted, so no two parsers can read different changes.
+    """
     with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
         document = json.loads(value)
         note = b64decode(document["note"])
@@ -137,7 +146,10 @@ def size_bytes(changes: Sequence[KeyChange]) -> int:
 
 
 def caveat_of(proposer: str, user: str | None) -> Caveat | None:
-    """proposer: empty if it is not known. user: empty without authentication, None if it is not known."""
+    """What this user should know before approving, if anything.
+
+    proposer: empty if it is not known. user: empty without authentication, None if it is not known.
+    """
     if user == "":
         return None
     if not proposer or user is None:

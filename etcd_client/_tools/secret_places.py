@@ -26,7 +26,7 @@ _COMPLETE = re.compile(rb"""(?:"[^"\\]*+"|'[^']*+'|[^"'`|>\[{(<&!*#$][^"'`]*+)(?
 
 
 class Place(NamedTuple):
-    """`mask` is shown instead of `value[start:end]`."""
+    """Where a secret is within a value. `mask` is shown instead of `value[start:end]`."""
 
     start: int
     end: int
@@ -65,7 +65,10 @@ def _is_json(value: bytes) -> bool:
 
 
 def _in_json(document: bytes, fields: Fields) -> list[Place] | None:
-    """None if a text names a field, and another one may be its value: ["--password", "x"]."""
+    """The places of the secret fields in a JSON document.
+
+    None if a text names a field, and another one may be its value: ["--password", "x"].
+    """
     found: list[Place] = []
     text, at = document.decode("latin-1"), 0  # one character for each byte
     while string := _JSON_STRING.search(text, at):

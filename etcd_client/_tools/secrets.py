@@ -32,7 +32,10 @@ _PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
 
 
 class Secrets:
-    """declared: the names of the secret fields by pattern; none: the whole value is secret."""
+    """The declared secrets, which can mask a value.
+
+    declared: the names of the secret fields by pattern; none: the whole value is secret.
+    """
 
     def __init__(self, declared: Mapping[str, Sequence[str]] | None = None) -> None:
         self.declared = dict(declared or {})
@@ -42,7 +45,10 @@ class Secrets:
         ]
 
     def including(self, keys: Mapping[bytes, bytes]) -> Secrets:
-        """With the declarations among these keys too, such as those of a file. It never masks less."""
+        """These secrets, with the declarations among these keys too, such as those of a file.
+
+        It never masks less.
+        """
         declared = dict(self.declared)
         for key, value in keys.items():
             if key.startswith(PREFIX.encode()):

@@ -96,7 +96,7 @@ def _of_users(now: Access, wanted: Access) -> tuple[list[Change], list[Change]]:
 
 
 def parse(text: str) -> Access:
-    """Raises AccessError."""
+    """Read users and roles from TOML. Raises AccessError."""
     try:
         document = parse_toml(text)
     except TextError as error:

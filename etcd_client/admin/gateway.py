@@ -35,7 +35,10 @@ class Method(NamedTuple):
 
 
 class Field(NamedTuple):
-    """`kind`: "int", "bool", "bytes", "str", "enum", or the name of a message."""
+    """One field of a message of the API.
+
+    `kind`: "int", "bool", "bytes", "str", "enum", or the name of a message.
+    """
 
     name: str
     number: int

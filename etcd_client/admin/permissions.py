@@ -61,7 +61,7 @@ class Span:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Permission:
-    """`kind` is "read", "write" or "readwrite"."""
+    """A role's access to a range of keys. `kind` is "read", "write" or "readwrite"."""
 
     kind: str
     span: Span

@@ -36,7 +36,10 @@ class Users:
         self._client = client
 
     def status(self) -> AuthStatus:
-        """Raises Unsupported for etcd before 3.5."""
+        """Whether authentication is on, and the revision of users and roles.
+
+        Raises Unsupported for etcd before 3.5.
+        """
         answer = self._read("status", {})
         return AuthStatus(bool(answer.get("enabled", False)), int(answer.get("authRevision", 0)))
 
@@ -53,7 +56,10 @@ class Users:
         return bool(finish(session.token_async(session.preferred())))
 
     def enable(self) -> int:
-        """Requires a user root; gives it the role root if it lacks it, as etcdctl does."""
+        """Switch authentication on.
+
+        Requires a user root; gives it the role root if it lacks it, as etcdctl does.
+        """
         try:
             return self._change("enable", {})
         except FailedPrecondition as error:
@@ -74,7 +80,7 @@ class Users:
         return tuple(self._read("user/get", {"name": user}).get("roles", ()))
 
     def add_user(self, user: str, password: str | None) -> int:
-        """Without a password the user can only be the common name of a client certificate."""
+        """Create a user. Without a password the user can only be the common name of a client certificate."""
         if password is None:
             return self._change("user/add", {"name": user, "options": {"no_password": True}})
         return self._change("user/add", {"name": user, "password": password})
@@ -95,7 +101,7 @@ class Users:
         return tuple(self._read("role/list", {}).get("roles", ()))
 
     def permissions_of(self, role: str) -> tuple[Permission, ...]:
-        """The role root has every permission; etcd before 3.7 does not say so."""
+        """The permissions of a role. The role root has every permission; etcd before 3.7 does not say so."""
         answer = self._read("role/get", {"role": role})
         return (
             (EVERYTHING,)

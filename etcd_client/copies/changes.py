@@ -25,7 +25,10 @@ _EVENT_BYTES = 400
 
 
 class Changes:
-    """For `with`. It holds the revisions after `after` until they are dropped."""
+    """A buffered watch of all keys, for `with`.
+
+    It holds the revisions after `after` until they are dropped.
+    """
 
     def __init__(self, client: Client, after: int) -> None:
         self._watch = client.watch(prefix=b"", start_revision=after + 1)
@@ -91,7 +94,7 @@ def number_of(revision: Revision) -> int:
 
 
 def size_of(revision: Revision) -> int:
-    """In bytes, roughly."""
+    """The size of a revision's events in bytes, roughly."""
     return sum(_EVENT_BYTES + len(event.kv.key) + len(event.kv.value) for event in revision)
 
 

@@ -58,7 +58,7 @@ class Leases:
 
     @property
     def ids(self) -> tuple[int, ...]:
-        """Of the leases that are kept alive."""
+        """The IDs of the leases that are kept alive."""
         return tuple(self._kept)
 
     def start(self, ids: Iterable[int]) -> None:
@@ -110,7 +110,7 @@ class Leases:
         self.grant(ids)
 
     def outlast_source(self) -> None:
-        """After the move: returns when all leases have ended at the source, or it is gone or serves again."""
+        """Wait after the move until all leases have ended at the source, or it is gone or serves again."""
         urls = self._source.endpoints
         present_s = running_s = time.monotonic()
         asked_s, has_members = -inf, False

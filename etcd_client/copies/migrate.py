@@ -55,7 +55,7 @@ class Deadlines:
         """Also has earlier times of the keys."""
 
     def set(self, key: str, ttl_s: int) -> None:
-        """ttl_s: 0: the key is never due."""
+        """Make a key due in `ttl_s`. ttl_s: 0: the key is never due."""
         if not ttl_s:
             self._due_s.pop(key, None)
             return
@@ -65,7 +65,7 @@ class Deadlines:
             self._heap = sorted((due_s, each) for each, due_s in self._due_s.items())
 
     def clear_below(self, directory: str) -> None:
-        """The keys below a directory are never due."""
+        """Remove the deadlines of the keys below a directory."""
         for key in [key for key in self._due_s if key.startswith(f"{directory}/")]:
             del self._due_s[key]
 
@@ -255,7 +255,10 @@ class ToV3(Migration[Event]):
         return self._new_top + key.removeprefix(self._top)
 
     def _write(self, files: list[Node], *, keeps_values: bool = False) -> None:
-        """keeps_values: the files may be newer than `position`, so a copy that exists only gets a lease."""
+        """Write files of v2 as keys of v3, in several transactions if needed.
+
+        keeps_values: the files may be newer than `position`, so a copy that exists only gets a lease.
+        """
         for first in range(0, len(files), _MOST_OPERATIONS):
             some = files[first : first + _MOST_OPERATIONS]
             while not self._put(some, keeps_values):
@@ -264,7 +267,7 @@ class ToV3(Migration[Event]):
             self.written += 0 if keeps_values else len(some)
 
     def _put(self, files: list[Node], keeps_values: bool) -> bool:
-        """False if it has to be repeated with new leases."""
+        """Write the files in one transaction. False if it has to be repeated with new leases."""
         leases: dict[int, Lease | None] = {0: None}
         attached, puts, now_s = {}, [], time.monotonic()
         for file in files:

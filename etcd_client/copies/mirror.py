@@ -85,7 +85,10 @@ class Mirror:
                 self.revision = 0
 
     def _is_one_cluster(self) -> bool:
-        """False if the user may not read the destination."""
+        """Whether source and destination are the same cluster.
+
+        False if the user may not read the destination.
+        """
         try:
             copy = self._tried(lambda: self._destination.range(self._new_prefix or b"\0", keys_only=True))
         except PermissionDenied:

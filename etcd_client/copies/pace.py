@@ -24,18 +24,24 @@ class _Sample(NamedTuple):
 
 
 class Pace:
-    """on_notice: gets a line about the progress every REPORT_S."""
+    """Compares the rate of a copy with that of its source.
+
+    on_notice: gets a line about the progress every REPORT_S.
+    """
 
     def __init__(self, on_notice: Callable[[str], object]) -> None:
         self._on_notice = on_notice
         self._samples: deque[_Sample] = deque(maxlen=GIVE_UP_PERIODS + 1)
 
     def interrupt(self) -> None:
-        """A cluster does not respond. This time says nothing about the rates."""
+        """Drop the samples, because a cluster does not respond. This time says nothing about the rates."""
         self._samples = deque(maxlen=GIVE_UP_PERIODS + 1)
 
     def note(self, now_s: float, written: int, copied: int) -> None:
-        """written, copied: the revisions of source and copy. Raises InputError if the copy stays behind."""
+        """Take a sample, and report the progress if that is due.
+
+        written, copied: the revisions of source and copy. Raises InputError if the copy stays behind.
+        """
         now, samples = _Sample(now_s, written, copied), self._samples
         if samples and now_s - samples[-1].at_s < REPORT_S:
             return

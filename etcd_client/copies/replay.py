@@ -40,7 +40,10 @@ _TOO_LARGE = ("request is too large", "larger than", "HTTP status 413")
 
 
 class Replay:
-    """revision: of the destination. copied: events. count: how many revisions `write` would like to get."""
+    """Writes the source's revisions to the destination.
+
+    revision: of the destination. copied: events. count: how many revisions `write` would like to get.
+    """
 
     def __init__(
         self, copy: Client, revision: int, leases: Leases, most_operations: int, on_trouble: Trouble
@@ -95,7 +98,7 @@ class Replay:
         self.revision = wanted
 
     def _find_position(self, revisions: Sequence[Revision]) -> None:
-        """After requests whose outcome is unknown: takes over what has been applied."""
+        """Find out what has been applied, after requests whose outcome is unknown."""
         found = self._tried(lambda: position(self._copy))
         start = self.revision + 1 - number_of(revisions[0])
         expected = list(revisions[start : start + found - self.revision])
@@ -149,7 +152,9 @@ class Replay:
             ) from None
 
     def _send_large(self, revision: Revision) -> int:
-        """In a request as small as the one that the source has got, so without comparisons."""
+        """Write a large revision in a request as small as the one that the source has got, so without
+        comparisons.
+        """
         first = revision[0].kv
         if len(revision) == 1 and revision[0].kind is EventKind.PUT:
             return self._copy.put(first.key, first.value, lease=first.lease).revision
@@ -249,7 +254,9 @@ def _operation(event: Event) -> Operation:
 
 
 def _nested(operations: list[Operation], most: int) -> list[Operation]:
-    """In transactions within the transaction, if that helps: the limit is for the sum of both lengths."""
+    """Group the operations in transactions within the transaction, if that helps: the limit is for the sum of
+    both lengths.
+    """
     size = most // 2
     if not most < len(operations) <= size * size:
         return operations

@@ -113,7 +113,7 @@ class Takeover:
             raise
 
     def wait(self) -> None:
-        """After `run`: waits until the source has been stopped, or all of its leases have ended."""
+        """Wait after `run` until the source has been stopped, or all of its leases have ended."""
         self._keeper.join()
 
     def _move(self) -> None:

@@ -21,8 +21,11 @@ _NAMED = 5
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """enabled, revision: None if the server does not tell. entries: "user NAME" and "role NAME", with their
-    roles and permissions."""
+    """The users and roles of a cluster.
+
+    enabled, revision: None if the server does not tell. entries: "user NAME" and "role NAME", with their
+    roles and permissions.
+    """
 
     enabled: bool | None
     revision: int | None
@@ -30,7 +33,10 @@ class Access:
 
 
 def read_access(client: Client, known: Access | None = None) -> Access:
-    """known: an earlier result, which is returned if nothing has changed. Raises PermissionDenied."""
+    """Read the users and roles of a cluster.
+
+    known: an earlier result, which is returned if nothing has changed. Raises PermissionDenied.
+    """
     users = Users(client)
     enabled, revision = _status(client)
     if known is not None and revision is not None and (enabled, revision) == (known.enabled, known.revision):
@@ -51,7 +57,10 @@ def _status(client: Client) -> tuple[bool | None, int | None]:
 
 
 def compare_access(source: Access, copy: Access, on_notice: Callable[[str], object]) -> None:
-    """Raises InputError if the copy lacks changes of the source. Tells what else differs, or may differ."""
+    """Compare the users and roles of source and copy.
+
+    Raises InputError if the copy lacks changes of the source. Tells what else differs, or may differ.
+    """
     found = _differences(source, copy)
     listed = ", ".join(found[:_NAMED]) + (f" and {len(found) - _NAMED} more" if len(found) > _NAMED else "")
     if source.revision is None or copy.revision is None:

@@ -81,7 +81,10 @@ def with_line_feeds(text: str) -> str:
 
 
 def decode(content: bytes) -> str:
-    """Each character as it is in the file. Raises TextError, which names the encoding if it is another."""
+    """Decode UTF-8, and keep each character as it is in the file.
+
+    Raises TextError, which names the encoding if it is another.
+    """
     refuse_wide(content)
     try:
         return content.decode("utf-8")
@@ -97,7 +100,10 @@ def refuse_wide(content: bytes) -> None:
 
 
 def _wide_encoding(content: bytes) -> str | None:
-    """Without a mark, such a file can be valid UTF-8: it then has NUL beside its first character."""
+    """The name "UTF-16" or "UTF-32" if the content looks so, else None.
+
+    Without a mark, such a file can be valid UTF-8: it then has NUL beside its first character.
+    """
     if content.startswith((codecs.BOM_UTF32_LE, b"\0\0")) or content[1:4] == b"\0\0\0":
         return "UTF-32"
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in content[:2]:

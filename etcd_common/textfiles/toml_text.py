@@ -41,7 +41,10 @@ _CURES = {
 
 
 def parse_toml(text: str, warn: Callable[[TextError], object] | None = None) -> dict[str, Any]:
-    """Raises TextError. With `warn`, a text that is not TOML 1.0 is accepted if its meaning is clear."""
+    """Parse a text of TOML.
+
+    Raises TextError. With `warn`, a text that is not TOML 1.0 is accepted if its meaning is clear.
+    """
     refuse_fence(text)
     try:
         return tomllib.loads(text)

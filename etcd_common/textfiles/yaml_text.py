@@ -30,14 +30,17 @@ _CURE = "if that is text, put it in 'single quotes'"
 
 
 class Slip(NamedTuple):
-    """`loses_text`: what was written is not in the value at all."""
+    """A place where YAML means something else than was probably intended.
+
+    `loses_text`: what was written is not in the value at all.
+    """
 
     error: TextError
     loses_text: bool
 
 
 class Document(NamedTuple):
-    """`root` is None for a text without a document."""
+    """Parsed YAML, with its slips. `root` is None for a text without a document."""
 
     root: yaml.Node | None
     slips: list[Slip]

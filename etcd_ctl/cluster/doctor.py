@@ -23,7 +23,10 @@ _STATUSES = ("ok", "warning", "critical", "unknown")
 
 class _Plugin(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """A missing CA file must not end with 1, which a monitoring system takes for a warning."""
+        """Parse the options, and end with UNKNOWN if one is wrong.
+
+        A missing CA file must not end with 1, which a monitoring system takes for a warning.
+        """
         try:
             return super().parse_args(ctx, args)
         except click.BadParameter as error:

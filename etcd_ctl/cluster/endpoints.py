@@ -52,7 +52,10 @@ def chosen(settings: Settings, cluster: bool) -> tuple[str, ...]:
 
 
 def member_list(client: Client) -> Message:
-    """Without a leader it is the list of one member: these commands are then needed to find the others."""
+    """List the members.
+
+    Without a leader it is the list of one member: these commands are then needed to find the others.
+    """
     try:
         return call(client, "MemberList", {"linearizable": True})
     except Unavailable as error:
@@ -134,7 +137,9 @@ def own_status(settings: Settings, *, cluster: bool) -> None:
 
 
 def own_version(settings: Settings, endpoint: str) -> str:
-    """From /version, where every release has it; empty for etcd, and for a port without this page."""
+    """The member's version of etcd-py, from /version, where every release has it; empty for etcd, and for a
+    port without this page.
+    """
     try:
         with settings.client(endpoint) as client:
             document = client.pages().fetch("GET", "/version").document()

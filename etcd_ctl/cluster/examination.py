@@ -53,7 +53,7 @@ class _OtherMember(Exception):
 
 
 def examine(settings: Settings, scope: Scope) -> Cluster:
-    """Raises EtcdError if the members cannot be listed."""
+    """Ask the members for all that `doctor` judges. Raises EtcdError if the members cannot be listed."""
     with settings.client(lasting=True) as client:
         cluster = Cluster(survey(client, _members(client)), time.time())
         by_url = {each.url: each for each, _ in cluster.running}
@@ -81,7 +81,10 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
 
 
 def examine_endpoints(settings: Settings) -> Cluster:
-    """For a cluster that cannot list its members. Their metrics need neither a leader nor a login."""
+    """Read only the metrics of the endpoints, for a cluster that cannot list its members.
+
+    Their metrics need neither a leader nor a login.
+    """
     seen = [Seen({"name": settings.url(each)}) for each in settings.listed()]
     for each in seen:
         with suppress(Failure):
@@ -153,7 +156,10 @@ def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
 
 
 def _measure_without_leader(settings: Settings, cluster: Cluster) -> None:
-    """Such a member logs nobody in, but its metrics may show the cause: an expired peer certificate."""
+    """Read the metrics of the members that have no leader.
+
+    Such a member logs nobody in, but its metrics may show the cause: an expired peer certificate.
+    """
     for seen in cluster.members:
         if seen.status is None and seen.fault == Fault.NO_LEADER:
             with suppress(Failure, _OtherMember):
@@ -161,7 +167,7 @@ def _measure_without_leader(settings: Settings, cluster: Cluster) -> None:
 
 
 def _outlast_election(client: Client, seen: Seen) -> None:
-    """A change of the leader is no fault."""
+    """Wait briefly until the member knows a leader. A change of the leader is no fault."""
     end_s = time.monotonic() + _ELECTION_S
     with suppress(EtcdError):
         while seen.status and not seen.status["leader"] and time.monotonic() < end_s:
@@ -170,7 +176,7 @@ def _outlast_election(client: Client, seen: Seen) -> None:
 
 
 def _measure(settings: Settings, seen: Seen, url: str = "") -> None:
-    """Raises Failure, _OtherMember."""
+    """Read a member's metrics, and the offset of its clock. Raises Failure, _OtherMember."""
     began_s = time.time()
     found = metrics.read(settings, url or seen.url, metrics.series)
     own = f'etcd_server_id{{server_id="{seen.member["ID"]:x}"}}'
@@ -239,7 +245,7 @@ def _examine_keys(settings: Settings, client: Client, cluster: Cluster, scope: S
 
 
 def _has_users(client: Client) -> bool:
-    """False also for etcd before 3.5, which does not say it."""
+    """Whether authentication is on. False also for etcd before 3.5, which does not say it."""
     try:
         return Users(client).status().enabled
     except (PermissionDenied, Unsupported) as error:
@@ -285,7 +291,10 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
 
 
 def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:
-    """A group has several keys for each host, whose values are not needed."""
+    """Read the keys that tell the state of each rollout group.
+
+    A group has several keys for each host, whose values are not needed.
+    """
     wanted = {
         kv.key: key
         for key, kv in _below(client, prefix, keys_only=True)
@@ -295,7 +304,10 @@ def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:
 
 
 def _past(client: Client) -> dict[str, int]:
-    """Empty for etcd, which records no times; a time before the first record is left out."""
+    """The revision that the store had each of RETENTIONS_H ago.
+
+    Empty for etcd, which records no times; a time before the first record is left out.
+    """
     found = {}
     with suppress(EtcdError):
         for hours in sorted(RETENTIONS_H):

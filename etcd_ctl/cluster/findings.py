@@ -41,7 +41,10 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class Finding(NamedTuple):
-    """check: its name, for programs. fix: a command line; its comment says where to run it, and the risk."""
+    """One fault of a cluster, and its remedy.
+
+    check: its name, for programs. fix: a command line; its comment says where to run it, and the risk.
+    """
 
     level: str
     check: str
@@ -76,7 +79,10 @@ def _quorum(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _members(cluster: Cluster) -> Iterator[Finding]:
-    """At most one finding for each member: the cause, not its consequences."""
+    """Find members that do not serve.
+
+    At most one finding for each member: the cause, not its consequences.
+    """
     newest = max((status["raftIndex"] for _, status in cluster.running), default=0)
     # A member that could not be asked may be well, so it does not make the fault of another one critical.
     spare = cluster.survives + sum(each.is_voter for each in cluster.unasked)
@@ -152,7 +158,7 @@ def _versions(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _hashes(cluster: Cluster) -> Iterator[Finding]:
-    """Only hashes since the same compaction can be compared."""
+    """Find members whose keys differ. Only hashes since the same compaction can be compared."""
     hashes = {each.name: each.hash for each in cluster.members if each.hash}
     for compacted in sorted({own[0] for own in hashes.values()}):
         comparable = {name: own[1] for name, own in hashes.items() if own[0] == compacted}
@@ -266,7 +272,7 @@ def _descriptors(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _clocks(cluster: Cluster) -> Iterator[Finding]:
-    """The clock of the asking host has one vote, like each member's."""
+    """Find members whose clock is wrong. The clock of the asking host has one vote, like each member's."""
     offsets = {each.name: each.clock_offset_s for each in cluster.members if each.clock_offset_s is not None}
     clocks = sorted([0.0, *offsets.values()])
     for name, own in offsets.items():
@@ -301,7 +307,7 @@ def _is_archive_failing(member: Seen) -> bool:
 
 
 def _archives(cluster: Cluster) -> Iterator[Finding]:
-    """Each member has its own."""
+    """Find archives that fail or lag. Each member has its own."""
     for each in cluster.members:
         cure = "its --archive-dir must be writable and its own"
         fix = f"journalctl -u etcd-py --grep archive  # on {each.name}; {cure}"
@@ -314,7 +320,10 @@ def _archives(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _snapshots(cluster: Cluster) -> Iterator[Finding]:
-    """Any member may have the backup, so all must have told."""
+    """Find out whether a cluster without an archive lacks a recent snapshot.
+
+    Any member may have the backup, so all must have told.
+    """
     members = [each for each, _ in cluster.running]
     if len(members) < len(cluster.members) or any(SNAPSHOT_TIME not in each.metrics for each in members):
         return

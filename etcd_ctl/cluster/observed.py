@@ -15,7 +15,10 @@ RETENTIONS_H = (720, 168, 24, 1)
 
 
 class Agent(NamedTuple):
-    """running: its key with a lease exists. failed: its resources that are FAILED or ROLLED_BACK."""
+    """What the reports say about one host.
+
+    running: its key with a lease exists. failed: its resources that are FAILED or ROLLED_BACK.
+    """
 
     running: bool
     failed: Sequence[str] = ()
@@ -23,9 +26,11 @@ class Agent(NamedTuple):
 
 @dataclass(slots=True)
 class Cluster:
-    """now_s: by the clock of the asking host. is_open: anyone who reaches a port may change everything.
-    agents: by host. rollouts: the groups' keys of the kinds `state`, `halt` and `coordinator`, without their
-    prefix. past: the revision of some time ago, such as {"24h": 7}. unchecked: what was not seen, and why.
+    """All that `doctor` has seen.
+
+    now_s: by the clock of the asking host. is_open: anyone who reaches a port may change everything. agents:
+    by host. rollouts: the groups' keys of the kinds `state`, `halt` and `coordinator`, without their prefix.
+    past: the revision of some time ago, such as {"24h": 7}. unchecked: what was not seen, and why.
     """
 
     members: Sequence[Seen]
@@ -52,7 +57,7 @@ class Cluster:
 
     @property
     def serving(self) -> list[Seen]:
-        """Those of them that report no fault of their own. Only these count towards the tolerance."""
+        """The reading voters that report no fault of their own. Only these count towards the tolerance."""
         return [
             each
             for each in self.reading
@@ -97,7 +102,7 @@ class Cluster:
         return max((int(status["header"]["revision"]) for _, status in self.running), default=0)
 
     def age_s(self, member: Seen, time_s: float) -> float:
-        """Of a time by the member's clock."""
+        """The age of a time by the member's clock."""
         return self.now_s + (member.clock_offset_s or 0) - time_s
 
 

@@ -104,7 +104,7 @@ def _roles(members: Sequence[Seen], name: str, urls: Sequence[str]) -> tuple[See
 
 
 def _running_voters(members: Sequence[Seen]) -> list[Seen]:
-    """Raises Failure unless they are a quorum."""
+    """The voters that run. Raises Failure unless they are a quorum."""
     voters = [each for each in members if each.is_voter]
     running = [each for each in voters if each.status is not None and each.status["leader"]]
     if len(running) < quorum_of(len(voters)):
@@ -153,7 +153,7 @@ def _patiently(client: Client, method: str, body: dict[str, Any]) -> Message:
 
 
 def _passes(error: EtcdError) -> bool:
-    """The learner is still behind, or someone else has just promoted it."""
+    """Whether a refusal is temporary: the learner is still behind, or someone else has just promoted it."""
     return "can only promote a learner" in error.text
 
 

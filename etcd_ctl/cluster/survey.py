@@ -54,8 +54,11 @@ def quorum_of(voters: int) -> int:
 
 
 def survey(client: Client, members: Sequence[Message]) -> list[Seen]:
-    """Each is asked at its own URLs, and at the client's endpoints. One client asks all of them, because a
-    learner issues no token."""
+    """Ask each member for its status.
+
+    Each is asked at its own URLs, and at the client's endpoints. One client asks all of them, because a
+    learner issues no token.
+    """
     urls = list(dict.fromkeys([*(url for each in members for url in each["clientURLs"]), *client.endpoints]))
 
     def status(url: str) -> Message | EtcdError:

@@ -39,7 +39,7 @@ def show_plan(changes: Sequence[KeyChange]) -> None:
 
 
 def show_values(client: Client, changes: Sequence[KeyChange], source: str, *, show_secrets: bool) -> None:
-    """source: where the new values come from."""
+    """Print a diff of each changed value. source: where the new values come from."""
     secrets = secrets_of(client, show_secrets)
     if not show_secrets:  # an export brings its declarations with it
         secrets = secrets.including({each.key: each.value for each in changes if each.value is not None})
@@ -56,7 +56,9 @@ def carry_out(
     note: str,
     propose_as: Settings | None = None,
 ) -> None:
-    """Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
+    """Check the changes, ask, and make or propose them.
+
+    Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
     propose_as: with --propose, the settings. A proposal changes no key, so nobody is asked.
     """

@@ -105,7 +105,7 @@ def _file_prefix(key: str, seen: KeyValue | None) -> str:
 
 
 def _seen_revision(key: str, file: Path) -> int | None:
-    """None if the file is no kept text of this key."""
+    """The revision on which a kept text is based. None if the file is no kept text of this key."""
     found = _KEPT.match(file.name)
     return int(found["revision"]) if found and int(found["key"], 16) == crc32(to_bytes(key)) else None
 

@@ -63,7 +63,10 @@ def sides(selection: Selection, other: str) -> tuple[Selection, Selection]:
 
 
 def read_both(client: Client, first: Selection, second: Selection, revision: int = 0) -> tuple[Keys, Keys]:
-    """At one revision. If one prefix is within the other, its keys belong only to it."""
+    """Read the keys of both prefixes at one revision.
+
+    If one prefix is within the other, its keys belong only to it.
+    """
     found: list[Keys] = []
     for side, other in ((first, second), (second, first)):
         result = side.values(client, revision)
@@ -194,7 +197,10 @@ def copy(
 
 
 def _check_limits(client: Client, changes: Sequence[KeyChange], *, dry_run: bool) -> None:
-    """Unlike `apply`, a copy is never split: the target would be neither what it was nor what was tested."""
+    """Refuse a copy that does not fit into one transaction.
+
+    Unlike `apply`, a copy is never split: the target would be neither what it was nor what was tested.
+    """
     try:
         changeset.check(client, changes)
     except changeset.TooLarge as error:
@@ -216,7 +222,10 @@ def _write(client: Client, changes: Sequence[KeyChange], conditions: Sequence[Co
 
 
 def _chosen(known: Sequence[bytes], names: Sequence[str], excluded: Sequence[str]) -> list[bytes]:
-    """Raises Failure for a name that matches nothing: a misspelt --exclude would copy what it should keep."""
+    """The keys that match `names` and not `excluded`.
+
+    Raises Failure for a name that matches nothing: a misspelt --exclude would copy what it should keep.
+    """
 
     def matching(patterns: Sequence[str]) -> set[bytes]:
         found: set[bytes] = set()
@@ -254,7 +263,10 @@ def _refuse_foreign_keys(changes: Sequence[KeyChange], origin: Selection, destin
 
 
 def _check_secrets(copied: Mapping[bytes, KeyValue], secrets: Secrets, *, is_allowed: bool) -> None:
-    """copied: the source of each key that is written. Raises Failure if a secret would lose its mask."""
+    """Check that copied secrets are also declared at their target.
+
+    copied: the source of each key that is written. Raises Failure if a secret would lose its mask.
+    """
     exposed = [
         key
         for key, kv in copied.items()

@@ -83,7 +83,10 @@ def _text(content: bytes) -> str:
 
 
 def _keys(client: Client, spans: Sequence[Span]) -> Iterator[KeyValue]:
-    """Each page has the keys as they are then, so a compaction meanwhile does not end the search."""
+    """Read the keys of the spans, page by page.
+
+    Each page has the keys as they are then, so a compaction meanwhile does not end the search.
+    """
     limit = _FIRST_KEYS
     for span in spans:
         start, has_more = span.key, True
@@ -104,7 +107,7 @@ def _lines(pattern: re.Pattern[str], value: str) -> Iterator[tuple[int, str]]:
 
 
 def _show(key: str, lines: Sequence[tuple[int, str]], *, as_json: bool) -> None:
-    """A line without a number is within a secret."""
+    """Print the matching lines of a key. A line without a number is within a secret."""
     if as_json:
         write_json(
             {"key": key, "lines": [{"number": number or None, "text": text} for number, text in lines]}

@@ -38,7 +38,7 @@ class Keeper:
             file.write(json.dumps([*both, ids]).encode())
 
     def wait_until_ready(self) -> int:
-        """Its process ID, once it has renewed each lease. Raises Failure."""
+        """Wait for the keeper, and return its process ID, once it has renewed each lease. Raises Failure."""
         assert self._process.stdout is not None
         with self._process.stdout as file:
             if file.readline() != _READY:

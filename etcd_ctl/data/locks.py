@@ -24,7 +24,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def _go_on(number: int, frame: object) -> None:
-    """For the time in which another command runs: the terminal sends it the signal, too."""
+    """Ignore a signal for the time in which another command runs: the terminal sends it the signal, too."""
 
 
 @click.command()

@@ -49,8 +49,11 @@ def destination_options(command: Any) -> Any:
 
 
 def settings_of_destination(settings: Settings, destination: str | None, **given: Any) -> Settings:
-    """given: the values of `destination_options`. Without a destination it is the source, where only the user
-    can be another one."""
+    """The settings for a client of the destination.
+
+    given: the values of `destination_options`. Without a destination it is the source, where only the user
+    can be another one.
+    """
     user = {"user": given["dest_user"], "password": given["dest_password"], "token": None}
     if destination is None:
         return replace(settings, **user) if user["user"] else settings

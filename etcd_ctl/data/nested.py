@@ -89,7 +89,7 @@ def _unquoted(text: str) -> str:
 
 
 def entries_of(root: Node, values: Quotes, names: Quotes) -> Iterator[Entry]:
-    """Raises TextError."""
+    """The values of a document, each with its path. Raises TextError."""
 
     def below(node: Node, path: tuple[str, ...]) -> Iterator[Entry]:
         content, place = node.content, Entry(path, "", node.line)
@@ -142,7 +142,7 @@ def _needs_choice(places: Sequence[Entry]) -> TextError:
 
 
 def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
-    """Without a prefix. Raises TextError."""
+    """Turn entries into keys, without a prefix. Raises TextError."""
     keys: dict[bytes, bytes] = {}
     size_bytes = 0
     for path, text, line in entries:

@@ -48,7 +48,10 @@ def read(form: str, content: bytes, quotes: str | None, warn: Warn) -> dict[byte
 
 
 def write(form: str, keys: Mapping[bytes, bytes], quotes: str | None = None) -> str:
-    """keys: without their prefix. Raises TextError with the key that the format cannot hold."""
+    """Write keys as a nested document.
+
+    keys: without their prefix. Raises TextError with the key that the format cannot hold.
+    """
     entries, syntax = list(nested.paths_of(keys)), _SYNTAXES.get(form)
     values, names = syntax.quotes(quotes) if syntax else _quotes(_is_never, _is_never, quotes)
     if quotes is None:
@@ -65,7 +68,7 @@ def _is_never(text: str) -> bool:
 
 
 def _quotes(is_literal: IsLiteral, is_literal_name: IsLiteral, choice: str | None) -> tuple[Quotes, Quotes]:
-    """For values, and for names."""
+    """The rules of quoting for values, and for names."""
     syntaxes = _SYNTAXES.values()
     return (
         Quotes(is_literal, choice, lambda text: any(each.is_literal(text) for each in syntaxes)),
@@ -295,7 +298,10 @@ def _property_line(entry: Entry) -> str:
 
 
 class _Syntax(NamedTuple):
-    """is_literal_name: only YAML has names that are no strings, such as 404."""
+    """How one format is read and written.
+
+    is_literal_name: only YAML has names that are no strings, such as 404.
+    """
 
     read: Callable[[str, Warn], Node]
     write: Callable[[Mapping[str, Any]], str]

@@ -141,7 +141,7 @@ def _show(review: Review, secrets: Secrets) -> None:
 
 
 def _document(review: Review, secrets: Secrets | None = None) -> dict[str, Any]:
-    """As in `log`. Without `secrets` it has no values."""
+    """A proposal as a document for programs, as in `log`. Without `secrets` it has no values."""
 
     def text(content: bytes) -> str:
         return content.decode("utf-8", "backslashreplace")

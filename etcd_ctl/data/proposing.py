@@ -47,7 +47,9 @@ def propose_put(settings: Settings, key: bytes, value: bytes, note: str) -> None
 
 
 def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, note: str) -> None:
-    """Of the keys that the range has now: a key that is added later was not reviewed, and stays."""
+    """Propose the deletion of the keys that the range has now: a key that is added later was not reviewed,
+    and stays.
+    """
     from etcd_client._tools.proposal_format import MAX_KEYS
     from etcd_client.changeset import KeyChange
 

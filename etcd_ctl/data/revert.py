@@ -114,7 +114,7 @@ def revert(
 
 
 def _revision(client: Client, spans: Sequence[Span], target: str) -> int:
-    """For --to. A time that `log` shows includes its change."""
+    """The revision that --to names. A time that `log` shows includes its change."""
     if target.isascii() and target.isdigit():
         now = client.range(spans[0].key, count_only=True).revision
         if not 1 <= int(target) <= now:

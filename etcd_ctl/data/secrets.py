@@ -56,7 +56,10 @@ def split_secrets(keys: Mapping[bytes, bytes], secrets: Secrets) -> list[bytes]:
 
 
 def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) -> None:
-    """exposed: keys that would have a secret without a mask, as `text` says. Raises Failure."""
+    """Refuse to expose secrets, or warn if that is allowed.
+
+    exposed: keys that would have a secret without a mask, as `text` says. Raises Failure.
+    """
     if exposed and not is_allowed:
         advice = "declare them with `etcd-pyctl secret add`, leave them out, or give --allow-unmasked"
         raise Failure(f"{text}; nothing was changed; {advice}")

@@ -35,7 +35,10 @@ _INTERNAL_PREFIX = click.option(
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """exact: the prefix is the only key. internal_prefixes: those that agents use instead of the defaults."""
+    """The keys that a command works on.
+
+    exact: the prefix is the only key. internal_prefixes: those that agents use instead of the defaults.
+    """
 
     prefix: bytes
     exact: bool = False
@@ -45,7 +48,7 @@ class Selection:
 
     @property
     def span(self) -> Span:
-        """With the internal keys."""
+        """The whole range, with the internal keys."""
         return Span(self.prefix) if self.exact else Span(*prefix_of(self.prefix))
 
     @property
@@ -67,7 +70,9 @@ class Selection:
         return replace(found, kvs=tuple(kv for kv in found.kvs if not kv.key.startswith(left_out)))
 
     def readable_spans(self, settings: Settings, client: Client, consequence: str = "") -> list[Span]:
-        """For commands that show what they can. Raises PermissionDenied if the user may read nothing.
+        """The parts of the selection that the user may read, for commands that show what they can.
+
+        Raises PermissionDenied if the user may read nothing.
 
         consequence: the end of the line that tells of a part.
         """

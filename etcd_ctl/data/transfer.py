@@ -235,7 +235,7 @@ def read(file: Path) -> dict[bytes, bytes]:
 
 
 def as_folder(prefix: bytes) -> bytes:
-    """With a separator at its end: /env/prod must not include /env/production."""
+    """The prefix with a separator at its end: /env/prod must not include /env/production."""
     return prefix if prefix.endswith((b"/", b".", b":")) else prefix + b"/"
 
 
@@ -264,7 +264,9 @@ def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes, quotes: 
 
 
 def _warn_of_remaining(client: Client, selection: Selection, wanted: Mapping[bytes, bytes]) -> None:
-    """Such as the last item of a list that has become shorter: it would still be in the list."""
+    """Warn of keys that the file lacks, such as the last item of a list that has become shorter: it would
+    still be in the list.
+    """
     with suppress(PermissionDenied):  # the user needs no more than the keys of the file
         if keys := [kv.key for kv in selection.values(client).kvs if kv.key not in wanted]:
             warn(f"these keys are not in the file, and stay: {some(keys)}; --prune deletes them")

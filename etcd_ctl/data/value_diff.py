@@ -17,7 +17,10 @@ def difference(
     secrets: Secrets,
     title: bytes = b"",
 ) -> Iterator[str]:
-    """values: before and after; None: there is no such key. labels: what each is. title: the name shown."""
+    """The lines of a diff of two values, without secrets.
+
+    values: before and after; None: there is no such key. labels: what each is. title: the name shown.
+    """
     if values[0] == values[1]:
         return
     name = printable(title or key)

@@ -31,7 +31,7 @@ def path_of(name: str) -> str:
 
 
 def request_bytes(name: str, body: Json) -> bytes:
-    """Raises ValueError for a value that its field cannot hold."""
+    """Encode the JSON of a request in protobuf. Raises ValueError for a value that its field cannot hold."""
     request = GetMessageClass(_METHODS[name].input_type)()
     try:
         return json_format.ParseDict(body, request, ignore_unknown_fields=True).SerializeToString()
@@ -43,7 +43,10 @@ def request_bytes(name: str, body: Json) -> bytes:
 
 
 def response_bytes(name: str, message: Message) -> bytes:
-    """message: as `gateway.call` returns it, so that of RangeStream is the sum of its parts."""
+    """Encode a response in protobuf.
+
+    message: as `gateway.call` returns it, so that of RangeStream is the sum of its parts.
+    """
     return GetMessageClass(_METHODS[name.removesuffix("Stream")].output_type)(**message).SerializeToString()
 
 

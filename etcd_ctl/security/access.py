@@ -22,7 +22,7 @@ def present(users: Users) -> Access:
 
 
 def from_file(path: Path) -> Access:
-    """Raises AccessError with the name of the file."""
+    """Read users and roles from a file. Raises AccessError with the name of the file."""
     try:
         return parse(read_text(path))
     except OSError as error:

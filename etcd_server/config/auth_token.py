@@ -24,7 +24,7 @@ class JwtOptions:
 
 
 def parse(text: str) -> JwtOptions | None:
-    """None for simple tokens. Raises ValueError with what was expected."""
+    """Parse the value of --auth-token. None for simple tokens. Raises ValueError with what was expected."""
     kind, *pairs = text.split(",")
     if kind == "simple":
         return None

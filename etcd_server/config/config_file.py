@@ -83,7 +83,9 @@ def read_config_file(path: str, warn: Callable[[str], object] = lambda _: None) 
 
 
 def is_in_curly_quotes(value: str) -> bool:
-    """For the value of a variable: systemd takes such quotes in an environment file as a part of it."""
+    """Whether curly quotes enclose the value of a variable: systemd takes such quotes in an environment file
+    as a part of it.
+    """
     if value.isascii():
         return False
     from etcd_common import textfiles  # imported here, as in `_parse`

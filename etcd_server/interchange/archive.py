@@ -81,7 +81,10 @@ def inspecting(folder: str) -> Iterator[Inspection]:
 
         @cache
         def work_path() -> str:
-            """Most archives need no replay, and can be checked where nothing can be written."""
+            """Make a temporary place for a replay.
+
+            Most archives need no replay, and can be checked where nothing can be written.
+            """
             return f"{stack.enter_context(tempfile.TemporaryDirectory(prefix='etcd-py-archive-'))}/state.db"
 
         yield Inspection(folder, work_path)

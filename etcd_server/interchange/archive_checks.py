@@ -45,7 +45,9 @@ class Range(NamedTuple):
 
 @dataclass(slots=True)
 class Findings:
-    """problems: of files. losses: the states that cannot be restored. has_latest: the latest one can.
+    """The result of checking an archive.
+
+    problems: of files. losses: the states that cannot be restored. has_latest: the latest one can.
 
     notes: about the member's clock.
     """
@@ -58,7 +60,10 @@ class Findings:
 
 
 class _Verdict(NamedTuple):
-    """files: those that have shown that they agree, or all among which one does not."""
+    """Whether two states agree with the entries between them.
+
+    files: those that have shown that they agree, or all among which one does not.
+    """
 
     agree: bool
     files: Sequence[File]
@@ -106,13 +111,13 @@ class Inspection:
         return index >= survey.last_index and not survey.unknown_end and not survey.has_lost_manifest
 
     def problems(self) -> list[str]:
-        """Of the files that have been read so far, and of those that are missing or foreign."""
+        """The problems of the files that have been read so far, and of those that are missing or foreign."""
         files: list[File] = [*self.survey.bases, *self.survey.segments]
         reasons = ((file.path, (file.is_read and file.damage) or file.dispute) for file in files)
         return [*self.survey.problems, *(f"{path}: {reason}" for path, reason in reasons if reason)]
 
     def prune(self, keep_ms: int, now_ms: int) -> list[str]:
-        """After a new base copy: remove what only older states than `keep_ms` need; returns the paths."""
+        """Remove what only states older than `keep_ms` need, after a new base copy; returns the paths."""
         timeline = Timeline(self.survey)
         for previous in self.survey.known_bases[-2:-1]:
             # The machine was off for that long, or has started with a wrong date. The next run can tell.
@@ -218,7 +223,7 @@ class Inspection:
         self._has_compared_all = True
 
     def _verdict(self, earlier: BaseFile | None, later: BaseFile) -> _Verdict:
-        """earlier: None for the empty state."""
+        """Compare two states, once for each pair. earlier: None for the empty state."""
         if (earlier, later) not in self._verdicts:
             self._verdicts[earlier, later] = self._compare(earlier, later)
         return self._verdicts[earlier, later]

@@ -80,7 +80,7 @@ class Source:
             yield pages
 
     def _main_revision(self, name: bytes) -> int:
-        """Of a key in the bucket "key"."""
+        """The main revision of a key in the bucket "key"."""
         [(main,)] = self.file.select("SELECT main_revision_of(?)", name)
         return int(main)
 

@@ -20,7 +20,7 @@ def items_of_rows(rows: Iterable[tuple[object, ...]]) -> Iterator[tuple[bytes, b
 
 
 def row_of(value: bytes, kinds: tuple[Any, ...]) -> list[Any]:
-    """Raises ValueError unless the fields have these types."""
+    """Decode a row from JSON. Raises ValueError unless the fields have these types."""
     row = json.loads(value)
     if not isinstance(row, list) or len(row) != len(kinds) or not all(map(isinstance, row, kinds)):
         raise ValueError(f"{value[:40]!r} is no row")

@@ -21,8 +21,11 @@ _STEP_PARTS = 2_000
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """hash: CRC-32C of all buckets, as etcdutl calculates it. keys: at the latest revision. size_bytes:
-    without the checksum. version: of the layout, "3.6.0"; "" before 3.6."""
+    """What `snapshot status` shows of a file.
+
+    hash: CRC-32C of all buckets, as etcdutl calculates it. keys: at the latest revision. size_bytes: without
+    the checksum. version: of the layout, "3.6.0"; "" before 3.6.
+    """
 
     hash: int
     revision: int

@@ -283,8 +283,11 @@ class Machine:
         return self.revision, b""
 
     def _set_cluster_version(self, request: command_pb2.ClusterVersion) -> Outcome:
-        """While a downgrade is enabled, only its target can become the cluster version: the leader may have
-        proposed another one before."""
+        """Apply a change of the cluster version or of the downgrade target.
+
+        While a downgrade is enabled, only its target can become the cluster version: the leader may have
+        proposed another one before.
+        """
         if request.HasField("downgrade_target"):
             self._small.set_downgrade_target(request.downgrade_target)
             self.downgrade_target = request.downgrade_target

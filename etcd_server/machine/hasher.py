@@ -12,7 +12,7 @@ _HASHED_ROWS, _HASHED_BYTES = 10_000, 16 * 1024 * 1024
 
 
 class Hasher:
-    """rest: returns the hash of all that is no key."""
+    """Computes hashes of the store, in steps. rest: returns the hash of all that is no key."""
 
     def __init__(self, store: Store, compaction: Compaction, rest: Callable[[], int]) -> None:
         self._store = store

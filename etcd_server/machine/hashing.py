@@ -119,7 +119,10 @@ class KeySpaceHash:
             self._parts = [_rows_at(store, self.revision)]
 
     def can_continue(self, store: Store, before: BeforeCompaction | None) -> bool:
-        """False after a compaction, and if the state that kept rows for this hash was replaced."""
+        """Whether the rows that this hash needs are still there.
+
+        False after a compaction, and if the state that kept rows for this hash was replaced.
+        """
         return store.compacted_revision == self._stored_compaction and self._before in (None, before)
 
     @property
@@ -151,7 +154,7 @@ def _shifted(crc: int, size_bytes: int) -> int:
 
 
 def _product(first: int, second: int) -> int:
-    """Of two polynomials, modulo that of the CRC."""
+    """The product of two polynomials, modulo that of the CRC."""
     product = 0
     for bit in range(31, -1, -1):
         if first >> bit & 1:

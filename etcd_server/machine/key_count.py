@@ -24,7 +24,7 @@ class KeyCount:
 
     @property
     def total(self) -> int | None:
-        """None until `counted` has been called."""
+        """The number of keys. None until `counted` has been called."""
         return None if self._base is None else self._base + self.changed
 
     def committed(self, revision: int) -> None:
@@ -32,11 +32,13 @@ class KeyCount:
         self._commits.append((revision, self.changed))
 
     def rolled_back(self) -> None:
-        """The changes since the last commit are gone."""
+        """Note that the changes since the last commit are gone."""
         self.changed = self._commits[-1][1]
 
     def counted(self, total: int, revision: int, latest_revision: int) -> None:
-        """A range has found `total` keys at `revision`. latest_revision: that of the store now.
+        """Note that a range has found `total` keys at `revision`.
+
+        latest_revision: that of the store now.
 
         Does nothing if the changes since then are not known any more; the keys must be counted again.
         """

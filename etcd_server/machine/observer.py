@@ -22,7 +22,7 @@ class Observer:
         """Requests of one kind, a field of etcdpy.Command, were applied since the last report or `begin`."""
 
     def compacted(self, revision: int, *, is_finished: bool) -> None:
-        """A step of the compaction to `revision` has ended."""
+        """Note that a step of the compaction to `revision` has ended."""
 
     def hashed(self, took_s: float, *, by_revision: bool) -> None:
         """A hash of the data was computed. by_revision: HashKV; otherwise Hash."""

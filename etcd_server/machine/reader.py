@@ -30,7 +30,10 @@ T = TypeVar("T")
 
 
 class Reader:
-    """is_committed: whether other threads can read a main revision."""
+    """Answers reads from the machine's state, within limits of work.
+
+    is_committed: whether other threads can read a main revision.
+    """
 
     def __init__(self, is_committed: Callable[[int], bool]) -> None:
         self._is_committed = is_committed
@@ -39,7 +42,7 @@ class Reader:
         self._left_for_values: float = inf
 
     def use(self, store: Store, v2: V2Store) -> None:
-        """The machine has loaded its state. The limits stay."""
+        """Read from the state that the machine has just loaded. The limits stay."""
         self._store, self._v2 = store, v2
 
     def limit_reads(self, most: float = LONGEST_READS, *, beside_others: bool = False) -> None:

@@ -99,7 +99,9 @@ def _is_plain(request: rpc_pb2.RangeRequest) -> bool:
 
 
 def _in_parts(store: Store, request: rpc_pb2.RangeRequest) -> tuple[bytes, ...]:
-    """The response to a range is that of a stream, in one message.
+    """Encode the response to a range in parts.
+
+    The response to a range is that of a stream, in one message.
 
     Raises FutureRevision, Compacted, MessageTooLarge.
     """

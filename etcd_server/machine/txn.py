@@ -178,8 +178,9 @@ def contains_put(request: rpc_pb2.TxnRequest) -> bool:
 
 
 def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
-    """Only ranges at the top level: such a txn is a read and needs no entry in the log (etcd:
-    isTxnReadonly)."""
+    """Whether a txn has only ranges at the top level: such a txn is a read and needs no entry in the log
+    (etcd: isTxnReadonly).
+    """
     for branch in (request.success, request.failure):
         for operation in branch:
             if not operation.HasField("request_range"):

@@ -28,7 +28,7 @@ _named = tuple.__new__
 
 
 def revision_fields(create: int, mod: int, version: int) -> bytes:
-    """These three fields of a mvccpb.KeyValue."""
+    """Encode these three fields of a mvccpb.KeyValue."""
     return b"\x10%b\x18%b\x20%b" % (varint(create), varint(mod), varint(version))
 
 
@@ -90,7 +90,7 @@ class Writer:
 
     @cached_property
     def last_author(self) -> Author | None:
-        """Of the last finished change; None if no author was ever recorded."""
+        """The author of the last finished change; None if no author was ever recorded."""
         return self._tables.changes.last_author()
 
     @property

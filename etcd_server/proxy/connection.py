@@ -26,7 +26,10 @@ _CODES = {int(code): code for code in Code}
 
 
 class Options(NamedTuple):
-    """ping_interval_s: of silence before a ping; 0: none. pings_when_idle: also without a call."""
+    """The size limit and the keepalive of a connection to a member.
+
+    ping_interval_s: of silence before a ping; 0: none. pings_when_idle: also without a call.
+    """
 
     max_response_bytes: int
     ping_interval_s: float
@@ -132,7 +135,10 @@ class Connection(asyncio.Protocol):
             self._check_silence(pinged_s=0.0)
 
     def _check_silence(self, pinged_s: float) -> None:
-        """pinged_s: when the ping was sent whose answer is due now, or 0."""
+        """Ping a silent member, and end the connection if it has not answered.
+
+        pinged_s: when the ping was sent whose answer is due now, or 0.
+        """
         options, now_s = self._options, self._loop.time()
         if pinged_s > self._heard_s:
             self._transport.abort()

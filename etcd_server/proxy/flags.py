@@ -164,7 +164,10 @@ def parse(name: str, arguments: Sequence[str]) -> tuple[Values, list[Flag]]:
 
 
 def _value(flag: Flag, texts: list[str] | None) -> flag_values.Value:
-    """A repeated list is joined; of another repeated flag the last value counts."""
+    """Parse the value of a flag.
+
+    A repeated list is joined; of another repeated flag the last value counts.
+    """
     if texts is None:
         return flag_values.default(flag)
     text = ",".join(texts) if flag.kind is LIST else texts[-1]

@@ -67,7 +67,7 @@ def run(values: Values) -> int:
 
 
 def _settings(values: Values) -> Settings:
-    """Raises ConfigError."""
+    """The proxy's settings from its flags. Raises ConfigError."""
     prefix, ttl_s, advertised = (
         values[name] for name in ("resolver-prefix", "resolver-ttl", "advertise-client-url")
     )
@@ -237,7 +237,10 @@ class _Proxy:
         self._use([each for each in found if each.is_tls or not needs_tls])
 
     def _find_again(self) -> Callable[[], None]:
-        """No member is connected: return to those of the flags, or of DNS. It runs in another thread."""
+        """Return to the members of the flags, or of DNS, because none is connected.
+
+        It runs in another thread.
+        """
         try:
             found = self._find()
         except ConfigError as error:
@@ -258,7 +261,7 @@ class _Proxy:
 
 
 def _log_calls(batch: Batch) -> None:
-    """Without their contents, which include passwords."""
+    """Log the calls that have begun, without their contents, which include passwords."""
     begun = [(path, caller) for path, group in batch.calls.items() for _, _, caller in group]
     begun += [each for kind, _, each in batch.streams if kind == STREAM_OPEN and isinstance(each, tuple)]
     for path, caller in begun:

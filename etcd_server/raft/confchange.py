@@ -12,7 +12,10 @@ from enum import IntEnum
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Sorted member IDs. Voters count for majorities; learners only receive the log. No ID is in both."""
+    """The membership, as sorted member IDs.
+
+    Voters count for majorities; learners only receive the log. No ID is in both.
+    """
 
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()

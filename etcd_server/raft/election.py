@@ -91,7 +91,7 @@ def _request_votes(raft: Raft, term: int, *, pre_vote: bool = False, transfer: b
 
 
 def own_vote_persisted(raft: Raft, term: int) -> None:
-    """This member's vote for itself in `term` is on disk, so it counts from now on."""
+    """Note that this member's vote for itself in `term` is on disk, so it counts from now on."""
     if raft.role is Role.CANDIDATE and raft.term == term:
         raft.votes[raft.member_id] = True
         _count(raft)

@@ -58,7 +58,10 @@ class Write:
 
 
 class Log:
-    """See the module's docstring for the indexes and their order."""
+    """The raft log as consensus sees it: stored entries, and recent ones in memory.
+
+    See the module's docstring for the indexes and their order.
+    """
 
     __slots__ = (
         "_bytes",
@@ -238,7 +241,7 @@ class Log:
         return committed
 
     def persisted(self, write: Write) -> None:
-        """This Write and all earlier ones are on disk."""
+        """Note that this Write and all earlier ones are on disk."""
         if write.last_index > self.stable_index:
             self.stable_index = write.last_index
         if write.snapshot is not None and write.snapshot is self._restored:

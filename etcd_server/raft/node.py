@@ -153,7 +153,7 @@ class Node:
         requests.propose(self._raft, EntryKind.CONF_CHANGE, data)
 
     def apply_conf_change(self, change: ConfChange) -> Configuration:
-        """A committed CONF_CHANGE entry has been applied; returns the new membership.
+        """Note that a committed CONF_CHANGE entry has been applied; returns the new membership.
 
         If the caller has refused the change, pass one of kind NOTHING.
         """
@@ -193,8 +193,11 @@ class Node:
         requests.transfer_leadership(self._raft, target)
 
     def require_entries(self, index: int) -> None:
-        """This member has lost entries up to `index`, which are committed: it neither campaigns with a
-        shorter log, nor votes for one. 0 ends that."""
+        """Note that this member has lost entries up to `index`, which are committed: it neither campaigns
+        with a shorter log, nor votes for one.
+
+        0 ends that.
+        """
         self._raft.required_index = index
 
     def report_unreachable(self, member_id: int) -> None:
@@ -202,7 +205,9 @@ class Node:
         replication.report_unreachable(self._raft, member_id)
 
     def report_snapshot(self, member_id: int, *, succeeded: bool) -> None:
-        """A member has installed the snapshot (its `step` has returned), or the transfer has failed."""
+        """Note that a member has installed the snapshot (its `step` has returned), or the transfer has
+        failed.
+        """
         replication.report_snapshot(self._raft, member_id, succeeded=succeeded)
 
     # Output
@@ -332,13 +337,14 @@ class Node:
 
     @property
     def owes_commit(self) -> bool:
-        """After `ready(tell_commit=False)` returned None: whether some followers lack
-        the latest commit index."""
+        """Whether some followers lack the latest commit index, after `ready(tell_commit=False)` returned
+        None.
+        """
         return self._raft.append_due
 
     @property
     def owes_entries(self) -> bool:
-        """After `ready(serve_spares=False)` returned None: whether entries were held back."""
+        """Whether entries were held back, after `ready(serve_spares=False)` returned None."""
         return self._raft.spares_due
 
     @property

@@ -98,7 +98,9 @@ class Progress:
         self.awaited_index = max(self.awaited_index, index)
 
     def accepted(self, index: int, first_index: int) -> bool:
-        """The member has all entries up to `index`. Returns whether match_index has increased.
+        """Record that the member has all entries up to `index`.
+
+        Returns whether match_index has increased.
 
         first_index: of the leader's log.
         """
@@ -119,7 +121,8 @@ class Progress:
         return self.state is ProgressState.PROBE and self.match_index < index == self.next_index - 1
 
     def rejected(self, index: int, hint: int) -> bool:
-        """The member does not have the entry at `index`, and the logs can match up to `hint` at most.
+        """Record that the member does not have the entry at `index`, and the logs can match up to `hint` at
+        most.
 
         Returns False for an outdated response.
         """
@@ -138,7 +141,7 @@ class Progress:
         self._enter(ProgressState.PROBE, max(self.match_index, self.pending_snapshot) + 1)
 
     def become_snapshot(self, index: int) -> None:
-        """A snapshot up to `index` is being sent."""
+        """Record that a snapshot up to `index` is being sent."""
         self._enter(ProgressState.SNAPSHOT, self.match_index + 1)
         self.pending_snapshot = index
 

@@ -155,7 +155,7 @@ def confirm_reads(raft: Raft) -> None:
 
 
 def on_append_response(raft: Raft, message: AppendResponse) -> None:
-    """A member has accepted or rejected an append."""
+    """Handle a member's acceptance or rejection of an append."""
     progress = raft.progress.get(message.sender)
     if progress is None:
         return
@@ -206,7 +206,7 @@ def report_unreachable(raft: Raft, peer: int) -> None:
 
 
 def report_snapshot(raft: Raft, peer: int, *, succeeded: bool) -> None:
-    """A member has installed a snapshot, or the transfer has failed."""
+    """Record that a member has installed a snapshot, or the transfer has failed."""
     progress = raft.progress.get(peer)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return
@@ -221,7 +221,7 @@ def report_snapshot(raft: Raft, peer: int, *, succeeded: bool) -> None:
 
 
 def _follow(raft: Raft, leader_id: int) -> None:
-    """A message of the leader of this term has arrived."""
+    """Follow the leader of this term, from which a message has arrived."""
     assert raft.role is not Role.LEADER, "two leaders in one term"
     if raft.role is not Role.FOLLOWER:
         raft.become_follower(raft.term, leader_id)
@@ -248,7 +248,10 @@ def on_append_request(raft: Raft, message: AppendRequest) -> None:
 
 
 def on_heartbeat(raft: Raft, message: Heartbeat) -> None:
-    """The leader is active. The commit index is never beyond the entries that this member has confirmed."""
+    """Follow the sender, take its commit index, and respond.
+
+    The commit index is never beyond the entries that this member has confirmed.
+    """
     _follow(raft, message.sender)
     raft.log.commit_to(message.commit)
     raft.send(HeartbeatResponse(message.sender, raft.member_id, raft.term, message.read_round))

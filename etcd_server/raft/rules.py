@@ -54,7 +54,9 @@ def _term_is_near(raft: Raft, message: Message) -> str | None:
 
 
 def _one_leader(raft: Raft, message: Message) -> str | None:
-    """For messages that only a leader sends (Election Safety: Raft paper, figure 3)."""
+    """Check that a term has one leader, for messages that only a leader sends (Election Safety: Raft paper,
+    figure 3).
+    """
     if message.term == raft.term and raft.leader_id not in (NO_MEMBER, message.sender):
         return f"it claims to lead term {message.term}, which member {raft.leader_id:x} leads"
     return None
@@ -73,7 +75,7 @@ def _entries_are_in_order(raft: Raft, message: AppendRequest) -> str | None:
 
 
 def _committed_entries_stay(raft: Raft, message: AppendRequest) -> str | None:
-    """Every leader has all committed entries (Leader Completeness: Raft paper, figure 3)."""
+    """Check that every leader has all committed entries (Leader Completeness: Raft paper, figure 3)."""
     index, term = message.previous_index, message.previous_term
     if message.term >= raft.term:
         known_index = min(index, raft.log.commit_index)
@@ -104,7 +106,7 @@ def _snapshot_is_of_the_past(raft: Raft, message: InstallSnapshot) -> str | None
 
 
 def _commit_is_confirmed(raft: Raft, message: Heartbeat) -> str | None:
-    """A heartbeat's commit index is never beyond what this member has confirmed."""
+    """Check that a heartbeat's commit index is never beyond what this member has confirmed."""
     if message.term >= raft.term and message.commit > raft.log.last_index:
         return f"entry {message.commit} is committed, the log ends at {raft.log.last_index}"
     return None

@@ -91,7 +91,7 @@ class Times:
         return self._known[min(bisect_left(self._known, (index, 0)), len(self._known) - 1)][1]
 
     def forget(self, index: int) -> None:
-        """The times up to this index are not needed any more."""
+        """Drop the times up to this index."""
         del self._known[: min(bisect_left(self._known, (index, 0)), len(self._known) - 1)]
 
 
@@ -252,7 +252,7 @@ class Archiver:
         self._complete_ms = appender.last_ms
 
     def _write_entries(self, appender: Appender, last_index: int) -> None:
-        """Raises StorageError."""
+        """Append the log's entries up to `last_index` to the archive. Raises StorageError."""
         assert self._source is not None, "opened"
         times = self._times
         while appender.last_index < last_index:
@@ -302,7 +302,7 @@ class Archiver:
             self._snapshot_worker.copy_to(f"{self._folder}/{archive.UNFINISHED_BASE}", self._copied)
 
     def _copied(self, copy: SnapshotFile | StorageError, time_s: float) -> None:
-        """Called by the thread that copies."""
+        """Sync a finished base copy, and hand it over. Called by the thread that copies."""
         try:
             if isinstance(copy, StorageError):
                 raise copy

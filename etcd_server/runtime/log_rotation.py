@@ -56,7 +56,7 @@ class RotatedFile(WatchedFileHandler):
         return f"{stem}-{now:%Y-%m-%dT%H-%M-%S}.{now.microsecond // 1000:03d}{ending}"
 
     def old_files(self) -> list[Path]:
-        """Newest first."""
+        """The rotated files, newest first."""
         path = Path(self.baseFilename)
         name = re.compile(rf"{re.escape(path.stem)}-{_TIME}{re.escape(path.suffix)}(\.gz)?")
         return sorted((each for each in path.parent.iterdir() if name.fullmatch(each.name)), reverse=True)

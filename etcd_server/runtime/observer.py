@@ -41,7 +41,10 @@ OPERATIONS: Mapping[str, str] = {
 
 
 class MachineObserver(Observer):
-    """Has a clock, unlike the machine. All methods but `read` are called by the main loop."""
+    """Measures the machine's work, and logs slow requests.
+
+    It has a clock, unlike the machine. All methods but `read` are called by the main loop.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,7 @@ class MachineObserver(Observer):
         (measured.hash_by_revision if by_revision else measured.hash).observe(took_s)
 
     def read(self, request: LongRead, took_s: float, outcome: LongOutcome) -> None:
-        """A thread has answered a long read, or a part of it (any thread)."""
+        """Log a long read, or a part of one, if it was slow (any thread)."""
         if took_s <= self._warning_apply_s:
             return
         if isinstance(request, PastRange):

@@ -26,7 +26,10 @@ class KeptReleases:
         self._kept = dict(gate.known)
 
     def look(self) -> None:
-        """Called at each tick. The file changes only when a member is added, upgraded or removed."""
+        """Store the members' releases if they have changed; called at each tick.
+
+        The file changes only when a member is added, upgraded or removed.
+        """
         gate = self._gate
         if gate.known == self._kept:
             return

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Persisted:
-    """Every Ready up to `number` is on disk."""
+    """The report that every Ready up to `number` is on disk."""
 
     number: int
 

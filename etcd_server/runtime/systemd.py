@@ -32,7 +32,7 @@ class Systemd:
 
     @contextmanager
     def reloading(self) -> Iterator[None]:
-        """Only for a process that has reported READY=1."""
+        """Tell systemd of a reload during the block; only for a process that has reported READY=1."""
         self.tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
         yield
         self.tell("READY=1")

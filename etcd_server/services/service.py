@@ -26,17 +26,17 @@ Calls = Iterable[Call]
 
 
 def never(request: object) -> bool:
-    """For `Handler.for_learners`: a learner refuses the RPC."""
+    """The value of `Handler.for_learners` for an RPC that a learner refuses."""
     return False
 
 
 def always(request: object) -> bool:
-    """For `Handler.for_learners`: a learner serves the RPC."""
+    """The value of `Handler.for_learners` for an RPC that a learner serves."""
     return True
 
 
 def ignore(service: object, stream_id: int, caller: Caller | None = None) -> None:
-    """For the fields of `StreamHandler`: the service does not need this event."""
+    """The handler of a stream's event that the service does not need."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,13 +103,13 @@ class Service:
         """At least one heartbeat interval has passed: fail what has timed out."""
 
     def leadership_changed(self) -> None:
-        """This member has become the leader, or is no longer the leader."""
+        """Called when this member has become the leader, or is no longer the leader."""
 
     def applied(self) -> None:
-        """The machine has applied an entry with requests."""
+        """Called when the machine has applied an entry with requests."""
 
     def cancelled(self, ids: Collection[int]) -> None:
-        """These calls and streams have ended; they need no answer."""
+        """Called when these calls and streams have ended; they need no answer."""
 
     def step(self) -> None:
         """At the end of each turn: do a bounded part of long work, and send messages on streams."""

@@ -504,7 +504,7 @@ def tell_removed(config: Config, identity: Identity) -> None:
 
 
 def import_metrics() -> Callable[[], None]:
-    """For `Readers.run`: the first page of metrics need not wait for it."""
+    """Import the code of the metrics in a reader thread, so that the first page need not wait for it."""
     importlib.import_module("etcd_server.transport.metrics.exposition")
     return lambda: None
 

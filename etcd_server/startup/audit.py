@@ -21,7 +21,10 @@ CLOSE_LIMIT_S = 5.0
 
 
 class Audit(NamedTuple):
-    """trail: for the main loop. tail: returns the latest lines; None without an audit log."""
+    """The parts of a member's audit log.
+
+    trail: for the main loop. tail: returns the latest lines; None without an audit log.
+    """
 
     trail: AuditTrail
     metrics: Callable[[], AuditMetrics]

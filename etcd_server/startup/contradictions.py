@@ -78,7 +78,7 @@ def _refuse_another_member(config: Config, own: rpc_pb2.Member, members: Sequenc
 
 
 def moved_urls(config: Config, own: rpc_pb2.Member) -> tuple[str, ...]:
-    """For --force-new-cluster: the new peer URLs of this member; empty if it keeps those in its directory.
+    """This member's new peer URLs for --force-new-cluster; empty if it keeps those in its directory.
 
     --initial-advertise-peer-urls is often stale after `member update`. It counts as stale if the member
     listens at the stored URLs, or if it has the URLs of the first start and the member does not listen there.
@@ -134,7 +134,7 @@ def _can_be(url: str, other: str) -> bool:
 
 
 def _is_name(host: str) -> bool:
-    """As at the first start, "localhost" is not resolved."""
+    """Whether the host is a name to resolve. As at the first start, "localhost" is not resolved."""
     return host not in ("", "localhost") and not _is_address(host)
 
 

@@ -73,7 +73,10 @@ def go_on_alone(config: Config, identity: Identity | None, raft_log: RaftLog, ma
 def _change_by_root(
     kind: command_pb2.ConfChange.Kind.ValueType, member_id: int, peer_urls: Sequence[str] = ()
 ) -> bytes:
-    """While authentication is enabled, only root may change the membership, and this user then exists."""
+    """Encode a change of the membership in the name of root.
+
+    While authentication is enabled, only root may change the membership, and this user then exists.
+    """
     member = rpc_pb2.Member(ID=member_id, peerURLs=peer_urls)
     change = command_pb2.ConfChange(kind=kind, member=member, user=ROOT, auth_revision=ANY_AUTH_REVISION)
     return change.SerializeToString()

@@ -52,7 +52,7 @@ class Plan:
 
     @classmethod
     def decoded(cls, data: bytes, path: str) -> Plan:
-        """Raises UnknownFormat, DamagedFile. path: of the plan, for their texts."""
+        """Parse a stored plan. Raises UnknownFormat, DamagedFile. path: of the plan, for their texts."""
         try:
             fields = json.loads(data)
             if (found := fields.pop("format")) != FORMAT:

@@ -32,7 +32,9 @@ _GET_APPLIED = "SELECT applied_index FROM meta WHERE id = 0"
 
 
 class Checkpoint(NamedTuple):
-    """applied_index: the effect of all entries up to it is on disk, synced.
+    """The result of a checkpoint.
+
+    applied_index: the effect of all entries up to it is on disk, synced.
 
     left_size_bytes: an estimate of what `restart_journal` would have to copy after the next commit. If
     everything could be copied, it is the size of the last round of copying.
@@ -53,7 +55,7 @@ class StateMaintenance:
 
     @classmethod
     def open(cls, path: str, *, vfs: str | None = None) -> StateMaintenance:
-        """Raises DiskFailed, DirectoryInUse."""
+        """Open a connection to the state for maintenance. Raises DiskFailed, DirectoryInUse."""
         with translated(path):
             connection = connect(path, synchronous="NORMAL", cache_size_bytes=_CACHE_SIZE_BYTES, vfs=vfs)
         return cls(path, connection)

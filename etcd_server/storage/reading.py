@@ -29,7 +29,7 @@ class StateReader:
 
     @classmethod
     def open(cls, path: str, *, vfs: str | None = None) -> StateReader:
-        """Raises StorageError."""
+        """Open a connection to the state for a reader thread. Raises StorageError."""
         with translated(path):
             connection = connect(path, synchronous="NORMAL", cache_size_bytes=_CACHE_SIZE_BYTES, vfs=vfs)
             yield_while_reading(connection)

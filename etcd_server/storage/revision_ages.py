@@ -17,7 +17,7 @@ NAME = "ages"
 
 
 def read(path: str) -> list[tuple[int, float]] | None:
-    """None if the file is missing or damaged."""
+    """Read the stored revisions with their ages. None if the file is missing or damaged."""
     try:
         with open(path, "rb") as file:
             checksum, _, body = file.read().partition(b" ")
@@ -29,7 +29,7 @@ def read(path: str) -> list[tuple[int, float]] | None:
 
 
 def write(path: str, ages: Iterable[tuple[int, float]]) -> None:
-    """Raises DiskFull, DiskFailed."""
+    """Replace the stored revisions and their ages. Raises DiskFull, DiskFailed."""
     body = json.dumps([(revision, round(age_s, 1)) for revision, age_s in ages]).encode()
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
     with failures_of(path):

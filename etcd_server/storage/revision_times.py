@@ -103,7 +103,9 @@ class RevisionTimes:
         """The offset and the records before the latest step of the clock."""
 
     def note(self, revision: int, time_ms: int, monotonic_ms: int | None = None) -> None:
-        """The store has this revision now. Call it about once a second while the member is up to date.
+        """Record that the store has this revision now.
+
+        Call it about once a second while the member is up to date.
 
         monotonic_ms: shows steps of the clock. Raises DiskFull, DiskFailed: the next call tries again.
         """

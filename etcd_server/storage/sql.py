@@ -242,7 +242,7 @@ class _Times:
         return revision_times.read(self._path)
 
     def of(self, revision: Value) -> str | None:
-        """None if it is unknown."""
+        """The time of a revision, as text. None if it is unknown."""
         time_ms = self._records.time_of(revision) if isinstance(revision, int) else None
         try:
             return None if time_ms is None else revision_times.shown(time_ms)

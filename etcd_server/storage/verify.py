@@ -101,7 +101,9 @@ SELECT (SELECT count(*) FROM current), (SELECT count(*) FROM history), (SELECT c
 
 @dataclass(slots=True)
 class Report:
-    """facts: a summary, one line for each file. problems: one line each.
+    """The result of verifying a data directory.
+
+    facts: a summary, one line for each file. problems: one line each.
 
     identity: the member that the log belongs to, if it could be read.
     """

@@ -49,7 +49,7 @@ class ClientVersions:
         return self._counts.setdefault(version, RequestCount())
 
     def totals(self) -> dict[tuple[str, ...], float]:
-        """By kind ("unary" or "stream") and version."""
+        """The numbers of client requests, by kind ("unary" or "stream") and version."""
         totals = {}
         for version, count in self._counts.items():
             totals["unary", version] = float(count.unary)

@@ -355,7 +355,9 @@ class Transport(Port):
             self.counts.sent_messages(time.monotonic() - now_s, len(effects.deliveries))
 
     def _log_slow(self, arrival: Arrival, now_s: float) -> None:
-        """As etcd's logExpensiveRequestStats (server/etcdserver/api/v3rpc/interceptor.go)."""
+        """Log a slow request, as etcd's logExpensiveRequestStats
+        (server/etcdserver/api/v3rpc/interceptor.go).
+        """
         fields = {
             "time spent": f"{now_s - arrival.arrived_s:.3f}s",
             "response type": arrival.path,

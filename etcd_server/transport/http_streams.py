@@ -122,7 +122,7 @@ class HttpStreams:
             batch.cancelled.append(exchange_id)
 
     def forget(self, call_id: int) -> None:
-        """A call or stream of any kind has ended."""
+        """Forget a call or stream of any kind that has ended."""
         self._calls.forget(call_id)
         self._open_ended.discard(call_id)
         self.sinks.pop(call_id, None)

@@ -25,7 +25,7 @@ class OpenCalls:
                 self.counted[stream_id] = path
 
     def forget(self, call_id: int) -> Arrival | None:
-        """None if it has ended before."""
+        """Remove a call, and return its arrival. None if it has ended before."""
         self.counted.pop(call_id, None)
         return self.arrivals.pop(call_id, None)
 

@@ -8,7 +8,10 @@ from etcd_server.transport.guard import SparingLog
 
 
 class RefusalLog:
-    """Each kind has its own limit, so that a flood of one does not hide the other."""
+    """Logs refused handshakes and reset streams.
+
+    Each kind has its own limit, so that a flood of one does not hide the other.
+    """
 
     def __init__(self) -> None:
         self._handshakes = SparingLog()

@@ -131,7 +131,7 @@ def check_lease_write(user: Permissions, lease_id: int, keys_of_lease: KeysOfLea
 
 
 def check_lease_read(user: Permissions, lease_id: int, keys_of_lease: KeysOfLease) -> None:
-    """For what shows the keys of a lease. Raises PermissionDenied."""
+    """Require the permission to read each key of a lease. Raises PermissionDenied."""
     if not user.is_root:
         for key in keys_of_lease(lease_id):
             user.check_read(key)

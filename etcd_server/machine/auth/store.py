@@ -158,7 +158,10 @@ class AuthStore:
         return b""
 
     def _login(self, login: command_pb2.Login, index: int) -> bytes:
-        """Raises AuthNotEnabled; AuthenticationFailed if the password was changed after it was checked."""
+        """Apply a login, and return the response with its token.
+
+        Raises AuthNotEnabled; AuthenticationFailed if the password was changed after it was checked.
+        """
         if not self.enabled:
             raise errors.AuthNotEnabled
         user = self.permissions(login.user)
@@ -169,7 +172,7 @@ class AuthStore:
         return bytes_field(2, token.encode())
 
     def _enable(self, request: rpc_pb2.AuthEnableRequest) -> None:
-        """Raises RootUserNotFound, RootRoleNotGranted."""
+        """Switch authentication on. Raises RootUserNotFound, RootRoleNotGranted."""
         if self.enabled:
             return
         if self._tables.user(ROOT) is None:
@@ -203,7 +206,7 @@ class AuthStore:
         return user
 
     def _user_add(self, request: rpc_pb2.AuthUserAddRequest) -> None:
-        """Raises UserNameEmpty, UserExists, InvalidRequest."""
+        """Create a user. Raises UserNameEmpty, UserExists, InvalidRequest."""
         if not request.name:
             raise errors.UserNameEmpty
         if self._tables.user(request.name) is not None:
@@ -214,7 +217,7 @@ class AuthStore:
         self._changed()
 
     def _user_delete(self, request: rpc_pb2.AuthUserDeleteRequest) -> None:
-        """Raises InvalidAuthManagement, UserNotFound."""
+        """Delete a user. Raises InvalidAuthManagement, UserNotFound."""
         if self.enabled and request.name == ROOT:
             raise errors.InvalidAuthManagement
         self._existing_user(request.name)
@@ -222,14 +225,14 @@ class AuthStore:
         self._changed()
 
     def _user_change_password(self, request: rpc_pb2.AuthUserChangePasswordRequest) -> None:
-        """Raises UserNotFound, InvalidRequest."""
+        """Set a user's password. Raises UserNotFound, InvalidRequest."""
         user = self._existing_user(request.name)
         password_hash = "" if user.no_password else decode_hash(request.hashedPassword)
         self._tables.set_user(user._replace(password_hash=password_hash, valid_from=self.revision + 1))
         self._changed()
 
     def _user_grant_role(self, request: rpc_pb2.AuthUserGrantRoleRequest) -> None:
-        """Raises UserNotFound, RoleNotFound."""
+        """Give a user a role. Raises UserNotFound, RoleNotFound."""
         self._existing_user(request.user)
         if request.role != ROOT:
             self._check_role(request.role)
@@ -238,7 +241,7 @@ class AuthStore:
             self._changed()
 
     def _user_revoke_role(self, request: rpc_pb2.AuthUserRevokeRoleRequest) -> None:
-        """Raises InvalidAuthManagement, UserNotFound, RoleNotGranted."""
+        """Take a role from a user. Raises InvalidAuthManagement, UserNotFound, RoleNotGranted."""
         if self.enabled and request.name == ROOT and request.role == ROOT:
             raise errors.InvalidAuthManagement
         self._existing_user(request.name)
@@ -254,7 +257,7 @@ class AuthStore:
             raise errors.RoleNotFound
 
     def _role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> None:
-        """Raises RoleNameEmpty, RoleExists."""
+        """Create a role. Raises RoleNameEmpty, RoleExists."""
         if not request.name:
             raise errors.RoleNameEmpty
         if self._tables.has_role(request.name):
@@ -263,7 +266,7 @@ class AuthStore:
         self._changed()
 
     def _role_delete(self, request: rpc_pb2.AuthRoleDeleteRequest) -> None:
-        """Raises InvalidAuthManagement, RoleNotFound."""
+        """Delete a role. Raises InvalidAuthManagement, RoleNotFound."""
         if self.enabled and request.role == ROOT:
             raise errors.InvalidAuthManagement
         self._check_role(request.role)
@@ -271,7 +274,10 @@ class AuthStore:
         self._changed()
 
     def _role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
-        """Raises PermissionNotGiven, InvalidAuthManagement (not a range), RoleNotFound."""
+        """Give a role a permission.
+
+        Raises PermissionNotGiven, InvalidAuthManagement (not a range), RoleNotFound.
+        """
         if not request.HasField("perm"):
             raise errors.PermissionNotGiven
         permission = request.perm
@@ -283,7 +289,7 @@ class AuthStore:
         self._changed()
 
     def _role_revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
-        """Raises RoleNotFound, PermissionNotGranted."""
+        """Take a permission from a role. Raises RoleNotFound, PermissionNotGranted."""
         self._check_role(request.role)
         if not self._tables.delete_permission(request.role, request.key, request.range_end):
             raise errors.PermissionNotGranted

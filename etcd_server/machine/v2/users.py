@@ -98,7 +98,7 @@ GUEST_ROLE = Role(GUEST, EVERYTHING)
 
 
 def with_root_role(user: User) -> User:
-    """The user `root` always has the role `root`."""
+    """The user, with the role `root` added if its name is `root`."""
     if user.name != ROOT or ROOT in (user.roles or ()):
         return user
     return user._replace(roles=(*(user.roles or ()), ROOT))
@@ -122,14 +122,14 @@ def encoded(value: object) -> str:
 
 
 def decode_user(text: str) -> User:
-    """Raises ValueError, whose text does not contain parts of the document."""
+    """Read a user from JSON. Raises ValueError, whose text does not contain parts of the document."""
     fields = _fields(_document(text))
     lists = (_texts(fields.get(name)) for name in ("roles", "grant", "revoke"))
     return User(_text(fields.get("user")), _text(fields.get("password")), *lists)
 
 
 def decode_role(text: str) -> Role:
-    """Raises ValueError."""
+    """Read a role from JSON. Raises ValueError."""
     fields = _fields(_document(text))
     changes = (
         None if fields.get(name) is None else _permissions(fields[name]) for name in ("grant", "revoke")
@@ -216,7 +216,7 @@ class V2Users:
         return self._roles.get(name)
 
     def roles_of(self, user: User) -> list[Role]:
-        """Those of its roles that exist."""
+        """The user's roles that exist."""
         return [role for role in map(self.role, user.roles or ()) if role is not None]
 
     def user_names(self) -> list[str]:

@@ -18,7 +18,7 @@ Key = tuple[str, bytes]
 
 
 class Cache:
-    """revision: the latest one that the proxy has seen."""
+    """The responses that the proxy may repeat. revision: the latest one that the proxy has seen."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Key, tuple[bytes, float]] = OrderedDict()  # with their end, oldest first
@@ -54,7 +54,7 @@ class Cache:
         self._size_bytes -= _size_bytes(key, self._entries.pop(key)[0])
 
     def saw(self, revision: int) -> None:
-        """A member has sent a response with this revision."""
+        """Note the revision of a member's response; a newer one empties the cache."""
         if revision > self.revision:
             self.reset(revision)
 

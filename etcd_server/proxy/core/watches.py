@@ -37,9 +37,12 @@ _PROGRESS = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()
 
 @dataclass(slots=True, eq=False)
 class _Stream:
-    """owner: the user, or else the token. header: the latest one that it was sent on a confirmation.
-    event_revision: of the latest event sent. progress_awaited: the watches whose feeds have not yet
-    answered a progress request. progress_revision: the lowest answer of the others."""
+    """A client's Watch call.
+
+    owner: the user, or else the token. header: the latest one that it was sent on a confirmation.
+    event_revision: of the latest event sent. progress_awaited: the watches whose feeds have not yet answered
+    a progress request. progress_revision: the lowest answer of the others.
+    """
 
     stream_id: int
     caller: Caller
@@ -58,7 +61,10 @@ class _Stream:
 
 @dataclass(slots=True, eq=False)
 class _Watcher:
-    """first_revision: earlier events are not for it. feed: None while it is held back, and after its end."""
+    """One watch of a client.
+
+    first_revision: earlier events are not for it. feed: None while it is held back, and after its end.
+    """
 
     stream: _Stream
     request: rpc_pb2.WatchCreateRequest
@@ -70,9 +76,12 @@ class _Watcher:
 
 @dataclass(slots=True, eq=False)
 class _Feed:
-    """topic: equal for feeds that may be merged. next_revision: all earlier events have been passed on.
+    """One watch at a member, which serves several watches of clients.
+
+    topic: equal for feeds that may be merged. next_revision: all earlier events have been passed on.
     created_revision: of the member when it confirmed the feed; None until then. revision: of its latest
-    response. joining: the feeds that are merged into it with its next response."""
+    response. joining: the feeds that are merged into it with its next response.
+    """
 
     topic: Hashable
     next_revision: int
@@ -102,7 +111,7 @@ class Watches:
     # --- clients ----------------------------------------------------------------------------------------
 
     def open(self, stream_id: int, caller: Caller, owner: Hashable) -> None:
-        """Only streams with an equal `owner` share feeds."""
+        """Register a client's Watch call. Only streams with an equal `owner` share feeds."""
         self.streams[stream_id] = _Stream(stream_id, caller, owner)
 
     def close(self, stream_id: int) -> None:
@@ -118,7 +127,10 @@ class Watches:
             stream.progress_awaited.clear()
 
     def request(self, stream_id: int, request: rpc_pb2.WatchRequest) -> None:
-        """The requests of a stream are handled one after the other, so that their answers keep the order."""
+        """Queue a request of a stream.
+
+        The requests of a stream are handled one after the other, so that their answers keep the order.
+        """
         stream = self.streams[stream_id]
         if (
             len(stream.watchers) + len(stream.waiting) >= MAX_WATCHES
@@ -260,7 +272,10 @@ class Watches:
             self._ask_progress(stream)
 
     def _cancelled(self, feed: _Feed, response: rpc_pb2.WatchResponse) -> None:
-        """The member has refused or ended the feed. The IDs of its watches stay taken, as at a member."""
+        """Tell the watchers that the member has refused or ended their feed.
+
+        The IDs of its watches stay taken, as at a member.
+        """
         for watcher in list(feed.watchers):
             stream = watcher.stream
             self._leave(watcher)
@@ -350,7 +365,10 @@ class Watches:
                 self._send(watcher.stream, watcher.watch_id, response)
 
     def _ask_progress(self, stream: _Stream) -> None:
-        """As at a member, there is no answer while a watch of the stream is behind, or when one ends."""
+        """Pass a client's progress request on to the feeds of its watches.
+
+        As at a member, there is no answer while a watch of the stream is behind, or when one ends.
+        """
         feeds = {each: each.feed for each in stream.watchers.values() if each.feed is not None}
         if all(feed.created_revision is not None for feed in feeds.values()):
             stream.progress_awaited, stream.progress_revision = set(feeds), 0

@@ -122,7 +122,7 @@ def revision_of(response: bytes) -> int:
 
 
 def _response(request: Any, outcome: bytes | EtcdError | None) -> rpc_pb2.TxnResponse | None:
-    """That of a transaction with comparisons, which tells the branches that were run."""
+    """The response of a transaction with comparisons, which tells the branches that were run."""
     if isinstance(request, rpc_pb2.TxnRequest) and isinstance(outcome, bytes) and has_comparisons(request):
         with suppress(DecodeError):  # nested too deeply
             return rpc_pb2.TxnResponse.FromString(outcome)

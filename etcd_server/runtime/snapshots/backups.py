@@ -155,7 +155,7 @@ class Backup:
         self._wanted.put(True)
 
     def report_clients(self) -> None:
-        """The member is serving other clients."""
+        """Tell the writing process that the member is serving other clients."""
         now = time.monotonic()
         if now - self._reported_s < REPORT_INTERVAL_S:
             return
@@ -169,7 +169,7 @@ class Backup:
         return time.monotonic() - self._reported_s < pacing.REPORT_HOLDS_S
 
     def end(self) -> None:
-        """The client has the whole file, or has disconnected."""
+        """End the backup: the client has the whole file, or has disconnected."""
         self.stop_writing()
         self._wanted.put(False)
 

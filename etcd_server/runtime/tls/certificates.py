@@ -53,7 +53,7 @@ class TlsUse:
         return tuple(map(_state, self.files.values()))
 
     def load(self) -> None:
-        """Raises ConfigError, which names the file."""
+        """Read the TLS files, and pass them to the wire. Raises ConfigError, which names the file."""
         from etcd_common.textfiles import TextError, refuse_wide  # Needed only with TLS.
 
         contents = {}

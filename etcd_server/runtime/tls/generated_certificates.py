@@ -42,7 +42,9 @@ def with_generated(config: Config) -> Config:
 
 
 def _without_checks(files: TlsFiles) -> TlsFiles:
-    """No CA has issued generated certificates, so etcd asks its peers for none (`PeerSelfCert`).
+    """The TLS files without the checks that generated certificates cannot pass.
+
+    No CA has issued generated certificates, so etcd asks its peers for none (`PeerSelfCert`).
 
     The checks stay where members can pass them: with a certificate of their own for outgoing connections, or
     if the generated ones have been put into the trusted file.

@@ -309,7 +309,7 @@ class Access:
         self._doubtful.clear()
 
     def cancelled(self, ids: Collection[int]) -> None:
-        """These calls have ended and need no answer."""
+        """Forget calls that have ended and need no answer."""
         for call_id in ids:
             self._reading.pop(call_id, None)
             self._doubtful.pop(call_id, None)

@@ -156,7 +156,7 @@ class Logins:
             queue.waiting.pop(check.attempt, None)
 
     def cancelled(self, ids: Collection[int]) -> None:
-        """These calls have ended and need no answer."""
+        """Forget calls that have ended and need no answer."""
         for call_id in ids if self._check_of else ():
             if call_id in self._check_of:
                 self._leave(call_id)

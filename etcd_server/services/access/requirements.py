@@ -47,7 +47,9 @@ def _always(request: object) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Requirement:
-    """needs: description for docs/security.md. check: of the user's permissions; None: no user is needed.
+    """What a caller needs for one RPC.
+
+    needs: description for docs/security.md. check: of the user's permissions; None: no user is needed.
 
     accepts_wrong_token: an invalid token is ignored. is_of_keys: outdated tokens are refused, as in etcd's
     requests on keys. is_read: whether a request is a read, whose check is repeated when it is answered.
@@ -162,7 +164,9 @@ OF_THIS_MEMBER = Requirement("the role root", _root, is_read=_always, is_local=_
 
 
 def _by_steps(needs: str) -> Requirement:
-    """For an RPC whose service sends further requests with the caller's token (`turn/coroutines.py`)."""
+    """The requirement of an RPC whose service sends further requests with the caller's token
+    (`turn/coroutines.py`).
+    """
     return Requirement(needs, None, accepts_wrong_token=True)
 
 

@@ -13,7 +13,10 @@ _ESTIMATES = 256
 
 
 class AutoCompaction(Service):
-    """It has no RPC. The runtime stores the ages of its `compactor`, and restores them at a start."""
+    """The service that compacts the history according to the retention.
+
+    It has no RPC. The runtime stores the ages of its `compactor`, and restores them at a start.
+    """
 
     def __init__(self, parts: Parts) -> None:
         super().__init__(parts)
@@ -32,8 +35,9 @@ class AutoCompaction(Service):
             state.propose_as_leader(COMPACTION, rpc_pb2.CompactionRequest(revision=revision), None)
 
     def _estimated_ages(self) -> Iterator[Age]:
-        """For a new member, from the times of changes. Otherwise a cluster whose members are replaced more
-        often than the retention would never be compacted.
+        """Estimate the ages of revisions for a new member, from the times of changes.
+
+        Otherwise a cluster whose members are replaced more often than the retention would never be compacted.
 
         The present is the earlier of this clock and the last change, so one wrong clock makes nothing older.
         """

@@ -52,7 +52,11 @@ class Compactor:
         self._restored, self.lacks_ages = list(ages), False
 
     def ages(self) -> list[Age] | None:
-        """For `restore` after a restart, or None while they are incomplete. Any thread may call it."""
+        """The ages of the sampled revisions, for `restore` after a restart, or None while they are
+        incomplete.
+
+        Any thread may call it.
+        """
         now, samples = self._now, self._published
         if self.lacks_ages or self._restored or not samples:
             return None

@@ -52,7 +52,10 @@ class Backlog:
         self.age_s = 0.0
 
     def sample(self, finished: int, begun: int, interval_s: float) -> None:
-        """finished, begun: positions in the work, which is finished in order."""
+        """Update how long the awaited work has been unfinished.
+
+        finished, begun: positions in the work, which is finished in order.
+        """
         if finished >= min(self._awaited, begun):
             self._awaited, self.age_s = begun, 0.0
         else:

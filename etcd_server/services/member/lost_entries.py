@@ -77,7 +77,10 @@ class LostEntries:
         return type(message) is not ForwardReadResponse or self._state.lost_entries != LEADER_LACKS_COMMITTED
 
     def refusal(self) -> errors.EtcdError | None:
-        """For calls that need the cluster. Its first words tell clients that they may try another member."""
+        """The error, if the cluster has lost writes, for calls that need the cluster.
+
+        Its first words tell clients that they may try another member.
+        """
         if self._state.lost_entries != LEADER_LACKS_COMMITTED:
             return None
         return errors.Unhealthy(LEADER_LACKS_COMMITTED.replace("etcdserver", errors.Unhealthy.text, 1))

@@ -36,7 +36,7 @@ class RootPassword:
         self._waiting = reset, done
 
     def propose(self) -> None:
-        """Called while a leader is known."""
+        """Propose the waiting reset of root's password. Called while a leader is known."""
         state = self._state
         if self._waiting is None or state.machine.applied_term != state.header.term:
             return

@@ -181,7 +181,7 @@ class KV(Service):
         return wait
 
     def compaction_finished(self) -> None:
-        """The machine has removed all rows below the compacted revision."""
+        """Answer those who wait for a compaction, now that the machine has removed its rows."""
         waiters, self._compaction_waiters = self._compaction_waiters, []
         for call_id, outcome in waiters:
             self._state.answer(call_id, outcome)

@@ -97,7 +97,7 @@ class RangeStreams(Service):
             self._continue(stream_id, stream)
 
     def _read_whole(self, stream_id: int, stream: Stream, request: rpc_pb2.RangeRequest) -> None:
-        """For the number of keys, and for keys that must be sorted."""
+        """Read the range at once: for the number of keys, and for keys that must be sorted."""
         try:
             self._take_whole(stream_id, stream, self._state.machine.reader.range(request))
         except errors.EtcdError as error:

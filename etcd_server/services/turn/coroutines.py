@@ -109,7 +109,7 @@ class Coroutines:
         self._resume(task, None)
 
     def cancel(self, owner_ids: Collection[int]) -> None:
-        """These calls and streams have ended. Unknown ones are ignored."""
+        """Cancel the tasks of calls and streams that have ended. Unknown ones are ignored."""
         for owner_id in owner_ids:
             task = self._tasks.pop(owner_id, None)
             if task is not None:

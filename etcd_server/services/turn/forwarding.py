@@ -120,11 +120,11 @@ class Forwarding:
         return call_id
 
     def forget(self, call_id: int) -> None:
-        """The answer to a call of `ask` is no longer needed."""
+        """Stop waiting for the answer to a call of `ask`."""
         self._asked.pop(call_id, None)
 
     def forget_asked(self) -> None:
-        """The answers to all calls of `ask` are no longer needed."""
+        """Stop waiting for the answers to all calls of `ask`."""
         self._asked.clear()
 
     @property

@@ -43,7 +43,7 @@ class Gate:
     # --- what the members run -----------------------------------------------------------------------------
 
     def release_of(self, member_id: int) -> Release | None:
-        """None if the member has never been heard from."""
+        """The release that a member runs. None if the member has never been heard from."""
         return self._own if member_id == self._member_id else self._known.get(member_id)
 
     @property

@@ -44,7 +44,7 @@ class Guard(Protocol):
 
 
 class NoGuard:
-    """Raises each exception again, which ends the member: for tests and the simulator."""
+    """A guard that raises each exception again, which ends the member: for tests and the simulator."""
 
     def caught(self, what: str, error: Exception) -> None:
         raise error
@@ -91,7 +91,9 @@ class Settings:
 
     @property
     def request_timeout_s(self) -> float:
-        """As etcd's ReqTimeout (server/config/config.go): 5 s in queues, plus two elections."""
+        """The time limit of a request, as etcd's ReqTimeout (server/config/config.go): 5 s in queues, plus
+        two elections.
+        """
         return 5.0 + 2.0 * self.election_timeout_s
 
     @property
@@ -222,12 +224,12 @@ class MemberState:
 
     @property
     def is_device_full(self) -> bool:
-        """The device has too little space for requests that make the store grow."""
+        """Whether the device has too little space for requests that make the store grow."""
         return self.disk_full or self.refuses_everything
 
     @property
     def refuses_everything(self) -> bool:
-        """The device is so full that no change can be accepted."""
+        """Whether the device is so full that no change can be accepted."""
         return self.log_full or self.state_full
 
     def propose(self, tag: bytes, request: Message, waiter: Waiter, caller: Caller) -> None:

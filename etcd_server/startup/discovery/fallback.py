@@ -56,7 +56,7 @@ class _Members:
         self._store(peer_urls)
 
     def find(self) -> list[Endpoint]:
-        """Their client URLs, from the first peer that answers; otherwise the former ones."""
+        """The members' client URLs, from the first peer that answers; otherwise the former ones."""
         for peer_url in self._peer_urls:
             try:
                 members = fetch_members(peer_url, PROBE_LIMIT_S, tls=self._config.peer_tls).members
@@ -71,7 +71,9 @@ class _Members:
         return self._endpoints
 
     def _usable(self, urls: Iterable[str]) -> list[Endpoint]:
-        """Not Unix sockets, not the gateway itself, and with TLS only if its own first URL has it."""
+        """The endpoints that the gateway can use: not Unix sockets, not the gateway itself, and with TLS only
+        if its own first URL has it.
+        """
         found = []
         for url in urls:
             with suppress(ValueError, ConfigError):

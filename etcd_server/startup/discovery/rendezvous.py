@@ -24,7 +24,10 @@ _EXCERPT = 100
 
 
 class Registration(NamedTuple):
-    """member_id: hexadecimal. peers: "name=URL,name=URL", the peer URLs of this one member."""
+    """One member's entry at the discovery service.
+
+    member_id: hexadecimal. peers: "name=URL,name=URL", the peer URLs of this one member.
+    """
 
     member_id: str
     peers: str
@@ -83,7 +86,10 @@ class Receipt(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Rendezvous:
-    """tell: receives the state in one line. sleep: waits for seconds."""
+    """Registers this member, and waits for the other first members.
+
+    tell: receives the state in one line. sleep: waits for seconds.
+    """
 
     registry: Registry
     receipt: Receipt

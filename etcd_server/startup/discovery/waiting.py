@@ -90,7 +90,10 @@ class _ReceiptFile:
 
 
 def _log_failure(failed: object) -> None:
-    """There is no main loop yet to take the report. systemd ends the start when its time is up."""
+    """Log that systemd could not be asked for more time.
+
+    There is no main loop yet to take the report. systemd ends the start when its time is up.
+    """
     log.error("cannot ask systemd for more time", extra={"error": str(failed)})
 
 

@@ -151,7 +151,7 @@ class Appender:
             writer.close()
 
     def _begin_segment(self, step_ms: int | None = None) -> Writer:
-        """step_ms: by how much the clock was set to `last_ms`."""
+        """Start a new segment file. step_ms: by how much the clock was set to `last_ms`."""
         path = archive.segment_path(self._folder, self.last_index + 1)
         name, begin_ms = os.path.basename(path), self.last_ms
         if OPERATING_SYSTEM.exists(path):

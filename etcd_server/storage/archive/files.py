@@ -27,7 +27,7 @@ def reason_of(error: StorageError, path: str) -> str:
 
 
 def sha256_of(path: str) -> str:
-    """Raises DiskFailed."""
+    """The SHA-256 of a file, in hexadecimal digits. Raises DiskFailed."""
     with failures_of(path), open(path, "rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
@@ -125,7 +125,7 @@ class SegmentFile:
 
     @property
     def last_index(self) -> int:
-        """Of the last entry that it is known to have had."""
+        """The index of the last entry that it is known to have had."""
         runs = self.scan.runs if self.runs else ()
         return max(self.first_index - 1, self.row.last_index, *(run.last.index for run in runs))
 

@@ -44,19 +44,22 @@ class Row:
 
 @dataclass(slots=True)
 class Manifest:
-    """rows: by the names of the files."""
+    """The list of an archive's files. rows: by the names of the files."""
 
     archive_id: str
     rows: dict[str, Row] = field(default_factory=dict)
 
     @property
     def last_index(self) -> int:
-        """The archive has had the entries up to this one."""
+        """The index of the last entry that the archive has had."""
         return max((row.last_index for row in self.rows.values()), default=0)
 
 
 def load(folder: str) -> Manifest | None:
-    """None if there is none. Raises DamagedFile, UnknownFormat, DiskFailed."""
+    """Read the manifest of an archive.
+
+    None if there is none. Raises DamagedFile, UnknownFormat, DiskFailed.
+    """
     path = f"{folder}/{NAME}"
     with failures_of(path):
         try:

@@ -54,7 +54,7 @@ class Record:
 
     @property
     def size_bytes(self) -> int:
-        """In the file."""
+        """The record's size in the file."""
         return _HEAD.size + len(self.data)
 
 
@@ -238,7 +238,10 @@ class Writer:
         self.checksum = crc32(data, self.checksum)
 
     def is_intact(self) -> bool:
-        """False if another program has removed, replaced or cut the file."""
+        """Whether the file is as it was written.
+
+        False if another program has removed, replaced or cut the file.
+        """
         try:
             named, opened = os.stat(self.path), os.fstat(self._descriptor)
         except OSError:

@@ -112,7 +112,7 @@ class Timeline:
 
     @property
     def steps(self) -> list[Step]:
-        """Without those that were undone before the next entry."""
+        """The steps of the clock, without those that were undone before the next entry."""
         return [step for step in self._steps.values() if abs(step.size_ms) > LEAST_STEP_MS]
 
     def positions(self, time_ms: int) -> list[Position]:
@@ -131,7 +131,7 @@ class Timeline:
 
     @cached_property
     def _errors(self) -> dict[SegmentFile, _Error]:
-        """Of the clock, in the files before a step that has corrected it."""
+        """The errors of the clock, in the files before a step that has corrected it."""
         errors: dict[SegmentFile, _Error] = {}
         end = len(self._files)
         # From the end, because the latest setting of the clock is the most likely to be right.
@@ -247,7 +247,10 @@ class Timeline:
         return found
 
     def _earlier_records(self) -> Iterator[tuple[bool, Record]]:
-        """With each record: whether the one before it is of the same segment."""
+        """The records of segments that do not note steps of the clock.
+
+        With each record: whether the one before it is of the same segment.
+        """
         for file in self._files:
             if not (file.label and file.label.records_steps):
                 with suppress(DiskFailed):  # It is reported if the file is needed.

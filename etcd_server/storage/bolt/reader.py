@@ -135,7 +135,7 @@ class BoltFile:
         return self._items(self._checked(None, self._leaf_pages(self._root, used)))
 
     def _leaves(self, name: bytes, value: bytes, used: bytearray) -> Iterator[Leaves]:
-        """value: of the bucket in the root bucket."""
+        """The leaf pages of a bucket. value: of the bucket in the root bucket."""
         what = f"the bucket {name[:40]!r}"
         if len(value) < BUCKET_ROOT.size:
             raise self.damage(f"{what} has no root page")
@@ -151,7 +151,7 @@ class BoltFile:
         return self._checked(name, iter([HEADER.pack(0, LEAF, count, 0) + page[HEADER.size :]]))
 
     def _checked(self, bucket: bytes | None, pages: Iterator[bytes]) -> Iterator[Leaves]:
-        """bucket: None for the root bucket."""
+        """Check leaf pages, several at a time, and yield them. bucket: None for the root bucket."""
         last_key = None
         while step := _next_step(pages):
             [(last_key,)] = self.select("SELECT leaves_check(?, ?, ?)", step, bucket, last_key)

@@ -176,7 +176,7 @@ class DataDirectory:
 
     @property
     def _folders(self) -> set[str]:
-        """Those that can have database files."""
+        """The folders that can have database files."""
         return {str(self.path), self.snapshot_path, os.path.dirname(self.raft_log_path)}
 
     @property
@@ -275,7 +275,10 @@ def is_of_format_1(directory: str | os.PathLike[str]) -> bool:
 
 
 def _last_written_s(raft_log_path: str) -> float:
-    """Now if there is no log yet. The times of files are up to 10 ms old, so this much is added."""
+    """When the raft log was last written; now if there is no log yet.
+
+    The times of files are up to 10 ms old, so this much is added.
+    """
     found = 0.0
     for path in (raft_log_path, f"{raft_log_path}-wal"):
         with suppress(OSError):

@@ -26,7 +26,7 @@ class Identity:
 
     @classmethod
     def from_text(cls, text: str) -> Identity:
-        """Raises ValueError, also when the checksum does not match."""
+        """Parse the identity file. Raises ValueError, also when the checksum does not match."""
         match text.split():
             case ["member", member, "cluster", cluster, *_] if len(member) == len(cluster) == 16:
                 found = cls(int(member, 16), int(cluster, 16))

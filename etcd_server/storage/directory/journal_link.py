@@ -39,7 +39,10 @@ _SINGLE_ROWS = "SELECT name, rootpage FROM sqlite_schema WHERE name IN ('meta', 
 
 
 class Repair(NamedTuple):
-    """pages: how many of the file at `path` have a new checksum. is_proven: by the journal."""
+    """The result of repairing the checksums of one file.
+
+    pages: how many of the file at `path` have a new checksum. is_proven: by the journal.
+    """
 
     path: str
     pages: int

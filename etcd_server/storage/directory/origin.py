@@ -22,7 +22,9 @@ ORIGIN_FILE = "origin"
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """restored_revision: that of the state from which the directory was made; 0 if it was not restored.
+    """Where the data of a directory come from.
+
+    restored_revision: that of the state from which the directory was made; 0 if it was not restored.
 
     marks: of the directories of this member and of others, by member ID.
     """
@@ -32,7 +34,7 @@ class Origin:
 
     @classmethod
     def new(cls, member_id: int, restored_revision: int = 0) -> Origin:
-        """That of a directory that is being made for this member."""
+        """The origin of a directory that is being made for this member."""
         return cls(restored_revision, {member_id: secrets.randbits(64)})
 
     def to_text(self) -> str:

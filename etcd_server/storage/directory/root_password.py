@@ -18,14 +18,20 @@ NAME = "root-password"
 
 
 class Reset(NamedTuple):
-    """is_v2: of the v2 API's root, not that of the RPCs. password_hash: of bcrypt."""
+    """A new password for root that waits for the member's start.
+
+    is_v2: of the v2 API's root, not that of the RPCs. password_hash: of bcrypt.
+    """
 
     is_v2: bool
     password_hash: str
 
 
 def write(data_dir: Path, reset: Reset) -> None:
-    """Raises UnknownFormat if this is not the directory of a member; DiskFailed, DiskFull."""
+    """Store a reset in the data directory.
+
+    Raises UnknownFormat if this is not the directory of a member; DiskFailed, DiskFull.
+    """
     path = f"{data_dir / NAME}"
     with failures_of(str(data_dir)):
         if IDENTITY_FILE not in os.listdir(data_dir):
@@ -40,7 +46,10 @@ def write(data_dir: Path, reset: Reset) -> None:
 
 
 def read(data_dir: Path) -> Reset | None:
-    """None if there is no file. Raises DamagedFile, DiskFailed."""
+    """Read the reset that waits in the data directory.
+
+    None if there is no file. Raises DamagedFile, DiskFailed.
+    """
     path = str(data_dir / NAME)
     if not OPERATING_SYSTEM.exists(path):
         return None
@@ -57,6 +66,9 @@ def unreadable(data_dir: Path) -> DamagedFile:
 
 
 def remove(data_dir: Path) -> None:
-    """Durably, because a file that returns would undo later changes of the password. Raises DiskFailed."""
+    """Remove the reset durably, because a file that returns would undo later changes of the password.
+
+    Raises DiskFailed.
+    """
     OPERATING_SYSTEM.remove(str(data_dir / NAME))
     OPERATING_SYSTEM.sync_directory(str(data_dir))

@@ -92,8 +92,9 @@ def has_former_format(connection: apsw.Connection, schema_version: int) -> bool:
 
 
 def show_missing_tables(connection: apsw.Connection, additions: Mapping[int, str]) -> None:
-    """For a reader that must not convert the file: the tables of later formats, as a conversion would add
-    them, but only for this connection. Raises apsw.Error.
+    """Add the tables of later formats for this connection only, for a reader that must not convert the file.
+
+    Raises apsw.Error.
     """
     found = connection.pragma("user_version")
     for version, statements in additions.items():

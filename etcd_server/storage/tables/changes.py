@@ -39,12 +39,12 @@ class ChangeTables:
         return {packed for (packed,) in self._execute(statement, bindings)}
 
     def author_of(self, main: int) -> Author:
-        """Of a main revision that is not compacted."""
+        """The author of a main revision that is not compacted."""
         statement = "SELECT time, user, note FROM authors WHERE revision <= ? ORDER BY revision DESC LIMIT 1"
         return self._execute(statement, (main,)).get or NO_AUTHOR
 
     def last_author(self) -> Author | None:
-        """None if the table is empty."""
+        """The author of the latest change. None if the table is empty."""
         statement = "SELECT time, user, note FROM authors ORDER BY revision DESC LIMIT 1"
         author: Author | None = self._execute(statement).get
         return author

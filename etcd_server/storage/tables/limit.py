@@ -50,7 +50,7 @@ class ReadLimit:
         return max(0, self._most - self.done) * _BYTES
 
     def count_bytes(self, size_bytes: int) -> None:
-        """The running read has fetched values of this size."""
+        """Note that the running read has fetched values of this size."""
         if self._most != inf:
             self.done += size_bytes // _BYTES
 

@@ -23,7 +23,10 @@ newest event is always kept. It must not change either."""
 
 
 class NodeRow(NamedTuple):
-    """value: None for a directory. created, modified: indexes. expires_ns: 0 for never."""
+    """One node of the v2 tree, as it is stored.
+
+    value: None for a directory. created, modified: indexes. expires_ns: 0 for never.
+    """
 
     value: str | None
     created: int
@@ -122,7 +125,7 @@ class V2Tables:
         return number
 
     def next_expiry(self) -> Expiry | None:
-        """That of the node that expires first; nodes of the same time in the order of their paths."""
+        """The expiry of the node that expires first; nodes of the same time in the order of their paths."""
         row = self._execute(
             "SELECT expires_ns, parent || '/' || name FROM v2_nodes WHERE expires_ns <> 0"
             " ORDER BY expires_ns, parent, name LIMIT 1"
@@ -155,6 +158,6 @@ class V2Tables:
         return found
 
     def events(self, indexes: Iterable[int]) -> list[EventRow]:
-        """Those of these events that exist. All must be among the latest KEPT_EVENTS."""
+        """The events with these indexes, as far as they exist. All must be among the latest KEPT_EVENTS."""
         rows = [self._execute(_EVENT, (index % KEPT_EVENTS,)).get for index in indexes]
         return [EventRow(*row) for row in rows if row is not None]

@@ -23,7 +23,9 @@ _NOT_IN_PUBLIC_DNS = re.compile(r"[^.]*|[0-9.]+")
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """In both sets "*" allows everything.
+    """Which origins and host names may use the HTTP pages.
+
+    In both sets "*" allows everything.
 
     cors: origins whose pages may send requests from a browser. host_whitelist: the allowed host names of
     requests without TLS; empty: all. client_urls: returns those of all members, whose consoles may send

@@ -39,7 +39,7 @@ def debug_variables(engine: Engine) -> HttpAnswer:
 
 
 def raft_status(status: Status) -> dict[str, object]:
-    """With the names of etcd's raft library; IDs in hexadecimal digits."""
+    """Raft's status as a document, with the names of etcd's raft library; IDs in hexadecimal digits."""
     progress = {
         f"{peer.member_id:x}": _progress(peer.match_index, peer.next_index, peer.state.value)
         for peer in status.peers

@@ -187,13 +187,13 @@ class Front:
             self._call(exchange, call, caller, batch, now, request.arrived_s)
 
     def _take_first(self, socket: WebSocketExchange, request: Request, message: bytes, batch: Batch) -> None:
-        """The first message of a WebSocket has the meaning of a POST request."""
+        """Handle the first message of a WebSocket as a POST request."""
         self._transport.read_messages(socket.exchange_id, partial(self._take_next, socket, request.path))
         post = websocket.as_post(request, message)
         self._decode(post, socket, batch, post.arrived_s)
 
     def _take_next(self, socket: WebSocketExchange, path: str, message: bytes, batch: Batch) -> None:
-        """A further message is the next request of a stream; a call with a single request ignores it."""
+        """Handle a further message as the next request of a stream; a call with one request ignores it."""
         if not self._transport.streams.is_open_ended(socket.exchange_id):
             return
         try:
@@ -333,7 +333,7 @@ class _Unary:
         exchange.transport.counts.started[path] += 1
 
     def _end(self, code: Code) -> None:
-        """It is counted like a call over gRPC, as in etcd, whose gateway makes one."""
+        """End the call. It is counted like a call over gRPC, as in etcd, whose gateway makes one."""
         del self._calls[self._exchange.exchange_id]
         self._exchange.transport.counts.ended(self._arrival, int(code), time.monotonic())
 

@@ -140,8 +140,11 @@ def _rpc(path: str) -> Rpc | None:
 
 
 def _requests(rpc: Rpc, body: bytes, max_bytes: int) -> Iterable[Message]:
-    """Raises InvalidRequest or MessageTooLarge; like etcd, EtcdError with code UNKNOWN for an invalid first
-    message of a stream."""
+    """Parse the request messages in a body.
+
+    Raises InvalidRequest or MessageTooLarge; like etcd, EtcdError with code UNKNOWN for an invalid first
+    message of a stream.
+    """
     if rpc.kind is Kind.BIDI:
         messages = _messages(rpc, body, max_bytes)
         return chain(list(islice(messages, 1)), messages)
@@ -183,7 +186,10 @@ def _timeout_s(headers: Sequence[tuple[str, str]]) -> float | None:
 
 
 def _metadata(headers: Sequence[tuple[str, str]]) -> Mapping[str, str]:
-    """Raises InvalidRequest for binary metadata that is not base64."""
+    """The gRPC metadata that HTTP headers stand for.
+
+    Raises InvalidRequest for binary metadata that is not base64.
+    """
     metadata: dict[str, str] = {}
     for name, value in headers:
         if name == "authorization":

@@ -248,7 +248,7 @@ class Pages:
         )
 
     def _health(self, errors: Mapping[Read, str | None]) -> HealthSnapshot:
-        """errors: the error texts of the reads that were performed."""
+        """Collect what the health pages judge. errors: the error texts of the reads that were performed."""
         state = self._engine.state
         return HealthSnapshot(
             has_leader=state.leader_id != 0,

@@ -241,7 +241,7 @@ def _read_bytes(value: object, where: str) -> bytes:
 
 
 def _read_unusual_base64(value: str, where: str) -> bytes:
-    """In the URL alphabet, without padding, or in several lines."""
+    """Decode base64 in the URL alphabet, without padding, or in several lines."""
     has_url_alphabet = "-" in value or "_" in value
     text = value.translate(_TO_STANDARD_ALPHABET)
     if not text.endswith("="):
@@ -306,14 +306,14 @@ def _field(descriptor: FieldDescriptor) -> _Field:
 
 
 def _described(field: FieldDescriptor) -> tuple[int, str, int, dict[int, str], int, bool, bool]:
-    """For JsonWriter."""
+    """Describe a field for JsonWriter."""
     names = {value.number: value.name for value in field.enum_type.values} if field.enum_type else {}
     message = _POSITIONS[field.message_type.full_name] if field.message_type else 0
     return field.number, field.name, field.type, names, message, field.is_repeated, field.has_presence
 
 
 def _messages() -> dict[str, Descriptor]:
-    """Those of the gateway, and all within them."""
+    """The messages of the gateway, and all within them."""
     found: dict[str, Descriptor] = {}
     kinds = [kind for rpc in GATEWAY_PATHS.values() for kind in (rpc.request, rpc.response)]
     # The type stubs have two classes for descriptors; at run time there is one.

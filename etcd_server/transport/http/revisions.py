@@ -26,7 +26,7 @@ _EXPECTED = f'expected {{"at": UNIX-TIME-IN-MS}}, or {{"of": [REVISION, ...]}} w
 
 
 def answer(body: bytes, read: Callable[[], Records]) -> HttpAnswer:
-    """read: reads what is recorded; raises StorageError."""
+    """Answer a question about the times of revisions. read: reads what is recorded; raises StorageError."""
     try:
         match _document(body):
             case {"at": time_ms} if _is_number(time_ms):

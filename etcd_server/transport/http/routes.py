@@ -32,12 +32,12 @@ class Route:
 
     @cached_property
     def beginning(self) -> str:
-        """Of each path of this route."""
+        """The beginning of each path of this route."""
         return self.path.removesuffix("*")
 
     @cached_property
     def method_names(self) -> frozenset[str]:
-        """Empty for ANY_METHOD."""
+        """The HTTP methods of this route. Empty for ANY_METHOD."""
         return frozenset(self.methods.replace(",", " ").split())
 
 

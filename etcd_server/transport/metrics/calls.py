@@ -88,19 +88,25 @@ class CallCounts:
         histogram.observe(now_s - arrival.arrived_s, count)
 
     def sent_messages(self, took_s: float, number: int) -> None:
-        """A turn has sent this number of messages on streams."""
+        """Record that a turn has sent this number of messages on streams."""
         self.sending.observe(took_s)
         self.sending_each.observe(took_s / number, number)
 
     def messages_received(self) -> dict[str, int]:
-        """By path. All calls but bidirectional streams begin with exactly one message."""
+        """The numbers of received messages, by path.
+
+        All calls but bidirectional streams begin with exactly one message.
+        """
         return {
             path: self.received[path] if METHODS[path].kind is Kind.BIDI else number
             for path, number in self.started.items()
         }
 
     def messages_sent(self, by_services: Mapping[str, int]) -> dict[str, int]:
-        """By path. by_services: messages of the streams in COUNTED_BY_SERVICES."""
+        """The numbers of sent messages, by path.
+
+        by_services: messages of the streams in COUNTED_BY_SERVICES.
+        """
         streams = {**self.sent, **by_services}
         return {
             path: self.handled[path, 0] if METHODS[path].kind is Kind.UNARY else streams.get(path, 0)

@@ -65,7 +65,7 @@ class Measurements:
     late_heartbeats: int = 0
 
     def wrote_log(self, took_s: float, size_bytes: int) -> None:
-        """An append to the raft log is on disk."""
+        """Record that an append to the raft log is on disk."""
         self.log_sync.observe(took_s)
         self.log_written_bytes += size_bytes
 
@@ -75,7 +75,7 @@ class Measurements:
             self.copy.observe(took_s)
 
     def exported(self, writing_s: float, took_s: float) -> None:
-        """A client has received a snapshot, whose file took `writing_s` (any thread)."""
+        """Record that a client has received a snapshot, whose file took `writing_s` (any thread)."""
         self.copied(took_s)
         with self._copying:
             self.export.observe(writing_s)
@@ -108,7 +108,7 @@ class Measurements:
                 histogram.observe(average_s, count)
 
     def apply_durations(self) -> dict[tuple[str, ...], HistogramValue]:
-        """By version ("v3"), operation and success, as etcd labels them."""
+        """The durations of applies, by version ("v3"), operation and success, as etcd labels them."""
         return {
             ("v3", operation, "true" if is_success else "false"): histogram.value()
             for (operation, is_success), histogram in self.applies.items()

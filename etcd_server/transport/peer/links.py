@@ -91,7 +91,7 @@ class Handshake:
 
     @classmethod
     def from_headers(cls, headers: Headers) -> Handshake:
-        """Raises ValueError with a text that names the header."""
+        """Read a handshake from its headers. Raises ValueError with a text that names the header."""
         found = dict(headers)
 
         def number(name: str) -> int:
@@ -295,7 +295,7 @@ class Links:
     # --- outgoing links -------------------------------------------------------------------------------------
 
     def up(self, number: int, url: str) -> None:
-        """A link is connected."""
+        """Note that a link is connected."""
         link = self._by_number.get(number)
         if link is None:
             return
@@ -435,7 +435,7 @@ class Links:
         self._frame_log.write(logging.WARNING, "bad frame", fields)
 
     def ended(self, link_id: int) -> bool:
-        """An accepted link has ended; False when the ID is not that of an accepted link."""
+        """Note that an accepted link has ended; False when the ID is not that of an accepted link."""
         member_id = self._incoming.pop(link_id, None)
         if member_id is None:
             return False
@@ -484,7 +484,7 @@ class Links:
                 link.latency.observe(round_trip_s)
 
     def exchanged(self) -> dict[int, Exchanged]:
-        """By member ID: the messages to the others."""
+        """The statistics of the messages to each other member, by its ID."""
         statistics = self._port.link_statistics()
         found = {}
         for member_id, link in self._links.items():

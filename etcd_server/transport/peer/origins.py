@@ -45,7 +45,10 @@ class Introduction:
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, str]) -> Introduction | None:
-        """None if they have none. Raises ValueError with a text that names the header."""
+        """Read an introduction from the headers.
+
+        None if they have none. Raises ValueError with a text that names the header.
+        """
         if ORIGIN not in headers:
             return None
         try:
@@ -127,6 +130,6 @@ class Origins:
                 write_origin(self._data_dir, self._origin)
 
     def _of_members(self, marks: Mapping[int, int]) -> dict[int, int]:
-        """Without those of removed members, so that a removal ends every conflict about a member."""
+        """The marks without those of removed members, so that a removal ends each conflict about a member."""
         is_removed = self._machine.members.is_removed
         return {member_id: mark for member_id, mark in marks.items() if not is_removed(member_id)}

@@ -112,7 +112,7 @@ class Offer:
 
     @classmethod
     def from_headers(cls, headers: Headers) -> Offer:
-        """Raises ValueError with a text that names the header."""
+        """Read an offer from its headers. Raises ValueError with a text that names the header."""
         found = dict(headers)
 
         def number(name: str) -> int:
@@ -240,7 +240,7 @@ class SnapshotFiles:
         self._worker.copy(request, request.to in self._requires_encryption)
 
     def copied(self, news: Copied) -> None:
-        """The worker has made a copy, or has failed to."""
+        """Send the copy that the worker has made, or report its failure."""
         request, file = news.request, news.file
         member = self._engine.machine.members.get(request.to)
         begun = Outgoing(request.to, "" if file is None else file.path, time.monotonic())
@@ -318,7 +318,7 @@ class SnapshotFiles:
         return Rejection(UNUSABLE, text)
 
     def received(self, file_id: int, size_bytes: int, sha256: str) -> None:
-        """An accepted file has arrived completely and is synced."""
+        """Have a file checked that has arrived completely and is synced."""
         incoming = self._incoming.get(file_id)
         if incoming is None:
             return
@@ -331,13 +331,13 @@ class SnapshotFiles:
             self._worker.inspect(file_id, incoming.path, offer.key)
 
     def failed(self, file_id: int, text: str) -> None:
-        """The transfer of an accepted file has failed; the wire has removed the partial file."""
+        """Note that the transfer of an accepted file has failed; the wire has removed the partial file."""
         incoming = self._incoming.pop(file_id, None)
         if incoming is not None:
             self._end_receiving(incoming, text)
 
     def inspected(self, news: Inspected, batch: Batch) -> None:
-        """The worker has checked a received file."""
+        """Pass a file that the worker has checked on to raft, or reject it."""
         incoming = self._incoming.get(news.file_id)
         if incoming is None:
             return
@@ -355,7 +355,7 @@ class SnapshotFiles:
         self._reject(snapshot.number, REFUSED, "the member does not need this snapshot any more")
 
     def installed(self, snapshot: ReceivedSnapshot) -> None:
-        """This snapshot has replaced the state."""
+        """Tell the sender that this snapshot has replaced the state."""
         incoming = self._incoming.pop(snapshot.number)
         self._port.finish_file(snapshot.number, 200, "")
         self._end_receiving(incoming, "")

@@ -45,7 +45,7 @@ class Console:
         self._imports = Imports(start_thread)
 
     def routes(self, client: str) -> tuple[Route, ...]:
-        """client: the name of the listeners that serve clients over HTTP."""
+        """The routes of the console. client: the name of the listeners that serve clients over HTTP."""
         return (
             Route((client,), "GET, HEAD", PREFIX.rstrip("/"), self._redirect),
             Route((client,), "POST", f"{PREFIX}session", self._session),

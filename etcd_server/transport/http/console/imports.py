@@ -32,7 +32,7 @@ class Imports:
         self._slots = threading.Semaphore(_AT_ONCE)
 
     def start(self, body: bytes, respond: Callable[[HttpAnswer], None]) -> None:
-        """`respond` is called once, from any thread."""
+        """Read an uploaded file in the background. `respond` is called once, from any thread."""
         if not self._slots.acquire(blocking=False):
             respond(error_text(429, "this member is reading other files; try again"))
             return

@@ -29,7 +29,7 @@ class _UnansweredError(Exception):
 
 
 def answer(request: dict[str, Any]) -> dict[str, Any]:
-    """Raises InputError."""
+    """The keys and warnings for an uploaded file. Raises InputError."""
     try:
         name, kind, answers = str(request["name"]), request.get("keys"), list(request.get("answers", ()))
         content, prefix = (b64decode(request.get(each, ""), validate=True) for each in ("content", "prefix"))

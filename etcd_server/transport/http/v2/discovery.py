@@ -111,7 +111,7 @@ class DiscoveryPages:
     # --- using it -----------------------------------------------------------------------------------------
 
     def _use(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """Raises V2Refusal."""
+        """Handle a request to the keys of a discovery token. Raises V2Refusal."""
         found = _PATH.fullmatch(request.path)
         if found is None:
             raise V2Refusal(errors.KEY_NOT_FOUND, "expected the URL of a token")

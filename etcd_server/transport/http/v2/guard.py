@@ -62,7 +62,7 @@ class Entrance:
 
 
 def is_root(user: User | None) -> bool:
-    """For requests that need the role root."""
+    """Whether the user has the role root."""
     return user is not None and ROOT in (user.roles or ())
 
 

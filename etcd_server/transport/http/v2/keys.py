@@ -162,7 +162,10 @@ def _ttl_s(text: str) -> int:
 
 
 def _switch(form: Mapping[str, str], name: str, shown: str = "") -> bool:
-    """shown: how etcd writes the name in the error; by default in quotation marks."""
+    """Read a boolean field of a form.
+
+    shown: how etcd writes the name in the error; by default in quotation marks.
+    """
     text = form.get(name)
     if text is None or text in _FALSE:
         return False

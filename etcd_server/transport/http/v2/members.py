@@ -158,7 +158,7 @@ def _peer_urls(request: Request) -> tuple[str, ...]:
 
 
 def _document(body: bytes) -> Any:
-    """Raises ValueError."""
+    """Parse a body of JSON. Raises ValueError."""
     try:
         return json.loads(body)
     except UnicodeDecodeError:

@@ -39,8 +39,10 @@ _ACTIONS = {
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """This member. now_s, leader_since_s: monotonic; unix_s: the time that belongs to now_s. leader_id: 0 if
-    there is none."""
+    """What the statistics show of this member.
+
+    now_s, leader_since_s: monotonic; unix_s: the time that belongs to now_s. leader_id: 0 if there is none.
+    """
 
     name: str
     member_id: int

@@ -156,7 +156,7 @@ class V2Metrics:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AbsentMetrics:
-    """Those of the proxy for gRPC. A member of etcd shows the same zeros."""
+    """The metrics of the proxy for gRPC. A member of etcd shows the same zeros."""
 
     proxy_cache_hits: Annotated[int, Gauge("etcd_grpc_proxy_cache_hits_total", "Cache hits of the proxy.")]
     proxy_cache_keys: Annotated[int, Gauge("etcd_grpc_proxy_cache_keys_total", "Keys that the proxy caches.")]
