@@ -88,13 +88,13 @@ class Checker:
         """As in confd: the command runs once for each staged file if it uses ``{{src}}``, otherwise once."""
         command = resource.check.cmd
         assert command is not None
-        each = (
+        checked = (
             staged.files
             if commands.uses(command, "src") or commands.uses(command, "dest")
             else staged.files[:1]
         )
         with self._tree(command, staged) as tree:
-            for file in each:
+            for file in checked:
                 path = tree.paths[file.dest] if tree else file.path
                 variables = {**environment(resource, revision, file.dest), "AGENT_SRC": path}
                 with commands.expanded(command, {"src": path, "dest": file.dest}) as expanded:

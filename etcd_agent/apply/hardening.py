@@ -41,7 +41,7 @@ def directives(message: str) -> str:
 def with_remedy(error: E) -> E:
     """The error of a command or a write of the agent, with the drop-in if the agent runs in its unit."""
     wanted, unit = directives(str(error)), procfs.own_unit() or ""
-    if not wanted or not unit.startswith("etcd-py-agent") or "systemctl edit" in str(error):
+    if not wanted or not unit.startswith("etcd-py-agent"):
         return error
     return type(error)(
         f"{error}; the sandbox of {unit} may be the cause: run `systemctl edit {unit}`, "

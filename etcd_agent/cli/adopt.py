@@ -22,6 +22,7 @@ from etcd_agent.cli.support import CHANGES, store_of
 from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
 from etcd_agent.config.agent_file import load
+from etcd_agent.config.toml_edit import literal
 from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError, ConfigError
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -188,6 +189,7 @@ def _show(plan: AdoptionPlan) -> None:
     adoption = plan.adoption
     _section("Will follow keys:", adoption.moved)
     _section("New keys:", [f"{key} = {value.decode()}" for key, value in plan.values.items()])
+    _section("New settings:", [f"{name} = {literal(value)}" for name, value in adoption.settings.items()])
     _section("The existing keys differ:", adoption.conflicts)
     _section("Stays as it is:", adoption.unmoved)
     for warning in adoption.warnings:

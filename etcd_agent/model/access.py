@@ -33,7 +33,11 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class ServiceAccess:
-    """``program`` is the path of the file that systemd starts."""
+    """All that a service uses. ``program`` is the path of the file that systemd starts.
+
+    ``uid`` is the user of its main process, if the plugin signals that process or checks as that user.
+    """
 
     program: str
     accesses: tuple[Access, ...]
+    uid: int = 0

@@ -1,11 +1,26 @@
-"""Reads what /proc shows of other processes. All of it is readable without any capability."""
+"""Reads what /proc shows of other processes. All but ``executable`` needs no capability."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 ROOT = "/proc"
+_CAPABILITY_BITS = {"CAP_KILL": 5, "CAP_SETGID": 6, "CAP_SETUID": 7, "CAP_NET_BIND_SERVICE": 10}
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """The real user and the groups of a process, and the mask of its effective capabilities."""
+
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+    capabilities: int
+
+    def has(self, capability: str) -> bool:
+        return bool(self.capabilities >> _CAPABILITY_BITS[capability] & 1)
 
 
 def _read(pid: int | str, name: str) -> str:
@@ -62,6 +77,23 @@ def name(pid: int) -> str:
 def title(pid: int) -> str:
     """The command line that ``ps`` shows."""
     return _read(pid, "cmdline").replace("\0", " ").strip()
+
+
+def executable(pid: int) -> str:
+    """The path of the program, also if an upgrade has replaced it; "" if this process may not see it."""
+    try:
+        return os.readlink(f"{ROOT}/{pid}/exe").removesuffix(" (deleted)")
+    except OSError:
+        return ""
+
+
+def credentials(pid: int) -> Credentials | None:
+    """Who the process runs as; None if it has ended."""
+    status = _status(pid)
+    if "Uid" not in status:
+        return None
+    uid, gid = (int(status[name].split()[0]) for name in ("Uid", "Gid"))
+    return Credentials(uid, gid, tuple(map(int, status["Groups"].split())), int(status["CapEff"], 16))
 
 
 def parent(pid: int) -> int:

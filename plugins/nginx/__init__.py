@@ -9,12 +9,9 @@ from __future__ import annotations
 
 import http.client
 import os
-import re
 import signal
-import tempfile
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent import (
@@ -32,25 +29,20 @@ from etcd_agent import (
     Use,
     View,
     attached,
-    commands,
     hookimpl,
     idle,
-    labelling_new_files,
     syntax,
     tables,
     templates_beside,
 )
 
 from ..common import certificates, key_reader, processes, web_service
-from . import access, adoption, blocks, fields, inclusion, model, names, process, references, stream, tree
+from . import access, adoption, blocks, check, fields, inclusion, model, names, process, references, stream
 from .configuration import Configuration
+from .invocation import Invocation
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
-_REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
-_OTHER_MARKER = "nginx serves another configuration than the one on disk"
-# The agent keeps only a part of a long output.
-_OUTPUT_TO = ("/bin/sh", "-c", 'exec "$@" >"$0"')
 MARKER_PATH = "/etcd-py-agent/marker"
 
 
@@ -63,6 +55,10 @@ class Settings(web_service.Settings):
     marker: str
     caches: str
     logs: str
+
+
+class _OtherMarker(Problem):
+    """nginx answers, but not with the marker of the files on disk."""
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -135,7 +131,7 @@ def agent_adapt(
 
 
 def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]:
-    """Only a warning: a reload would put an edit into force that the administrator may not have finished."""
+    """Warn of sites that nginx has not loaded. A reload could put an unfinished edit into force."""
     sites = inclusion.including(settings.conf, files)
     try:
         outdated = _nginx(settings).observe(sites).outdated if sites else ""
@@ -151,25 +147,25 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     settings = settings_of(resource)
     if settings is None or not settings.check:
         return None
-    parent = os.path.dirname(staged.directory)
-    failure = "the configuration cannot be copied for nginx -t"
     try:
-        with tempfile.TemporaryDirectory(prefix="nginx-check-", dir=parent) as directory:
-            copy = tree.copy_tree(settings.conf, staged, directory)
-            failure = "nginx -t cannot be run"
-            command, dump = _command(settings, copy.main, "-T", "-q"), Path(directory, "etcd-py-agent.dump")
-            with labelling_new_files(lambda: _access(settings, copy.configuration)):
-                result = commands.run((*_OUTPUT_TO, str(dump), *command), timeout_s=resource.check.timeout_s)
-            if result.ok:
-                unread = copy.unread(os.fsdecode(dump.read_bytes()))
-                why = f"nothing includes it, and no directive names it, starting from {settings.conf}"
-                return Problem(f"nginx would not read {unread[0]}: {why}") if unread else None
-            reason = web_service.complaint(_REASON, result, command, resource.check.timeout_s)
-            return Problem(f"nginx -t: {copy.translate(reason)}")
+        check.check(settings.conf, _invocation(resource, settings), staged, resource.check.timeout_s)
     except CheckError as error:
         return Problem(str(error))
-    except OSError as error:
-        return Problem(f"{failure}: {error}")
+    return None
+
+
+def _invocation(resource: Resource, settings: Settings) -> Invocation:
+    """Return how the running master was started. The settings that the resource gives have priority."""
+    configured, nginx = Invocation(settings.binary, settings.prefix), _nginx(settings)
+    try:
+        master = nginx.master()
+    except process.HiddenError:
+        return configured
+    if master is None or not nginx.is_genuine(master, configured):
+        return configured
+    running = nginx.invocation(master)
+    binary = settings.binary if "binary" in (resource.settings(NAME) or {}) else running.binary
+    return replace(running, binary=binary, prefix=settings.prefix or running.prefix)
 
 
 @hookimpl
@@ -177,18 +173,16 @@ def agent_access(
     resource: Resource, files: Mapping[str, bytes], removed: Collection[str]
 ) -> ServiceAccess | None:
     settings = settings_of(resource)
-    if settings is None or not os.path.exists(settings.binary):
+    if settings is None:
+        return None
+    invocation = _invocation(resource, settings)
+    if not os.path.exists(invocation.binary):
         return None
     # The settings count before any key has brought them into a file.
     planned = list(web_service.destinations(resource, NAME))
     planned += (Access(Use.BIND, port, "plugins.nginx.marker") for port in web_service.ports(settings.marker))
     planned += web_service.path_access(Use.STORE, settings.caches, "plugins.nginx.caches")
-    return _access(settings, Configuration(settings.conf, files, removed), *planned)
-
-
-def _access(settings: Settings, configuration: Configuration, *others: Access) -> ServiceAccess:
-    found = access.accesses(configuration, settings.binary, settings.prefix)
-    return ServiceAccess(settings.binary, (*others, *found))
+    return access.of_service(Configuration(settings.conf, files, removed), invocation, *planned)
 
 
 @hookimpl
@@ -214,7 +208,7 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
     # The process is hidden or in a container, but the marker tells what it serves.
     expected = _expected_marker(applied)
     problem = _marker_problem(settings.marker, expected, resource.health.timeout_s) if expected else None
-    if expected is None or (problem is not None and problem.message != _OTHER_MARKER):
+    if expected is None or (problem is not None and not isinstance(problem, _OtherMarker)):
         return state
     return ServiceState("nginx", Activity.RUNNING, outdated=problem.message if problem else "")
 
@@ -258,11 +252,6 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
     return _marker_problem(settings.marker, expected, resource.health.timeout_s)
 
 
-def _command(settings: Settings, conf: str, *options: str) -> tuple[str, ...]:
-    prefix = ("-p", settings.prefix) if settings.prefix else ()
-    return (settings.binary, *prefix, "-c", conf, *options)
-
-
 def _expected_marker(applied: Applied) -> str | None:
     for path in applied.files:
         try:
@@ -288,5 +277,5 @@ def _marker_problem(address: str, expected: str, timeout_s: float) -> Problem | 
     finally:
         connection.close()
     if answer.status != 200 or served != expected:
-        return Problem(_OTHER_MARKER, address)
+        return _OtherMarker("nginx serves another configuration than the one on disk", address)
     return None

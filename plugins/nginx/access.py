@@ -6,11 +6,12 @@ import os
 import re
 from collections.abc import Collection, Iterator
 
-from etcd_agent import Access, Use
+from etcd_agent import Access, ServiceAccess, Use
 
 from ..common import web_service
-from . import process, references
+from . import grammar, references
 from .configuration import Configuration, Directive
+from .invocation import Invocation, built_with
 
 _TABLES = ("map", "geo", "split_clients", "types", "charset_map", "match")
 _READ = re.compile(
@@ -18,7 +19,8 @@ _READ = re.compile(
     r"|auth_basic_user_file"
 )
 _WRITTEN = {"pid": Use.PID_FILE, "error_log": Use.LOG, "access_log": Use.LOG}
-_NO_FILE = re.compile(r"(off|stderr)\Z|(syslog|memory|data|engine|store):|/dev/(?!shm/)|/proc/")
+NO_PATH = re.compile(r"(off|stderr)\Z|(syslog|memory|data|engine|store):")
+DEVICE = re.compile(r"/dev/(?!shm/)|/proc/")
 _DEFAULTS = {
     ("", "pid"): ("pid-path", "logs/nginx.pid"),
     ("http", "access_log"): ("http-log-path", "logs/access.log"),
@@ -30,19 +32,36 @@ _DEFAULTS = {
 """What nginx uses without a directive in a block: an option of its build, or else a path below its prefix."""
 
 
-def accesses(configuration: Configuration, binary: str, prefix: str) -> Iterator[Access]:
-    """``prefix`` is that of ``nginx -p``, or ""."""
-    prefix = prefix or process.built_prefix(binary)
-    directives = [
-        each for each in configuration.directives() if not any(block.name in _TABLES for block in each.blocks)
+def of_service(configuration: Configuration, invocation: Invocation, *others: Access) -> ServiceAccess:
+    """Return all accesses of the configuration, after ``others``."""
+    uid = invocation.user.uid if invocation.user else 0
+    return ServiceAccess(invocation.binary, (*others, *_accesses(configuration, invocation)), uid)
+
+
+def real_directives(configuration: Configuration) -> list[Directive]:
+    """Return the directives without the rows of ``map`` and its like, which only look like directives."""
+    return [
+        directive
+        for directive in configuration.directives()
+        if not any(block.name in _TABLES for block in directive.blocks)
     ]
-    upstreams = {(each.context, each.arguments[0].lower()) for each in directives if each.is_upstream}
+
+
+def _accesses(configuration: Configuration, invocation: Invocation) -> Iterator[Access]:
+    directives = real_directives(configuration)
+    upstreams = {(block.context, block.arguments[0].lower()) for block in directives if block.is_upstream}
     yield from (Access(Use.READ, file.path) for file in configuration.files.values())
-    for each in directives:
-        if each.arguments and not each.statement.is_block:
-            yield from _network(each, upstreams)
-            yield from _files(each, configuration, prefix)
-    yield from _defaults(directives, binary, prefix)
+    for directive in directives:
+        if directive.arguments and not directive.statement.is_block:
+            yield from _network(directive, upstreams)
+            yield from _files(directive, configuration, invocation)
+    # nginx opens this log before it reads its configuration.
+    first_log = built_with(invocation.binary, "error-log-path") or "logs/error.log"
+    if _is_file(first_log):
+        yield Access(Use.LOG, invocation.path(first_log), "nginx's default")
+    for _, name, path in defaults(directives, invocation):
+        if _is_file(path) and (use := written_as(name)):
+            yield Access(use, path, "nginx's default")
 
 
 def _network(directive: Directive, upstreams: Collection[tuple[str, str]]) -> Iterator[Access]:
@@ -69,7 +88,7 @@ def _network(directive: Directive, upstreams: Collection[tuple[str, str]]) -> It
         yield Access(Use.CONNECT, 443 if re.match(r"(https|grpcs)://", address) else 80, where)
 
 
-def _files(directive: Directive, configuration: Configuration, prefix: str) -> Iterator[Access]:
+def _files(directive: Directive, configuration: Configuration, invocation: Invocation) -> Iterator[Access]:
     name, word, where = directive.name, directive.arguments[0], directive.where
     if name == "worker_rlimit_nofile":
         yield Access(Use.SET_LIMITS, "open files", where)
@@ -78,26 +97,33 @@ def _files(directive: Directive, configuration: Configuration, prefix: str) -> I
     elif name in ("root", "alias"):
         fixed = os.path.dirname(word.partition("$")[0]) if "$" in word else word
         if fixed.strip("/"):
-            yield from web_service.path_access(Use.SERVE, os.path.join(prefix, fixed), where)
-    elif _NO_FILE.match(word):
+            yield from web_service.path_access(Use.SERVE, invocation.path(fixed), where)
+    elif not _is_file(word):
         return
     elif _READ.fullmatch(name):
         yield from web_service.path_access(Use.READ, configuration.path(word), where)
-    elif use := _written(name):
-        yield from web_service.path_access(use, os.path.join(prefix, word), where)
+    elif use := written_as(name):
+        yield from web_service.path_access(use, invocation.path(word), where)
 
 
-def _written(name: str) -> Use | None:
+def written_as(name: str) -> Use | None:
+    """Return how nginx writes the path that a directive of this name gives; None for other directives."""
     return Use.STORE if name.endswith(("_temp_path", "_cache_path")) else _WRITTEN.get(name)
 
 
-def _defaults(directives: Collection[Directive], binary: str, prefix: str) -> Iterator[Access]:
-    present = {(each.context, each.name) for each in directives if len(each.blocks) <= 1}
-    # nginx opens this log before it reads its configuration.
-    paths = [(Use.LOG, process.built_with(binary, "error-log-path") or "logs/error.log")]
+def _is_file(word: str) -> bool:
+    return not (NO_PATH.match(word) or DEVICE.match(word))
+
+
+def defaults(
+    directives: Collection[Directive], invocation: Invocation
+) -> Iterator[tuple[Directive | None, str, str]]:
+    """Yield the paths that nginx writes for lack of a directive: its block, its name, and the path."""
+    present = {(directive.context, directive.name) for directive in directives if len(directive.blocks) <= 1}
+    present |= {("", statement.name) for statement in grammar.statements(invocation.directives)}
+    blocks = {block.name: block for block in directives if block.statement.is_block and not block.blocks}
     for (block, name), (option, default) in _DEFAULTS.items():
-        if (block, name) not in present and (not block or ("", block) in present) and (use := _written(name)):
-            paths.append((use, process.built_with(binary, option) or default))
-    for use, path in paths:
-        if not _NO_FILE.match(path):
-            yield Access(use, os.path.join(prefix, path), "nginx's default")
+        if (block, name) in present or (block and block not in blocks):
+            continue
+        if built_with(invocation.binary, f"without-http_{name.removesuffix('_temp_path')}_module") is None:
+            yield blocks.get(block), name, invocation.path(built_with(invocation.binary, option) or default)

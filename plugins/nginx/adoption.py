@@ -11,17 +11,19 @@ import os
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_agent import Adoption, CheckError, View
 
+from ..common import processes
 from ..common.directives import Keys, Values, converted, parameters
 from ..common.key_reader import NAME
 from . import fields, grammar, references
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File
-from .grammar import Statement
+from .grammar import Edit, Statement
+from .invocation import program, trusted_program
 from .process import Nginx
 
 FOLDER = "etcd-py-agent"
@@ -34,8 +36,6 @@ _OF_A_TOOL = re.compile(
     r"(?i)(?:do not|don't) (?:edit|modify)|managed by|ansible managed|generated (?:by|from)"
 )
 _RESOLVED = re.compile(r" # (\S+:\d+)")
-
-Edit = tuple[int, int, str]
 
 
 class _CannotMoveError(Exception):
@@ -73,13 +73,16 @@ class _Upstream:
 
 
 def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
-    """Raises CheckError if the configuration cannot be read, and RenderError for a wrong existing key."""
+    """Return the proposal for this nginx.
+
+    Raises CheckError if the configuration cannot be read, and RenderError for a wrong existing key.
+    """
     given = keys.resource.settings(fields.PLUGIN) or {}
-    master = nginx.master()
-    if master is None and "conf" not in given and (others := nginx.running_confs()):
-        raise CheckError(
-            f"nginx does not run with {nginx.conf}, but with {others[0]}: name the file with --conf"
-        )
+    settings: dict[str, Any] = {}
+    if "conf" not in given and (conf := _other_conf(nginx)):
+        settings["conf"] = conf
+        nginx = replace(nginx, conf=conf)
+    settings |= _settings_of_master(nginx, given)
     configuration = Configuration(nginx.conf)
     directives = list(configuration.directives())
     upstreams = _upstreams(configuration, directives)
@@ -89,9 +92,7 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
             proposal.add(upstream)
         except _CannotMoveError as reason:
             proposal.unmoved.append(f"{upstream}: {reason}")
-    settings: dict[str, Any] = _socket_setting(keys, proposal.sockets)
-    if master is not None and "prefix" not in given and (prefix := nginx.prefix(master)):
-        settings["prefix"] = prefix  # the check needs it for relative paths
+    settings |= _socket_setting(keys, proposal.sockets)
     return Adoption(
         keys=proposal.keys,
         watched=tuple(proposal.watched),
@@ -101,12 +102,51 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
             file.real: grammar.edited(file.text, edits).encode(errors="surrogateescape")
             for file, edits in proposal.edits.items()
         },
-        writable=tuple(sorted({configuration.folder, *_log_folders(directives)})),
+        writable=(configuration.folder,),
         moved=tuple(proposal.moved),
         unmoved=(*proposal.unmoved, *_direct_addresses(directives, upstreams)),
         conflicts=tuple(proposal.conflicts),
         warnings=tuple(_warnings(nginx, configuration, proposal.edits)) if proposal.templates else (),
     )
+
+
+def _other_conf(nginx: Nginx) -> str | None:
+    """Return the main file of the host's only nginx if the usual file is missing. Raises CheckError."""
+    others = nginx.running_confs() if nginx.master() is None else []
+    if not others:
+        return None
+    is_only = len(others) == 1 and not os.path.exists(nginx.conf)
+    if is_only and os.path.isfile(others[0]) and os.stat(others[0]).st_uid in (0, os.geteuid()):
+        return others[0]
+    raise CheckError(f"nginx does not run with {nginx.conf}, but with {others[0]}: name the file with --conf")
+
+
+def _settings_of_master(nginx: Nginx, given: Collection[str]) -> dict[str, str]:
+    """Return the settings in which the running master differs from the defaults. Raises CheckError.
+
+    The agent needs them while nginx is stopped, and in its unit, where /proc shows less.
+    """
+    master = nginx.master()
+    if master is None:
+        return {}
+    if "binary" not in given and trusted_program(master) is None and (path := program(master)):
+        raise CheckError(
+            f"nginx runs from {path}, which the agent does not start unasked, because another user can "
+            f"change it or its name is unusual: confirm it with --set binary={path}"
+        )
+    running = nginx.invocation(master)
+    found = {}
+    if os.path.realpath(running.binary) != os.path.realpath(nginx.binary):
+        found["binary"] = running.binary
+    if running.prefix:
+        found["prefix"] = running.prefix
+    pid_file = nginx.pid_file_with(running)
+    if (
+        os.path.realpath(pid_file) != os.path.realpath(nginx.pid_file)
+        and processes.pid_in(pid_file) == master
+    ):
+        found["pid"] = pid_file
+    return {name: value for name, value in found.items() if name not in given}
 
 
 def _warnings(nginx: Nginx, configuration: Configuration, edited: Collection[File]) -> Iterator[str]:
@@ -305,14 +345,6 @@ def _socket_setting(view: View, sockets: Sequence[str]) -> dict[str, list[str]]:
         if not any(f"{path}/".startswith(each.rstrip("/") + "/") for each in allowed)
     ]
     return {"server_sockets": allowed + new} if new else {}
-
-
-def _log_folders(directives: Sequence[Directive]) -> Iterator[str]:
-    """``nginx -t`` opens each log."""
-    for each in directives:
-        path = each.arguments[0] if each.name in ("access_log", "error_log", "pid") and each.arguments else ""
-        if path.startswith("/") and not path.startswith(("/dev/", "/proc/")) and "$" not in path:
-            yield os.path.dirname(path)
 
 
 def _direct_addresses(directives: Sequence[Directive], upstreams: Sequence[_Upstream]) -> Iterator[str]:

@@ -27,10 +27,13 @@ _LUA = re.compile(
     r"""(?:--)?\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\n]*|"(?:[^"\\\n]|\\.)*+"|'(?:[^'\\\n]|\\.)*+'|[{}]""", re.DOTALL
 )
 
+Edit = tuple[int, int, str]
+"""The start and the end of a range of a text, and what replaces it."""
+
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """``text`` is the word as a directive gets it. ``start`` and ``end`` include its quotes."""
+    """A name or an argument. ``text`` is as a directive gets it. ``start`` and ``end`` include its quotes."""
 
     text: str
     start: int
@@ -97,7 +100,7 @@ def quoted(word: str) -> str:
     return '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def edited(text: str, edits: Iterable[tuple[int, int, str]]) -> str:
+def edited(text: str, edits: Iterable[Edit]) -> str:
     """The text with each range from a start to an end replaced. The ranges do not overlap."""
     parts, position = [], 0
     for start, end, replacement in sorted(edits):

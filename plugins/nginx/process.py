@@ -12,25 +12,25 @@ import signal
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
-from functools import lru_cache
 
-from etcd_agent import Activity, ReloadError, ServiceState, commands, procfs
+from etcd_agent import Activity, CheckError, ReloadError, ServiceState, procfs
 
 from ..common import processes
+from . import grammar
+from .configuration import Configuration
+from .invocation import MASTER, PROGRAMS, Invocation, built_prefix, built_with, option, trusted_program
 
 DEFAULT_PID_FILE = "/run/nginx.pid"
-_MASTER = "nginx: master process"
 _ERROR_LOG = re.compile(r"""^(?:[^#\n]*[;{}])?[ \t]*error_log\s+["']?([^\s;"']+)""", re.MULTILINE)
 # Options with which nginx tests or signals, and does not start.
 _NO_START = re.compile(r" -q?[tTsvV]")
-_ASK_LIMIT_S = 30.0
 # The start of a process is known to a clock tick, and the clocks are read at different moments.
 _TOLERANCE_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Worker:
-    """``start`` is the kernel's start time in clock ticks: together with the pid it identifies a process."""
+    """A worker process. ``start``, in clock ticks since the boot, identifies it together with the pid."""
 
     pid: int
     start: int
@@ -59,7 +59,7 @@ class Nginx:
         return max(masters, key=lambda pid: (bool(workers(pid)), procfs.start_ticks(pid)), default=None)
 
     def observe(self, files: Iterable[str]) -> ServiceState:
-        """``files``: workers that are older than one of them are outdated. Raises HiddenError."""
+        """Return nginx's state. Workers older than one of ``files`` are outdated. Raises HiddenError."""
         master = self.master()
         if master is None:
             starting = (
@@ -94,15 +94,56 @@ class Nginx:
 
     def prefix(self, master: int) -> str:
         """The folder that the master has got with ``-p``; "" if it has none."""
-        found = self._resolved(master, ".") if _option(master, "p") else None
+        found = self._resolved(master, ".") if option(master, "p") else None
         return os.path.normpath(found) if found else ""
+
+    def invocation(self, master: int) -> Invocation:
+        """Return how the master was started."""
+        directives = option(master, "g") or ""
+        return Invocation(
+            self._binary_of(master),
+            self.prefix(master),
+            directives[: directives.rfind(";") + 1],  # a long title is cut off
+            procfs.credentials(master),
+        )
+
+    def is_genuine(self, master: int, configured: Invocation) -> bool:
+        """Whether the check may take its arguments and its user from this process.
+
+        Any user can give a process the title of a master, but cannot write nginx's pid file.
+        """
+        user = procfs.credentials(master)
+        if user is None or procfs.is_in_container(master):
+            return False
+        if user.uid in (0, os.geteuid()) and procfs.executable(master) == trusted_program(master):
+            return True
+        if master == processes.pid_in(self.pid_file):
+            return True
+        return master == processes.pid_in(self.pid_file_with(configured))
+
+    def pid_file_with(self, invocation: Invocation) -> str:
+        """Return the pid file that nginx writes if it is started in this way."""
+        try:
+            directives = [found for found in Configuration(self.conf).directives() if not found.blocks]
+        except CheckError:
+            return self.pid_file
+        for statement in (
+            *grammar.statements(invocation.directives),
+            *(found.statement for found in directives),
+        ):
+            if statement.name == "pid" and statement.arguments:
+                return invocation.path(statement.arguments[0])
+        return invocation.path(built_with(invocation.binary, "pid-path") or "logs/nginx.pid")
+
+    def _binary_of(self, pid: int) -> str:
+        return trusted_program(pid) or self.binary
 
     def running_confs(self) -> list[str]:
         """The main files of all masters on this host."""
         return sorted({conf for pid in self._processes() if _is_master(pid) and (conf := self._conf_of(pid))})
 
     def _processes(self) -> list[int]:
-        return processes.named("nginx", "openresty", os.path.basename(self.binary))
+        return processes.named(*PROGRAMS, os.path.basename(self.binary))
 
     def _uses_conf(self, pid: int) -> bool:
         if f" -c {self.conf} " in f"{procfs.title(pid)} ":  # also a path with spaces
@@ -115,13 +156,13 @@ class Nginx:
 
     def _conf_of(self, pid: int) -> str | None:
         """The main file by the command line and the defaults of the build; None if they do not tell."""
-        conf = _option(pid, "c") or built_with(self.binary, "conf-path") or "conf/nginx.conf"
+        conf = option(pid, "c") or built_with(self._binary_of(pid), "conf-path") or "conf/nginx.conf"
         return self._resolved(pid, conf)
 
     def _resolved(self, pid: int, path: str) -> str | None:
         """nginx takes a relative path from its prefix, and a relative prefix from its working directory."""
         if not os.path.isabs(path):
-            prefix = _option(pid, "p") or built_prefix(self.binary)
+            prefix = option(pid, "p") or built_prefix(self._binary_of(pid))
             path = os.path.join(prefix, path)
         try:
             return (
@@ -137,7 +178,9 @@ class Nginx:
                 named = _ERROR_LOG.findall(file.read())
         except OSError:
             named = []
-        default = _option(master, "e") or built_with(self.binary, "error-log-path") or "logs/error.log"
+        default = (
+            option(master, "e") or built_with(self._binary_of(master), "error-log-path") or "logs/error.log"
+        )
         return [path for each in (*named, default) if (path := self._resolved(master, each))]
 
 
@@ -155,7 +198,7 @@ def master_pid(pid_file: str) -> int | None:
 
 
 def _is_master(pid: int) -> bool:
-    return procfs.title(pid).startswith(_MASTER)
+    return procfs.title(pid).startswith(MASTER)
 
 
 def workers(master: int) -> tuple[Worker, ...]:
@@ -166,25 +209,6 @@ def workers(master: int) -> tuple[Worker, ...]:
         if title.startswith("nginx: worker process") or (_is_master(pid) and not procfs.children(pid)):
             found.append(Worker(pid, procfs.start_ticks(pid), "shutting down" in title))
     return tuple(found)
-
-
-def _option(pid: int, letter: str) -> str | None:
-    found = re.findall(rf" -{letter} ?(\S+)", procfs.title(pid))
-    return str(found[-1]) if found else None
-
-
-def built_prefix(binary: str) -> str:
-    return built_with(binary, "prefix") or "/usr/local/nginx"
-
-
-def built_with(binary: str, option: str) -> str | None:
-    found = re.search(rf" --{option}='?([^\s']+)", _build(binary))
-    return found.group(1) if found else None
-
-
-@lru_cache(maxsize=16)
-def _build(binary: str) -> str:
-    return commands.run((binary, "-V"), timeout_s=_ASK_LIMIT_S).output
 
 
 def _newer_file(files: Iterable[str], start_ticks: int) -> str:

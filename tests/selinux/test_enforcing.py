@@ -123,12 +123,11 @@ def test_the_server_is_killed_and_comes_back(guest):
     wait_for_page(guest, "9102")
 
 
-def test_nginx_starts_with_what_the_check_in_the_agents_unit_has_created(guest):
+def test_nginx_starts_after_a_check_in_the_agents_unit(guest):
     guest.run("systemctl stop nginx; rm -rf /run/nginx.pid /var/lib/nginx/* /var/log/nginx/*")
     put(guest, ADDRESS, "127.0.0.1:9101")
     wait_in(guest, "grep -q 9101 /etc/nginx/etcd-py-agent/upstreams/app.conf")
-    assert type_at(guest, "/run/nginx.pid") == "httpd_runtime_t"
-    assert type_at(guest, "/var/lib/nginx/proxy") == "httpd_cache_t"
+    guest.run("test ! -e /run/nginx.pid && test ! -e /var/lib/nginx/proxy")
     guest.run("systemctl start nginx")
     wait_for_page(guest, "9101")
 

@@ -310,6 +310,6 @@ def test_a_host_without_settings_gets_them_and_a_drop_in(
     status, said, _ = run("adopt", "nginx", *options, "--yes")
     assert status == 0 and "systemctl restart etcd-py-agent" in said
     drop_in = (folder / "units/etcd-py-agent.service.d/nginx-adopted.conf").read_text()
-    assert f'ReadWritePaths="-{folder}"\nReadWritePaths="-{host.etc}"\n' in drop_in
+    assert f'ReadWritePaths="-{host.etc}"\n' in drop_in
     assert f'prefix = "{folder}"' in (folder / "new/conf.d/nginx.toml").read_text()
     assert run("plan")[0] == 0

@@ -48,7 +48,7 @@ def test_nginx_starts_during_an_apply_and_stops_later(world: World) -> None:
         socket.create_server(("127.0.0.1", world.http_port)) as holder,
         running(NGINX, "-p", prefix, "-c", prefix / "nginx.conf", "-e", log) as nginx,
     ):
-        wait_until(lambda: "bind()" in log.read_text(), "the first attempt of nginx")
+        wait_until(lambda: log.exists() and "bind()" in log.read_text(), "the first attempt of nginx")
         nginx.send_signal(signal.SIGSTOP)
         try:
             holder.close()

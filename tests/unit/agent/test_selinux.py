@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_agent import Access, ServiceAccess, Staged, Use
+from etcd_agent import Access, ServiceAccess, Use, commands, labelling_new_files
 from etcd_agent.apply.preview import Change, preview_of
 from etcd_agent.cli import preview
 from etcd_agent.daemon.passes import applier_of
@@ -265,9 +265,10 @@ def nginx_settings(host, folder, site=""):
 def test_what_nginx_t_creates_gets_labels_that_nginx_can_use(host, tmp_path, site):
     settings = nginx_settings(host, tmp_path, f"server {{ listen unix:{tmp_path}/s; {site} }}")
     host.file_contexts = {f"{tmp_path}/lib/proxy": "httpd_cache_t", f"{tmp_path}/log/.*": "var_log_t"}
-    staged = Staged(f"{tmp_path}/stage", (), ())
-    problem = plugin_module("nginx").agent_validate(resource_of("nginx", settings), staged)
-    assert bool(problem) == bool(site)
+    resource = resource_of("nginx", settings)
+    with labelling_new_files(lambda: plugin_module("nginx").agent_access(resource, {}, ())):
+        result = commands.run((settings["binary"], "-t", "-c", settings["conf"]), timeout_s=WAIT_S)
+    assert result.ok != bool(site)
     wanted = {"log/error.log": "httpd_log_t", "lib/proxy": "httpd_cache_t", "lib/scgi": "httpd_var_lib_t"}
     wanted |= {} if site else {"run/nginx.pid": "httpd_var_run_t"}
     assert {name: host.type_at(tmp_path / name) for name in wanted} == wanted

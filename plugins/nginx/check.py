@@ -1,0 +1,87 @@
+"""Runs ``nginx -T`` on a copy of the configuration, with the master's program, arguments and user."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+from pathlib import Path
+
+from etcd_agent import CheckError, Staged, commands, labelling_new_files, procfs
+
+from ..common import web_service
+from . import access, tree
+from .invocation import Invocation, has_error_log_option
+
+_REASON = re.compile(r"\[(?:emerg|crit|error)\] (?:\d+#\d+: )?(.*)")
+# The agent keeps only a part of a long output.
+_OUTPUT_TO = ("/bin/sh", "-c", 'exec "$@" >"$0"')
+
+
+def check(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -> None:
+    """Raise CheckError if nginx would refuse the staged files, or would not read one of them."""
+    user = _other_user(invocation)
+    parent = None if user else os.path.dirname(staged.directory)  # only the agent can enter its state folder
+    try:
+        with tempfile.TemporaryDirectory(prefix="nginx-check-", dir=parent) as directory:
+            copy = tree.copy_tree(conf, staged, directory, invocation)
+            if user:
+                _hand_over(directory, user)
+            dump = _run(copy, invocation, user, timeout_s)
+    except OSError as error:
+        raise CheckError(f"the configuration cannot be copied for nginx -t: {error}") from error
+    if unread := copy.unread(dump):
+        why = f"nothing includes it, and no directive names it, starting from {conf}"
+        raise CheckError(f"nginx would not read {unread[0]}: {why}")
+
+
+def _run(copy: tree.Tree, invocation: Invocation, user: procfs.Credentials | None, timeout_s: float) -> str:
+    """Return the output of ``nginx -T``. Raises CheckError."""
+    command = [invocation.binary, "-c", copy.main, "-T", "-q"]
+    if invocation.prefix:
+        command += ("-p", invocation.prefix)
+    if copy.scratch.directives:
+        command += ("-g", copy.scratch.directives)
+    if has_error_log_option(invocation.binary):
+        command += ("-e", "stderr")
+    dump = Path(copy.main).with_name("etcd-py-agent.dump")
+    try:
+        dump.touch(0o600, exist_ok=False)
+        # Without -e, nginx creates the error log of its build.
+        with labelling_new_files(lambda: access.of_service(copy.configuration, invocation)):
+            result = commands.run((*_OUTPUT_TO, str(dump), *_switch_to(user), *command), timeout_s=timeout_s)
+    except OSError as error:
+        raise CheckError(f"nginx -t cannot be run: {error}") from error
+    if not result.ok:
+        reason = web_service.complaint(_REASON, result, tuple(command), timeout_s)
+        raise CheckError(f"nginx -t: {copy.translate(reason)}")
+    return os.fsdecode(dump.read_bytes())
+
+
+def _other_user(invocation: Invocation) -> procfs.Credentials | None:
+    """Return the master's user, unless that is the agent's, or the agent may not switch users."""
+    user, own = invocation.user, procfs.credentials(os.getpid())
+    if user is None or own is None or user.uid == own.uid:
+        return None
+    return user if own.has("CAP_SETUID") and own.has("CAP_SETGID") else None
+
+
+def _hand_over(directory: str, user: procfs.Credentials) -> None:
+    """Let only this user read the copy. Its top stays the agent's, so the user cannot replace entries."""
+    for folder, folders, files in os.walk(directory):
+        for path in (Path(folder, name) for name in (*folders, *files)):
+            if not path.is_symlink():
+                path.chmod(0o700)
+                os.chown(path, user.uid, user.gid)
+    os.chmod(directory, 0o711)
+
+
+def _switch_to(user: procfs.Credentials | None) -> list[str]:
+    """Return the words that run a command as this user."""
+    if user is None:
+        return []
+    groups = ",".join(map(str, (user.gid, *user.groups)))
+    words = ["setpriv", f"--reuid={user.uid}", f"--regid={user.gid}", f"--groups={groups}"]
+    if user.has("CAP_NET_BIND_SERVICE"):  # the test binds nginx's ports
+        words += ("--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service")
+    return words
