@@ -161,7 +161,7 @@ class Channel(Generic[T]):
         return call
 
     def send(self, call: Call[T], request: bytes) -> None:
-        """A further request of a call."""
+        """Send a further request of a call."""
         call.unsent += framed(request)
         self._send_data(call)
 
@@ -192,7 +192,10 @@ class Channel(Generic[T]):
             raise ConnectionError(str(error)) from error
 
     def _is_open(self, call: Call[T]) -> bool:
-        """h2 may know of an end whose event is not yet handled."""
+        """Whether the call's stream can still be used.
+
+        h2 may know of an end whose event is not yet handled.
+        """
         stream = self._h2.streams.get(call.stream_id)
         return stream is not None and not stream.closed and not self._is_broken
 

@@ -56,7 +56,10 @@ class Period:
 def without_future(
     changes: Iterable[Change], now: datetime, warn: Callable[[str], object]
 ) -> Iterator[Change]:
-    """A time that has not come yet is known to be wrong, so it puts no other time in doubt."""
+    """The changes, without the times that lie in the future.
+
+    A time that has not come yet is known to be wrong, so it puts no other time in doubt.
+    """
     has_warned = False
     for change in changes:
         if change.time is None or change.time <= now + _SKEW:

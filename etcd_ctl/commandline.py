@@ -123,7 +123,7 @@ class Program(click.Group):
         return {name for option in options for name in option.opts}
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The families with their commands."""
+        """List the families with their commands."""
         known = {name for family in self.families.values() for name in family}
         more = [name for name in self.commands if name not in known]
         limit = formatter.width - max(map(len, self.commands)) - 6

@@ -25,7 +25,7 @@ def show_answer(
 
 
 def write_json(document: Any) -> None:
-    """One line."""
+    """Print a document as one line of JSON."""
     from etcd_ctl.formats.json import dumped
 
     write(f"{dumped(document)}\n")

@@ -120,7 +120,7 @@ def _notes(preview: Preview, made: Plan, name: str) -> Iterator[str]:
 
 
 def _coloured(line: str) -> str:
-    """Invisible characters are escaped, too: they may be all that differs."""
+    """Style a line of a diff. Invisible characters are escaped, too: they may be all that differs."""
     text = "\t".join(map(printable, line.split("\t")))
     return next((styled(text, **style) for start, style in _STYLES.items() if line.startswith(start)), text)
 

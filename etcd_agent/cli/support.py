@@ -34,7 +34,10 @@ COMPLETE = "_ETCD_PY_AGENT_COMPLETE"
 
 
 def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """The option after the command's name is parsed last, so its value has priority."""
+    """Remember the value of a common option.
+
+    The option after the command's name is parsed last, so its value has priority.
+    """
     if value is not None:
         context.meta[f"{__name__}.{parameter.name}"] = value
 

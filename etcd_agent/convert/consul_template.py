@@ -162,7 +162,10 @@ def _add_resource(
 
 
 def _source_path(file: str, source: str) -> str:
-    """consul-template looks in its working directory; a copied configuration has its templates beside it."""
+    """Find the file of a template.
+
+    consul-template looks in its working directory; a copied configuration has its templates beside it.
+    """
     parts = source.split("/")
     places = [source, *(os.path.join(os.path.dirname(file), *parts[at:]) for at in range(len(parts)))]
     return next(filter(os.path.exists, places), source)

@@ -182,7 +182,10 @@ class _Pass:
         self._scopes.pop()
 
     def _new_name(self, wanted: str) -> str:
-        """Jinja2's ``if`` has no scope, so a name must differ from all visible ones."""
+        """Choose the name of a new variable.
+
+        Jinja2's ``if`` has no scope, so a name must differ from all visible ones.
+        """
         visible = {binding.name for scope in self._scopes for binding in scope.values()}
         return unused(wanted, visible | self._facts.reserved)
 

@@ -94,4 +94,4 @@ class Gate(Protocol):
         """The bake time that is left after another ``baked_s``. None: urgent keys or an undo interrupt it."""
 
     def close(self) -> None:
-        """The agent stops. The slots of running passes expire with their lease."""
+        """Leave the group, because the agent stops. The slots of running passes expire with their lease."""

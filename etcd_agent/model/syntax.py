@@ -64,7 +64,10 @@ class PluginTemplates:
 
 
 def _nginx_string(text: str) -> str:
-    """nginx has no escape for "$": a directive that expands variables also does so between quotes."""
+    """Quote a text for nginx.
+
+    nginx has no escape for "$": a directive that expands variables also does so between quotes.
+    """
     if re.fullmatch(r"[$/0-9:A-Z_a-z]+", text):
         return text
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -87,7 +87,7 @@ class RenderCache:
 
 
 def files_of(resource: Resource, templates: Sequence[Rendered]) -> tuple[RenderedFile, ...]:
-    """RenderError if two of them have one destination."""
+    """The files of all templates. RenderError if two of them have one destination."""
     files = tuple(output.file for each in templates for output in each.outputs.values())
     seen: set[str] = set()
     for file in files:

@@ -58,7 +58,10 @@ class _Loader(jinja2.FileSystemLoader):
         source, path, _ = super().get_source(environment, template)
 
         def is_current() -> bool:
-            """Jinja2 compares only the mtime, which `cp -p`, `rsync` and `tar` can keep."""
+            """Whether the template's file still has this text.
+
+            Jinja2 compares only the mtime, which `cp -p`, `rsync` and `tar` can keep.
+            """
             try:
                 with open(path, encoding=self.encoding) as file:
                     return file.read() == source
@@ -323,8 +326,9 @@ def _references(environment: Sandbox, text: str, name: str | None) -> tuple[str 
 
 
 def _refuse_addresses(src: str, text: str, view: View) -> None:
-    """RenderError if the output contains an object's address, which is different each time. In a value
-    it is allowed.
+    """Raise RenderError if the output contains an object's address, which is different each time.
+
+    In a value it is allowed.
     """
     for found in ADDRESS.finditer(text):
         if not view.holds(found[0]):

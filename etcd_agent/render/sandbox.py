@@ -94,7 +94,10 @@ class Sandbox(SandboxedEnvironment):
         return template
 
     def is_safe_attribute(self, obj: Any, attr: str, value: Any) -> bool:
-        """The arguments that are bound to a function are the agent's, and all templates share them."""
+        """Whether a template may read the attribute.
+
+        The arguments that are bound to a function are the agent's, and all templates share them.
+        """
         return not isinstance(obj, partial) and super().is_safe_attribute(obj, attr, value)
 
     def make_globals(self, d: MutableMapping[str, Any] | None) -> MutableMapping[str, Any]:

@@ -15,7 +15,9 @@ _TERM = re.compile(rf"\[(\^?+)((?:{_MEMBER}(?:-{_MEMBER})?)+)\]|\\?.", re.DOTALL
 
 
 def path_match(key: str, pattern: str) -> bool:
-    """``*`` and ``?`` stop at a slash; ``[a-c]`` and ``[^a-c]`` are sets; a backslash escapes a character.
+    """Whether the key matches the pattern.
+
+    ``*`` and ``?`` stop at a slash; ``[a-c]`` and ``[^a-c]`` are sets; a backslash escapes a character.
 
     Raises RenderError for a malformed pattern.
     """

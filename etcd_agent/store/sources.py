@@ -87,7 +87,10 @@ class Sources:
         return configured or fallback
 
     def check_troubles(self, now: float) -> bool:
-        """An API's trouble counts only for the resources that are read from it."""
+        """Update the trouble with the store, and return whether it has changed.
+
+        An API's trouble counts only for the resources that are read from it.
+        """
         before = (self.trouble, self.unseen)
         for groups in self._both:
             groups.check_troubles(now)

@@ -48,7 +48,7 @@ def _members(table: Mapping[str, Any]) -> list[tuple[str, Any]]:
 
 
 def _is_table(value: Any) -> bool:
-    """A map, or a list of maps."""
+    """Whether the value is a map, or a list of maps."""
     if isinstance(value, list):
         return bool(value) and all(isinstance(each, Mapping) for each in value)
     return isinstance(value, Mapping)

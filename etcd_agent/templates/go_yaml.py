@@ -134,7 +134,10 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def _order(left: Any, right: Any) -> int:
-    """Other names come before texts. In texts, digits count as a number, and letters come last."""
+    """Compare two names of a map.
+
+    Other names come before texts. In texts, digits count as a number, and letters come last.
+    """
     if not isinstance(left, str) or not isinstance(right, str):
         ranks = [(isinstance(each, str), 0 if isinstance(each, str) else each or 0) for each in (left, right)]
         return -1 if ranks[0] < ranks[1] else 1

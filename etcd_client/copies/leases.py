@@ -134,7 +134,10 @@ class Leases:
             self.stop()
 
     def _urls_of_source(self) -> tuple[str, ...]:
-        """Clients may use any member, also after the one that this program knows has stopped."""
+        """The URLs of all members of the source.
+
+        Clients may use any member, also after the one that this program knows has stopped.
+        """
         given = self._source.endpoints
         schemes = tuple({url.partition(":")[0] + "://" for url in given} | {"https://"})
         published = [url for member in self._source.member_list() for url in member.client_urls]

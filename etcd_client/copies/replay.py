@@ -89,7 +89,7 @@ class Replay:
             self.count = min(2 * self.count, _MOST_COUNT)
 
     def _confirm(self, revisions: Sequence[Revision], wanted: int, found: int) -> None:
-        """The revision `wanted` of the source was applied as `found`, after all before it."""
+        """Note that the revision `wanted` of the source was applied as `found`, after all before it."""
         if found != wanted:
             raise _other_changes(wanted)
         self._backoff.reset()
@@ -110,7 +110,7 @@ class Replay:
             self._confirm(revisions, found, found)
 
     def _write_one(self, revisions: Sequence[Revision], body: Json | None) -> None:
-        """The first revision. body: its transaction, if it is an ordinary one."""
+        """Write only the first revision. body: its transaction, if it is an ordinary one."""
         number = number_of(revisions[0])
         try:
             found = self._send(revisions[0], body)

@@ -87,7 +87,10 @@ def changed_access(what: str) -> InputError:
 
 
 def _is_opened(source: Access, copy: Access) -> bool:
-    """Enabling authentication does not increase the revision."""
+    """Whether authentication is on at the source, but off at the copy.
+
+    Enabling authentication does not increase the revision.
+    """
     return source.enabled is True and copy.enabled is False
 
 

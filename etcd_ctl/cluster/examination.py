@@ -147,7 +147,10 @@ def _examine_member(settings: Settings, client: Client, cluster: Cluster, seen: 
 
 
 def _measure_at_peer_ports(settings: Settings, cluster: Cluster) -> None:
-    """A member without descriptors for clients still answers there, unless the port demands a certificate."""
+    """Read the metrics of silent members at their peer ports.
+
+    A member without descriptors for clients still answers there, unless the port demands a certificate.
+    """
     impatient = replace(settings, command_timeout_s=settings.dial_timeout_s)
     for seen in cluster.unasked:
         for url in seen.member["peerURLs"][:1]:

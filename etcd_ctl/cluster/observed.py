@@ -93,7 +93,10 @@ class Cluster:
 
     @property
     def has_lost_quorum(self) -> bool:
-        """One linearizable read proves a quorum. Without any, the members that were not asked may be one."""
+        """Whether the cluster is known to have no quorum.
+
+        One linearizable read proves a quorum. Without any, the members that were not asked may be one.
+        """
         hidden = sum(each.is_voter for each in self.unasked)
         return not self.reading and hidden < quorum_of(self.voters)
 

@@ -82,7 +82,7 @@ def read_both(client: Client, first: Selection, second: Selection, revision: int
 def show_differences(
     client: Client, old: Selection, new: Selection, revision: int, *, show_secrets: bool, as_json: bool
 ) -> None:
-    """`diff` of two prefixes."""
+    """Print the `diff` of two prefixes."""
     with waiting("reading the keys"):
         before, after = read_both(client, old, new, revision)
         secrets = secrets_of(client, show_secrets)
@@ -254,7 +254,10 @@ def _to_copy(differing: Sequence[bytes], wanted: Keys, present: Keys, *, prune: 
 
 
 def _refuse_foreign_keys(changes: Sequence[KeyChange], origin: Selection, destination: Selection) -> None:
-    """A source within the target, and internal keys, were not read as a part of the target."""
+    """Refuse to write keys that do not belong to the target.
+
+    A source within the target, and internal keys, were not read as a part of the target.
+    """
     inner = [origin.prefix] if origin.prefix.startswith(destination.prefix) else []
     foreign = (*inner, *destination.left_out)
     if keys := [each.key for each in changes if each.key.startswith(foreign)]:

@@ -79,7 +79,7 @@ class Quotes:
         return inner != text and not self.is_literal(inner) and self.is_literal_elsewhere(inner)
 
     def _is_doubtful(self, text: str) -> bool:
-        """A literal within any number of pairs of quotes."""
+        """Whether the text is a literal within any number of pairs of quotes."""
         return self.is_literal(_unquoted(text))
 
 

@@ -249,7 +249,7 @@ def _write_toml(document: Mapping[str, Any]) -> str:
 
 
 def _properties_text(content: bytes, warn: Warn) -> str:
-    """Java reads these files as UTF-8 or ISO-8859-1."""
+    """Decode a file of properties. Java reads these files as UTF-8 or ISO-8859-1."""
     try:
         return textfiles.text_of(content)
     except TextError as error:

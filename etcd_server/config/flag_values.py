@@ -108,7 +108,10 @@ def host(url_text: str) -> str:
 
 
 def is_bindable(host_name: str) -> bool:
-    """etcd listens on addresses and on "localhost", not on other names (embed.checkBindURLs)."""
+    """Whether a listener may have this host.
+
+    etcd listens on addresses and on "localhost", not on other names (embed.checkBindURLs).
+    """
     if host_name == "localhost":
         return True
     try:

@@ -282,7 +282,7 @@ class _Search:
         return is_latest or replay.last is None or replay.last.kind == TIME_ONLY
 
     def _miss(self, text: str, replay: Replay) -> None:
-        """The entries end too early. Raises NotInArchive unless an earlier state is allowed."""
+        """Note that the entries end too early. Raises NotInArchive unless an earlier state is allowed."""
         if not self._allow_earlier:
             end = f"{shown(replay.time_ms)}, revision {replay.machine.revision}"
             self._refuse(f"{text}: it ends, or has a gap, after {end}", "--allow-earlier accepts that end")

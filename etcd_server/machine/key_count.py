@@ -28,7 +28,7 @@ class KeyCount:
         return None if self._base is None else self._base + self.changed
 
     def committed(self, revision: int) -> None:
-        """The transaction was committed at this revision of the store."""
+        """Note that the transaction was committed at this revision of the store."""
         self._commits.append((revision, self.changed))
 
     def rolled_back(self) -> None:

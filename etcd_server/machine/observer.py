@@ -16,13 +16,15 @@ class Observer:
     """Ignores all reports."""
 
     def begin(self) -> None:
-        """The machine begins to apply an entry, or a step of a compaction."""
+        """Called when the machine begins to apply an entry, or a step of a compaction."""
 
     def applied(self, kind: str, requests: Sequence[Any], outcomes: Sequence[Outcome]) -> None:
-        """Requests of one kind, a field of etcdpy.Command, were applied since the last report or `begin`."""
+        """Called when requests of one kind, a field of etcdpy.Command, were applied since the last report or
+        `begin`.
+        """
 
     def compacted(self, revision: int, *, is_finished: bool) -> None:
         """Note that a step of the compaction to `revision` has ended."""
 
     def hashed(self, took_s: float, *, by_revision: bool) -> None:
-        """A hash of the data was computed. by_revision: HashKV; otherwise Hash."""
+        """Called when a hash of the data was computed. by_revision: HashKV; otherwise Hash."""

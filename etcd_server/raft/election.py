@@ -21,7 +21,7 @@ from etcd_server.raft.state import Raft, Role
 
 
 def tick(raft: Raft) -> None:
-    """One tick has passed."""
+    """Advance the timers by one tick."""
     raft.election_elapsed += 1
     if raft.role is Role.LEADER:
         _tick_leader(raft)
@@ -197,5 +197,5 @@ def on_vote_response(raft: Raft, message: VoteResponse) -> None:
 
 
 def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
-    """The leader transfers the leadership to this member."""
+    """Campaign at once, because the leader transfers the leadership to this member."""
     campaign(raft, transfer=True)

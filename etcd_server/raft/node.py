@@ -124,7 +124,7 @@ class Node:
     # Events
 
     def tick(self) -> None:
-        """One tick has passed."""
+        """Advance the timers by one tick."""
         election.tick(self._raft)
 
     def step(self, message: Message) -> None:
@@ -167,7 +167,10 @@ class Node:
         return configuration
 
     def _lead_changed_members(self) -> None:
-        """A removed leader steps down (thesis, section 4.2.2). Otherwise the new majority may commit more."""
+        """Adjust the leader to a new membership.
+
+        A removed leader steps down (thesis, section 4.2.2). Otherwise the new majority may commit more.
+        """
         raft = self._raft
         if not raft.is_voter:
             raft.become_follower(raft.term, NO_MEMBER)

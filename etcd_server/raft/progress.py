@@ -84,7 +84,7 @@ class Progress:
         return len(self.inflights) >= self._max_inflight
 
     def sent(self, last_index: int, count: int, commit: int) -> None:
-        """An append of `count` entries up to last_index, with commit index `commit`, was sent."""
+        """Note that an append of `count` entries up to last_index, with commit index `commit`, was sent."""
         self.recheck = False
         self.sent_commit = commit
         if self.state is ProgressState.PROBE:
@@ -94,7 +94,7 @@ class Progress:
             self.inflights.append(last_index)
 
     def awaits(self, index: int) -> None:
-        """A client of the member waits until the entry at `index` is applied there."""
+        """Note that a client of the member waits until the entry at `index` is applied there."""
         self.awaited_index = max(self.awaited_index, index)
 
     def accepted(self, index: int, first_index: int) -> bool:

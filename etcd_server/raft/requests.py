@@ -35,7 +35,7 @@ def propose(raft: Raft, kind: EntryKind, data: bytes) -> None:
 
 
 def on_forward_proposal(raft: Raft, message: ForwardProposal) -> None:
-    """Another member has forwarded a proposal."""
+    """Handle a proposal that another member has forwarded."""
     if message.sender not in raft.progress:
         return
     if _refusal(raft, message.kind, message.data):
@@ -46,7 +46,7 @@ def on_forward_proposal(raft: Raft, message: ForwardProposal) -> None:
 
 
 def turn_away_proposal(raft: Raft, message: ForwardProposal) -> None:
-    """Another member has forwarded a proposal, but this member does not lead."""
+    """Refuse a forwarded proposal, because this member does not lead."""
     raft.refused.append(message)
 
 
@@ -80,13 +80,16 @@ def read_index(raft: Raft, context: int) -> None:
 
 
 def on_forward_read(raft: Raft, message: ForwardRead) -> None:
-    """Another member has forwarded reads; they share the next round with this member's own."""
+    """Queue the reads of another member; they share the next round with this member's own."""
     if message.sender in raft.progress:
         raft.reads.waiting.append(Reader(message.sender, message.incarnation, message.context))
 
 
 def on_forward_read_response(raft: Raft, message: ForwardReadResponse) -> None:
-    """The leader's response to forwarded reads. Drops responses to a previous incarnation of this member."""
+    """Handle the leader's response to forwarded reads.
+
+    Drops responses to a previous incarnation of this member.
+    """
     if message.incarnation == raft.incarnation:
         raft.read_states.append((message.context, message.index))
 
@@ -102,7 +105,7 @@ def transfer_leadership(raft: Raft, target: int) -> None:
 
 
 def on_forward_transfer(raft: Raft, message: ForwardTransfer) -> None:
-    """Another member has forwarded a request for a transfer."""
+    """Handle a forwarded request for a transfer of the leadership."""
     if message.sender in raft.progress:
         _begin_transfer(raft, message.target)
 

@@ -78,7 +78,7 @@ class Times:
         self.note(committed_index, now_ms)
 
     def note(self, committed_index: int, time_ms: int) -> None:
-        """The entries up to this index were committed before `time_ms`."""
+        """Note that the entries up to this index were committed before `time_ms`."""
         self.committed_index = max(self.committed_index, committed_index)
         if committed_index > self._known[-1][0]:
             self._known.append((committed_index, time_ms))

@@ -85,6 +85,6 @@ def _compress(path: Path) -> None:
 
 
 def _tell(failure: object) -> None:
-    """Old log files are not worth the end of the process."""
+    """Log a failed cleanup. Old log files are not worth the end of the process."""
     assert isinstance(failure, Failed)
     log.warning("cannot clean up old log files", extra={"error": str(failure.error)})

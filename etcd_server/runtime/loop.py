@@ -375,7 +375,7 @@ class Loop:
             log.info("handed the leadership over", extra={"leader-id": f"{engine.state.leader_id:x}"})
 
     def _finish_calls(self, wait_s: float) -> None:
-        """A turn that continues the running calls and refuses new ones."""
+        """Run a turn that continues the running calls and refuses new ones."""
         batch, now = self._gather(wait_s)
         self._perform(self._engine.handle_while_stopping(batch, now))
 

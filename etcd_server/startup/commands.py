@@ -73,7 +73,10 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _complain(text: str) -> None:
-    """One line on standard error. The text may quote the name of a member, or the answer of another host."""
+    """Print one line on standard error.
+
+    The text may quote the name of a member, or the answer of another host.
+    """
     print(f"etcd-py: {logs.one_line(text)}", file=sys.stderr)
 
 

@@ -65,7 +65,10 @@ _EFFECTS = {
 
 
 def _refuse_another_member(config: Config, own: rpc_pb2.Member, members: Sequence[rpc_pb2.Member]) -> None:
-    """Two processes with one member ID would vote twice."""
+    """Refuse a data directory that belongs to another member.
+
+    Two processes with one member ID would vote twice.
+    """
     for other in members:
         if own.name != other.name == config.name and _same(
             other.peerURLs, config.initial_advertise_peer_urls

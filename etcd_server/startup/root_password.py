@@ -13,7 +13,9 @@ log = logging.getLogger("etcd_server")
 
 
 def request_reset(data_dir: Path, member: RootPassword) -> None:
-    """The file stays until there is a result, so a start without a quorum does not lose it.
+    """Pass a stored reset of root's password to the member.
+
+    The file stays until there is a result, so a start without a quorum does not lose it.
 
     Raises StorageError.
     """

@@ -121,7 +121,10 @@ def load_keys(connection: apsw.Connection, leaves: Callable[[], Iterator[bytes]]
 
 
 def _execute_for_each(connection: apsw.Connection, statement: str, steps: Iterator[bytes]) -> None:
-    """A second thread reads the next steps while SQLite, which needs no interpreter lock, writes."""
+    """Run a statement for each step of pages.
+
+    A second thread reads the next steps while SQLite, which needs no interpreter lock, writes.
+    """
 
     def read() -> list[tuple[bytes]]:
         return [(pages,) for pages in islice(steps, _STEPS_AHEAD)]

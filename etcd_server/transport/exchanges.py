@@ -44,15 +44,18 @@ class Exchange:
         beside(made)
 
     def begin(self, status: int, headers: Headers) -> None:
-        """The head of an answer that is streamed. nginx would hold its parts back until a buffer is full."""
+        """Send the head of an answer that is streamed.
+
+        nginx would hold its parts back until a buffer is full.
+        """
         self.transport.begin(self.exchange_id, status, [*headers, _UNBUFFERED, *self._headers])
 
     def chunk(self, body: bytes) -> None:
-        """A part of the answer, after `begin`."""
+        """Send a part of the answer, after `begin`."""
         self.transport.chunk(self.exchange_id, body)
 
     def finish(self) -> None:
-        """The end of an answer that `begin` has begun."""
+        """Send the end of an answer that `begin` has begun."""
         self.transport.finish(self.exchange_id)
 
     def ask(

@@ -17,7 +17,7 @@ class OpenCalls:
         self.counted: dict[int, str] = {}
 
     def begin_stream(self, stream_id: int, path: str) -> None:
-        """A bidirectional stream, or any stream over plain HTTP, has begun."""
+        """Note that a bidirectional stream, or any stream over plain HTTP, has begun."""
         self.arrivals[stream_id] = Arrival(path, time.monotonic())
         if path in self.counts.started:  # otherwise it is no RPC, but a watch of the v2 API
             self.counts.started[path] += 1

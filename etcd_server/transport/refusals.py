@@ -18,12 +18,12 @@ class RefusalLog:
         self._resets = SparingLog()
 
     def handshake(self, listener: str, peer: str, reason: str) -> None:
-        """A client was refused before its first request."""
+        """Log that a client was refused before its first request."""
         fields = {"remote-addr": peer, "error": reason}
         self._handshakes.write(logging.WARNING, f"rejected connection on {listener} endpoint", fields)
 
     def reset(self, listener: str, peer: str, stream: int, reason: str) -> None:
-        """A stream of HTTP/2 was reset. stream 0: the whole connection was ended."""
+        """Log that a stream of HTTP/2 was reset. stream 0: the whole connection was ended."""
         fields: dict[str, object] = {"listener": listener, "remote-addr": peer, "error": reason}
         if stream:
             self._resets.write(logging.WARNING, "reset an HTTP/2 stream", {**fields, "stream": stream})

@@ -86,7 +86,9 @@ def check_range(user: Permissions, request: rpc_pb2.RangeRequest) -> None:
 
 
 def check_put(user: Permissions, request: rpc_pb2.PutRequest, keys_of_lease: KeysOfLease) -> None:
-    """A put with prev_kv reads, too. Who attaches a key to a lease must be able to revoke the lease.
+    """Require the permissions for a put.
+
+    A put with prev_kv reads, too. Who attaches a key to a lease must be able to revoke the lease.
 
     Raises PermissionDenied.
     """
@@ -124,7 +126,10 @@ def check_txn(user: Permissions, request: rpc_pb2.TxnRequest, keys_of_lease: Key
 
 
 def check_lease_write(user: Permissions, lease_id: int, keys_of_lease: KeysOfLease) -> None:
-    """Revoking a lease deletes its keys. Raises PermissionDenied."""
+    """Require the permission to write each key of a lease.
+
+    Revoking a lease deletes its keys. Raises PermissionDenied.
+    """
     if not user.is_root:
         for key in keys_of_lease(lease_id):
             user.check_write(key)

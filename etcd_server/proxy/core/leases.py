@@ -62,7 +62,7 @@ class Leases:
         self._waiting.setdefault(renewal, []).append(stream_id)
 
     def half_close(self, stream_id: int) -> None:
-        """The stream ends after its last answer."""
+        """Let the stream end after its last answer."""
         stream = self.streams[stream_id]
         stream.is_half_closed = True
         if not stream.unanswered:

@@ -375,8 +375,11 @@ class Watches:
             self._calls.commands += [Send(feed.number, _PROGRESS) for feed in dict.fromkeys(feeds.values())]
 
     def _answer_progress(self, feed: _Feed, response: rpc_pb2.WatchResponse) -> None:
-        """A stream gets the lowest revision of its feeds, unless it has had later events. The position of the
-        feed stays, because etcd before 3.5.13 can send this response ahead of events."""
+        """Pass a feed's progress on to the streams that wait for it.
+
+        A stream gets the lowest revision of its feeds, unless it has had later events. The position of the
+        feed stays, because etcd before 3.5.13 can send this response ahead of events.
+        """
         revision = response.header.revision
         for watcher in feed.watchers:
             stream = watcher.stream

@@ -113,7 +113,7 @@ def uses(config: Config, transport: Transport) -> list[TlsUse]:
 
 
 def warn_of_lacking_suites(protocols: TlsProtocols) -> None:
-    """One line for the suites of a list that are left out."""
+    """Log one line for the suites of a list that are left out."""
     lacking = [name for name in protocols.cipher_suites if name in LACKING_SUITES]
     if 0 < len(lacking) < len(protocols.cipher_suites):
         log.warning("ignoring cipher suites that are not supported", extra={"cipher-suites": lacking})

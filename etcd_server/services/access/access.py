@@ -304,7 +304,7 @@ class Access:
                     answers[position] = (call_id, error)
 
     def disabled(self) -> None:
-        """Authentication was disabled: no read needs another check."""
+        """Note that authentication was disabled: no read needs another check."""
         self._reading.clear()
         self._doubtful.clear()
 

@@ -147,7 +147,7 @@ class Logins:
         self._state.answer(call_id, errors.AuthenticationFailed())
 
     def _leave(self, call_id: int) -> None:
-        """A call waits no longer. A check that has not begun is dropped with its last call."""
+        """Note that a call waits no longer. A check that has not begun is dropped with its last call."""
         check = self._check_of.pop(call_id)
         queue = self._queues[check.address]
         del check.calls[call_id]

@@ -54,7 +54,7 @@ class BackgroundWork:
         self._log_size = LogSize(state.settings.catch_up_bytes)
 
     def restored(self) -> None:
-        """The state was replaced, and the log begins after it."""
+        """Note that the state was replaced, and the log begins after it."""
         machine = self._state.machine
         self._cut_to = self._checkpoint_index = machine.applied_index
         self._releasing = False

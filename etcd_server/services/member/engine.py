@@ -302,8 +302,10 @@ class Engine:
         return self._publication.is_published and not (self._streams or self.snapshots.is_offering)
 
     def _replicate(self, batch: Batch) -> bool:
-        """The turn of a follower that only appends and confirms entries (`apply_delay.py`). Returns False if
-        the turn needs the other steps, too, because the leader has changed."""
+        """Run the turn of a follower that only appends and confirms entries (`apply_delay.py`).
+
+        Returns False if the turn needs the other steps, too, because the leader has changed.
+        """
         state = self.state
         leader_id, term = state.leader_id, state.header.term
         self._step_raft(batch)

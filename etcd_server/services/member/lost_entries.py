@@ -58,7 +58,7 @@ class LostEntries:
         self._transfers = 0
 
     def refused(self, message: Message, error: EntriesLost) -> None:
-        """Raft has refused a message that shows a loss."""
+        """Note that raft has refused a message that shows a loss."""
         if self._state.is_leader:
             return  # If there really is a later leader, this one loses its quorum and hears the claim again.
         is_repeated = type(message) is type(self.claim)
@@ -86,7 +86,7 @@ class LostEntries:
         return errors.Unhealthy(LEADER_LACKS_COMMITTED.replace("etcdserver", errors.Unhealthy.text, 1))
 
     def accepted(self, message: Message) -> None:
-        """Raft has handled a message; call it while there is a claim."""
+        """Note that raft has handled a message; call it while there is a claim."""
         if self._state.is_leader or self._ends_claim(message):
             self.claim, self._state.lost_entries = None, ""
             self._node.require_entries(0)

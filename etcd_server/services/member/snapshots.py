@@ -158,7 +158,7 @@ class Snapshots:
                 self._state.turn.effects.protocol_violations += ((message, str(error)),)
 
     def install(self, wanted: Snapshot) -> None:
-        """Raft has accepted the offered snapshot, in the Ready that was just added to `effects.persist`."""
+        """Install the snapshot that raft has accepted in the Ready just added to `effects.persist`."""
         offered, self._offered = self._offered, None
         assert offered is not None and offered.snapshot == wanted, "a snapshot that was not offered"
         self.is_installing = True

@@ -47,7 +47,7 @@ class Downgrade(Service):
                 self._reads.gathered.append((self._decide, call_id, (request, caller)))
 
     def _decide(self, call_id: int, call: tuple[rpc_pb2.DowngradeRequest, Caller]) -> None:
-        """All that was committed when the call arrived is applied."""
+        """Decide on a request, now that all that was committed when the call arrived is applied."""
         state, machine = self._state, self._state.machine
         request, caller = call
         present = parse_version(machine.cluster_version)

@@ -47,13 +47,13 @@ class Hashes(Service):
         self._jobs: deque[Job] = deque()
 
     def hash_kv(self, calls: Calls) -> None:
-        """The hash of the key space at a revision; 0: the revision at the call's arrival."""
+        """Compute the hash of the key space at a revision; 0: the revision at the call's arrival."""
         for call_id, request, caller in calls:
             as_before = request.revision > 0 and caller.kind not in (CallerKind.MEMBER, CallerKind.SELF)
             self._add(call_id, request.revision or self._state.machine.revision, as_before=as_before)
 
     def hash(self, calls: Calls) -> None:
-        """The hash of all replicated data."""
+        """Compute the hash of all replicated data."""
         for call_id, _, _ in calls:
             self._add(call_id, None)
 

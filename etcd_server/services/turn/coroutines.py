@@ -121,7 +121,7 @@ class Coroutines:
             self._tasks[stream_id].is_paused = True
 
     def resume(self, stream_id: int) -> None:
-        """The client reads again."""
+        """Continue a stream whose client reads again."""
         task = self._tasks.get(stream_id)
         if task is not None:
             task.is_paused = False

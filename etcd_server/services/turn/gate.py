@@ -64,7 +64,7 @@ class Gate:
         self.members_changed()
 
     def members_changed(self) -> None:
-        """The membership was loaded, or a change of it was applied."""
+        """Note that the membership was loaded, or a change of it was applied."""
         members = self._machine.members
         self._known = {number: each for number, each in self._known.items() if not members.is_removed(number)}
         self.silent = {number for number in self.silent if not members.is_removed(number)}

@@ -217,7 +217,7 @@ class Proposals:
         return first
 
     def mark_proposed(self, term: int) -> None:
-        """Raft has accepted the entry that `next_sealed` returned, in this term."""
+        """Note that raft has accepted the entry that `next_sealed` returned, in this term."""
         self._pending[self._drop_first().proposal_id].term = term
 
     def rejected(self, proposal_id: int) -> None:

@@ -177,7 +177,7 @@ class MemberState:
         """Requests refused because of the quota. They are answered when the alarm has been raised."""
 
     def members_changed(self) -> None:
-        """The membership was loaded, or a change of it was applied."""
+        """Note that the membership was loaded, or a change of it was applied."""
         own = self.machine.members.get(self.settings.member_id)
         self.is_learner = own is not None and own.isLearner
         self.gate.members_changed()

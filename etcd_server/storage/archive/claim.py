@@ -36,7 +36,7 @@ class Claim:
         return bool(archive_id) and archive_id == self._archive_id and is_possible
 
     def take(self, archive_id: str) -> None:
-        """The member writes to this archive from now on. Raises StorageError."""
+        """Note that the member writes to this archive from now on. Raises StorageError."""
         self._store(f"{archive_id}\n")
         self._archive_id, self._limit = archive_id, None
 

@@ -149,7 +149,10 @@ def _unproven_pages(path: str) -> dict[int, bytes]:
 
 
 def _save_as_journal(path: str, pages: dict[int, bytes]) -> None:
-    """A file that is half repaired may not show the signs any more, so the next start needs a journal."""
+    """Save the pages as a journal before the repair.
+
+    A file that is half repaired may not show the signs any more, so the next start needs a journal.
+    """
     frames = (number.to_bytes(4).ljust(_FRAME_HEADER_BYTES, b"\0") + page for number, page in pages.items())
     OPERATING_SYSTEM.write_synced(f"{path}{SUFFIX}.new", b"".join((bytes(_JOURNAL_HEADER_BYTES), *frames)))
     OPERATING_SYSTEM.rename(f"{path}{SUFFIX}.new", path + SUFFIX)

@@ -44,7 +44,7 @@ class Origin:
 
     @classmethod
     def from_text(cls, text: str) -> Origin:
-        """Unknown fields are ignored. Raises ValueError."""
+        """Parse an origin from JSON. Unknown fields are ignored. Raises ValueError."""
         try:
             fields = json.loads(text)
             revision = fields["restored"]

@@ -425,7 +425,9 @@ class KeyTables:
         _INSERT_CURRENT.run(self._writer, rows)
 
     def insert_history(self, rows: Sequence[tuple[bytes, int, int, int, int]]) -> None:
-        """Superseded rows of `current`: (key, packed revision, superseded by, create_revision, version)."""
+        """Insert superseded rows of `current`: (key, packed revision, superseded by, create_revision,
+        version).
+        """
         _INSERT_HISTORY.run(self._writer, rows)
 
     # --- compaction -------------------------------------------------------------------------------

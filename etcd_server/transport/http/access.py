@@ -102,8 +102,11 @@ def _permitting(origin: str, more_headers: str = "") -> Headers:
 
 
 def _is_program(headers: Sequence[tuple[str, str]]) -> bool:
-    """Libraries for WebSockets send an origin, too. A page can neither set the key of a WebSocket, nor change
-    the name of the browser there."""
+    """Whether the request is a WebSocket of a program, not of a browser.
+
+    Libraries for WebSockets send an origin, too. A page can neither set the key of a WebSocket, nor change
+    the name of the browser there.
+    """
     is_browser = header_of(headers, "user-agent").startswith("Mozilla/")
     return bool(header_of(headers, "sec-websocket-key")) and not is_browser
 

@@ -116,7 +116,7 @@ class Pages:
         exchange.respond(debug_variables(self._engine))
 
     def health(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """The endpoints that consist of checks. Adds the reads that they need to the batch."""
+        """Serve the endpoints that consist of checks. Adds the reads that they need to the batch."""
         query = parse_qs(request.query, keep_blank_values=True)
         needed = sorted(health.reads_needed(request.path, query), key=lambda read: read.value)
         errors: dict[Read, str | None] = {}
@@ -161,7 +161,7 @@ class Pages:
         exchange.respond(members_v2.members(request.path, self._membership()))
 
     def change_members(self, request: Request, exchange: Exchange, batch: Batch) -> None:
-        """A change of the members through /v2/members. Adds the call to the batch."""
+        """Serve a change of the members through /v2/members. Adds the call to the batch."""
 
         def proceed(batch: Batch, caller: Caller) -> None:
             call = members_v2.change(request, self._membership())

@@ -75,7 +75,7 @@ class CallCounts:
         """The same for each of the messages."""
 
     def ended(self, arrival: Arrival, code: int, now_s: float, count: int = 1) -> None:
-        """`count` calls of an arrival have ended with this status."""
+        """Record that `count` calls of an arrival have ended with this status."""
         path = arrival.path
         if path not in self.started:
             return

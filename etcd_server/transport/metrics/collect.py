@@ -68,7 +68,7 @@ class HealthCounts:
     total: Counter[tuple[str, ...]] = field(default_factory=Counter)
 
     def add(self, page: str, check: str, *, succeeded: bool) -> None:
-        """A check of an endpoint was made."""
+        """Record that a check of an endpoint was made."""
         if page == "health":
             self.answers[succeeded] += 1
             return

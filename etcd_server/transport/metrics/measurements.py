@@ -70,7 +70,7 @@ class Measurements:
         self.log_written_bytes += size_bytes
 
     def copied(self, took_s: float) -> None:
-        """The state was copied for a member or a client (any thread)."""
+        """Record that the state was copied for a member or a client (any thread)."""
         with self._copying:
             self.copy.observe(took_s)
 
@@ -97,7 +97,7 @@ class Measurements:
             self.all_sound_unix_s = time.time()
 
     def applied(self, operation: str, took_s: float, succeeded: int, failed: int) -> None:
-        """Requests of one kind were applied together. took_s: for all of them."""
+        """Record that requests of one kind were applied together. took_s: for all of them."""
         average_s = took_s / (succeeded + failed)
         for is_success, count in ((True, succeeded), (False, failed)):
             if count:

@@ -104,7 +104,7 @@ class Origins:
         return None
 
     def accepted(self, link_id: int, other: Introduction) -> None:
-        """A link of the member with this introduction was accepted."""
+        """Note that a link of the member with this introduction was accepted."""
         self._named[link_id] = other.origin.marks
 
     def keep_marks(self, open_links: Mapping[int, object]) -> None:

@@ -74,7 +74,7 @@ class PeerPort:
             )
 
     def take(self, event: tuple[Any, ...], batch: Batch) -> None:
-        """An event of EVENTS."""
+        """Handle an event of EVENTS."""
         kind = event[0]
         if kind == _wire.FRAME_IN:
             if self.links is not None:

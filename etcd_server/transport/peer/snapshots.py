@@ -351,7 +351,7 @@ class SnapshotFiles:
         )
 
     def refused(self, snapshot: ReceivedSnapshot) -> None:
-        """Raft does not need this snapshot."""
+        """Reject a snapshot that raft does not need."""
         self._reject(snapshot.number, REFUSED, "the member does not need this snapshot any more")
 
     def installed(self, snapshot: ReceivedSnapshot) -> None:

@@ -330,7 +330,7 @@ class V2Keys(Service):
             self._state.turn.effects.ended.append((watcher.stream_id, error))
 
     def pause(self, stream_id: int) -> None:
-        """The client reads too slowly."""
+        """Note that the client reads too slowly."""
         if (watcher := self._watchers.get(stream_id)) is not None:
             self._fall_behind(watcher, self._seen_index)
             self._behind.pop(stream_id, None)

@@ -175,7 +175,7 @@ class GuardV2:
         return user.password if user else ""
 
     def _checked(self, digest: bytes, password_hash: str, answer: bytes | EtcdError) -> None:
-        """The result of LOGIN for all requests with the same credentials."""
+        """Handle the result of LOGIN for all requests with the same credentials."""
         entrances = self._waiting.pop(digest)
         if not isinstance(answer, EtcdError):
             self._known[digest] = password_hash
