@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 from typing import Any
 
 import tomli_w
-import tomlkit
-from tomlkit.items import InlineTable
 
 from etcd_agent.config.toml_table import parse_toml, read_text
 from etcd_agent.convert.calls import CONFD
@@ -21,26 +20,17 @@ from etcd_agent.convert.names import jinja_name, resource_name
 from etcd_agent.errors import ConfigError
 
 _DEFAULT_INTERVAL_S = 600
-
+# confd accepts files that are not valid TOML, such as lists with two commas, so tomlkit cannot edit them.
+_SRC = re.compile(r"""^([ \t]*)(src[ \t]*=[ \t]*)(?:"[^"\n]*"|'[^'\n]*')""", re.MULTILINE | re.IGNORECASE)
 _SAME_SETTINGS = (
-    "client_cakeys",
-    "client_cert",
-    "client_key",
-    "keep_stage_file",
-    "noop",
-    "srv_domain",
-    "srv_record",
-    "sync_only",
-    "username",
-)
+    "client_cakeys", "client_cert", "client_key", "keep_stage_file", "noop", "srv_domain", "srv_record",
+    "sync_only", "username",
+)  # fmt: skip
 _LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
 
 
 def convert(directory: str) -> Conversion:
-    """Convert a folder of confd.
-
-    Raises ConfigError if the folder has no resources, or confd.toml cannot be read.
-    """
+    """Raises ConfigError if the folder has no resources, or confd.toml cannot be read."""
     conversion = Conversion()
     found = conversion.files_below(f"{directory}/conf.d")
     paths = [path for path in found if path.endswith("toml")]  # confd asks for no dot before it
@@ -106,28 +96,20 @@ def _resource(conversion: Conversion, directory: str, path: str, agent: dict[str
     text, data = _toml(path)
     table = {name.lower(): value for name, value in data.items()}.get("template")
     table = {name.lower(): value for name, value in table.items()} if isinstance(table, dict) else {}
-    src = table.get("src")
-    if not isinstance(src, str):
+    src, line = table.get("src"), _SRC.search(text)
+    if not isinstance(src, str) or line is None:
         raise ConfigError(f'{path}: expected [template] with a line src = "FILE"')
     src = posixpath.normpath(src.lstrip("/"))
-    document = tomlkit.parse(text)
-    template: Any = document[_as_spelt("template", document)]
-    template[_as_spelt("src", template)] = jinja_name(src)
+    new = line[1] + line[2] + tomli_w.dumps({"src": jinja_name(src)}).removeprefix("src = ").rstrip("\n")
     if _add_templates(conversion, directory, src) and "interval" not in table:
-        template["interval"] = agent.get("interval", f"{_DEFAULT_INTERVAL_S}s")
-        if not isinstance(template, InlineTable):
-            template["interval"].comment("the template reads more than keys")
+        interval = agent.get("interval", f"{_DEFAULT_INTERVAL_S}s")
+        new = f'{line[1]}interval = "{interval}"  # the template reads more than keys\n{new}'
     if "prefix" in agent and str(table.get("prefix", "")).strip("/"):
         conversion.problems.append(
             f"{path}: the agent joins its prefix and this one, as the fork of confd does; "
             "confd 0.16 ignores this one, so remove it if you run that version"
         )
-    return document.as_string()
-
-
-def _as_spelt(name: str, table: dict[str, Any]) -> str:
-    """Return a name as the table spells it: confd ignores case."""
-    return {spelt.lower(): spelt for spelt in table}[name]
+    return text[: line.start()] + new + text[line.end() :]
 
 
 def _add_templates(conversion: Conversion, directory: str, src: str) -> bool:
