@@ -17,11 +17,12 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent.adopt import backup as backups
-from etcd_agent.adopt import settings_files
+from etcd_agent.adopt import sandbox_check, settings_files
 from etcd_agent.adopt.backup import Backup, digests
 from etcd_agent.adopt.draft import Draft, extended, new_resource
 from etcd_agent.adopt.one_apply import OneApply, one_apply
 from etcd_agent.adopt.undo import changing, old_service_files, remove_rendered, restore_service
+from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Preview
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_edit import with_settings
@@ -35,6 +36,7 @@ from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View
 from etcd_agent.store.layers import read_keys
+from etcd_agent.systemd import drop_in
 from etcd_client import EtcdError, PermissionDenied, Unauthenticated, changeset
 from etcd_client.types import to_bytes
 
@@ -208,13 +210,22 @@ class Adopter:
 
     def settings_files(self, plan: AdoptionPlan) -> dict[str, str]:
         """The texts of the agent's own files that change, by path. The resource file is the last."""
-        texts = {self._place.path: self._draft.agent_text}
-        if self._place.is_packaged:
-            name = plan.resource.name
-            path = self._place.drop_in_path(self._config, f"{name}-adopted")
-            texts[path] = settings_files.drop_in(name, plan.adoption.writable)
+        texts = {self._place.path: self._draft.agent_text, **self._drop_ins(plan)}
         texts[plan.resource.source] = plan.text
         return {path: text for path, text in texts.items() if settings_files.would_change(path, text)}
+
+    def _drop_ins(self, plan: AdoptionPlan) -> dict[str, str]:
+        """Return the drop-in of the agent's unit by its path; nothing if no unit runs this agent."""
+        place, name = self._place, plan.resource.name
+        if not place.is_packaged:
+            return {}
+        lines = sandbox_check.needed_directives(place, self._config, plan.resource, plan.adoption.writable)
+        return {place.drop_in_path(self._config, f"{name}-adopted"): drop_in.text_of(name, lines)}
+
+    def check_in_sandbox(self, plan: AdoptionPlan) -> dict[str, str]:
+        """Try the adopted resource inside the agent's unit, with the future drop-in. Returns its problem."""
+        case = sandbox_check.Case(plan.resource, snapshot_with(plan.stored, plan.values), plan.adoption.files)
+        return sandbox_check.check(self._place, self._draft.agent_text, [case], self._drop_ins(plan))
 
     def _backup(self, plan: AdoptionPlan, found: Preview, settings: Mapping[str, str]) -> Backup:
         assert found.plan is not None

@@ -10,7 +10,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from etcd_agent.adopt.place import Place
+from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import literal, with_settings
 from etcd_agent.errors import ConfigError
@@ -56,7 +56,7 @@ def _template(dest: str, contents: str) -> str:
 class Draft:
     """Loads the texts of agent.toml and of a resource file before they are written. Raises ConfigError."""
 
-    def __init__(self, place: Place, agent_text: str) -> None:
+    def __init__(self, place: AgentPlace, agent_text: str) -> None:
         self.place = place
         self.agent_text = agent_text
         with self._folder() as folder:

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.applier import ResourceApplier, exit_status, snapshot_with
+from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import ReloadError
@@ -42,6 +43,11 @@ class OneApply:
     def preview(self, stored: Snapshot = NO_KEYS, values: Mapping[str, bytes] | None = None) -> Preview:
         """Plan the apply and run its checks. ``values`` are keys that the store does not have yet."""
         return preview_of(self.applier, self.resource, lambda _: stored, Change(values or {}))
+
+    def check(self, plan: Plan, keys: Snapshot) -> None:
+        """Run the checks of a plan, even if it changes no file. Raises CheckError."""
+        with tempfile.TemporaryDirectory(prefix="etcd-py-agent-plan-") as folder:
+            self.applier.check(self.resource, plan, keys, f"{folder}/stage")
 
     def run(self, stored: Snapshot = NO_KEYS, values: Mapping[str, bytes] | None = None) -> PassOutcome:
         """Apply the files. Raises an AgentError if the files are as before."""

@@ -13,7 +13,7 @@ _UNITS = "/etc/systemd/system"
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class AgentPlace:
     """The agent that is configured: its agent.toml, and its name among the agents of the host."""
 
     path: str

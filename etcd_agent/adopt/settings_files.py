@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from etcd_agent.adopt.place import Place
+from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.disk.files import FileSystem
@@ -46,7 +46,7 @@ _SETTINGS = {
 _PATHS = ("cacert", "cert", "key", "password_file")
 
 
-def agent_file(place: Place, options: Mapping[str, Any], dns: Mapping[str, str | None]) -> str:
+def agent_file(place: AgentPlace, options: Mapping[str, Any], dns: Mapping[str, str | None]) -> str:
     """The text of agent.toml: the present one with the options, or a new one."""
     settings: dict[str, Any] = {}
     if options["store"] or any(dns.values()):
@@ -63,19 +63,6 @@ def agent_file(place: Place, options: Mapping[str, Any], dns: Mapping[str, str |
     if not place.is_packaged:
         settings["state_dir"] = f"{os.path.dirname(place.path)}/state"
     return with_settings(_AGENT_FILE, settings, place.path)
-
-
-def drop_in(name: str, folders: Iterable[str], directives: Iterable[str] = ()) -> str:
-    """The drop-in that lets the agent's unit write in these folders."""
-    escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
-    lines = [
-        f"# For the resource {name}. The agent's unit can only write to the folders that it names.",
-        "# A file is replaced by renaming, so its folder is named, not the file.",
-        "[Service]",
-        *(f'ReadWritePaths="-{folder.translate(escapes)}"' for folder in folders),
-        *directives,
-    ]
-    return "\n".join(lines) + "\n"
 
 
 def would_change(path: str, text: str) -> bool:

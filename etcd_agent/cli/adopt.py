@@ -6,7 +6,8 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import Any, NoReturn
 
 import click
 
@@ -24,7 +25,7 @@ from etcd_agent.config import converters
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import literal
 from etcd_agent.daemon import logs
-from etcd_agent.errors import AgentError, ConfigError
+from etcd_agent.errors import AgentError, CheckError, ConfigError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_common.connection_options import name_and_password
 from etcd_common.display.questions import NoTerminal, is_confirmed
@@ -138,11 +139,14 @@ def _adopt(draft: Draft, adopter: Adopter, options: Mapping[str, Any]) -> None:
             for path in adopter.settings_files(plan)
         ],
     )
-    _show_and_ask(found, "Adopt these upstreams?", options)
+    _show_diff(found)
+    agent_setup.warn_of_hidden(draft.place, draft.config, plan.adoption.writable)
+    if not agent_setup.passes_in_sandbox(draft.place, partial(adopter.check_in_sandbox, plan)):
+        _stop(CheckError.exit_status)
+    _ask("Adopt these upstreams?", options)
     with progress("reloading"):
         adopted = adopter.carry_out(plan, found)
     echo("", f"Adopted: {adopted.detail}", *adopted.writes, "")
-    agent_setup.warn_of_hidden(draft.place, draft.config, plan.adoption.writable)
     _hand_over(draft, plan.resource)
     _section(
         "To go back:", [adopter.undo_command(), f"# the old files are below {adopted.backup.folder}/files"]
@@ -178,7 +182,8 @@ def _undo(undo: Undo, options: Mapping[str, Any]) -> None:
     )
     for path in undo.backup.outdated():
         _warn(f"the keys of {path} have changed since; the restored files have the servers of that time")
-    _show_and_ask(found, "Restore these files?", options)
+    _show_diff(found)
+    _ask("Restore these files?", options)
     with progress("restoring"):
         detail = undo.carry_out(_warn)
     echo("", f"Restored: {detail}")
@@ -205,12 +210,20 @@ def _warn(text: str) -> None:
     echo(styled(f"warning: {text}", fg="yellow"), err=True)
 
 
-def _show_and_ask(found: Preview, question: str, options: Mapping[str, Any]) -> None:
-    """Show the diff and ask. Returns only if the change is to be made."""
+def _stop(status: int) -> NoReturn:
+    echo("Nothing was changed.", err=True)
+    sys.exit(status)
+
+
+def _show_diff(found: Preview) -> None:
+    """Print the diff, and end the command if a check has failed."""
     preview.show([found])
     if found.error is not None:
-        echo("Nothing was changed.", err=True)
-        sys.exit(found.error.exit_status)
+        _stop(found.error.exit_status)
+
+
+def _ask(question: str, options: Mapping[str, Any]) -> None:
+    """End the command unless the change is to be made."""
     if options["dry_run"]:
         sys.exit(CHANGES)
     try:
@@ -218,5 +231,4 @@ def _show_and_ask(found: Preview, question: str, options: Mapping[str, Any]) -> 
     except NoTerminal:
         raise ConfigError("there is no terminal for the question: pass --yes. Nothing was changed") from None
     if not is_wanted:
-        echo("Nothing was changed.", err=True)
-        sys.exit(1)
+        _stop(1)

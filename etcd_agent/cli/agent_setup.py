@@ -3,30 +3,32 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 import click
 
-from etcd_agent.adopt.place import Place
+from etcd_agent.adopt.place import AgentPlace
+from etcd_agent.adopt.sandbox_check import credential_files
 from etcd_agent.cli.support import common
-from etcd_agent.cli.terminal import echo
+from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import instance_path
+from etcd_agent.errors import CheckError
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.systemd import drop_in
+from etcd_agent.systemd.sandbox import NoSandboxError
 from etcd_common.display.streams import styled
 
-_HIDDEN = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-"""Folders that the unit does not see, because of ProtectHome= and PrivateTmp=."""
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=str)
 
 
-def place_of(context: click.Context) -> Place:
+def place_of(context: click.Context) -> AgentPlace:
     """Return the agent that the common options select."""
     instance = common(context, "instance")
-    return Place(os.path.abspath(common(context, "path") or instance_path(instance)), instance)
+    return AgentPlace(os.path.abspath(common(context, "path") or instance_path(instance)), instance)
 
 
 def checked(convert: Callable[[Any], Any]) -> Callable[[str], Any]:
@@ -86,11 +88,28 @@ def dns_options(context: click.Context) -> dict[str, str | None]:
     return {name: common(context, name) for name in ("srv_domain", "srv_record")}
 
 
-def warn_of_hidden(place: Place, config: AgentConfig, paths: Iterable[str]) -> None:
+def warn_of_hidden(place: AgentPlace, config: AgentConfig, paths: Iterable[str]) -> None:
     """Warn of these files, and of the credentials, if they work on the command line but not in the unit."""
-    known = config.credentials
-    credentials = (known.client_cakeys, known.client_cert, known.client_key, known.password_file)
-    for path in (*credentials, *paths) if place.is_packaged else ():
-        if path and any(map(Path(path).is_relative_to, _HIDDEN)):
+    for path in (*credential_files(config), *paths) if place.is_packaged else ():
+        if any(map(Path(path).is_relative_to, drop_in.TEMPORARY)):
             warning = f"warning: {place.unit}.service cannot see {path}: move it to /etc or /srv"
             echo(styled(warning, fg="yellow"), err=True)
+
+
+def passes_in_sandbox(place: AgentPlace, check: Callable[[], Mapping[str, str]]) -> bool:
+    """Run a check inside the agent's unit, and print its result. False if it has found a problem."""
+    if not place.is_packaged:
+        return True
+    try:
+        with progress(f"checking inside {place.unit}.service"):
+            problems = list(check().values())
+    except NoSandboxError as reason:
+        echo(styled(f"warning: not checked inside {place.unit}.service: {reason}", fg="yellow"), err=True)
+        return True
+    except CheckError as error:
+        problems = [str(error)]
+    for problem in problems:
+        echo(styled(problem, fg="red"), err=True)
+    if not problems:
+        echo(f"The checks also pass inside the sandbox of {place.unit}.service.")
+    return not problems

@@ -1,51 +1,55 @@
-"""``check-config``: finds what would fail at the first apply, or with a key that does not exist yet.
-
-It checks this host and sends no request to the store.
-"""
+"""``etcd-py-agent check-config``."""
 
 from __future__ import annotations
 
-import os
-import re
-import shlex
-import shutil
 import sys
 from collections.abc import Iterator
 
 import click
 
-from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.adopt import sandbox_check
+from etcd_agent.adopt.place import AgentPlace
+from etcd_agent.cli.agent_setup import place_of
 from etcd_agent.cli.selinux import show_denials
 from etcd_agent.cli.support import LoadConfig
 from etcd_agent.cli.terminal import counted, echo, progress
+from etcd_agent.config import toml_table as tables
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import AgentError
-from etcd_agent.model.settings import AgentConfig, Command, Resource
-from etcd_agent.process import commands
-from etcd_agent.render.renderer import owner_ids
-
-_LIMIT_S = 10.0
-_ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
-_PROGRAM = re.compile(r"[\w./+@%:-]+")
+from etcd_agent.errors import CheckError, ConfigError
+from etcd_agent.model.settings import AgentConfig
+from etcd_agent.operations.config_check import problems
+from etcd_agent.systemd.sandbox import NoSandboxError
 
 
 @click.command("check-config")
+@click.option(
+    "--sandbox", is_flag=True, help="also try each resource inside the agent's unit; needs the store"
+)
+@click.option(sandbox_check.INSIDE, "is_inside", is_flag=True, hidden=True)
 @click.pass_obj
-def check_config(load_config: LoadConfig) -> None:
+def check_config(load_config: LoadConfig, sandbox: bool, is_inside: bool) -> None:
     """Check the configuration, without the store.
 
     Checks agent.toml, resource files, all branches of templates and the settings of plugins, and that
     programs, folders and owners exist. Warns of what SELinux would deny to the services. Exit status 1 if
     there is an error.
+
+    With --sandbox it also renders and checks each resource inside the sandbox of the agent's systemd unit,
+    and prints the drop-in for one that fails there. It changes nothing.
     """
+    if is_inside:
+        click.echo("\n" + sandbox_check.answer(sys.stdin.buffer.read()))
+        return
     config = load_config()
     logs.set_up("warning", "text")
     with progress("checking templates and programs"):
         applier = applier_of(config)
         found = list(problems(config, applier))
-        denials = [each for resource in config.resources for each in applier.denials(resource)]
+        denials = [denial for resource in config.resources for denial in applier.denials(resource)]
     show_denials(denials)
+    if sandbox and not found:
+        found = list(_sandbox_problems(place_of(click.get_current_context()), config))
     for problem in found:
         echo(problem, err=True)
     if found:
@@ -54,66 +58,20 @@ def check_config(load_config: LoadConfig) -> None:
     echo(f"{config.source}: {counted(len(config.resources), 'resource')}, no error{doubt}")
 
 
-def problems(config: AgentConfig, applier: ResourceApplier) -> Iterator[str]:
-    """One line for each problem, with the file that it is in."""
-    if not config.resources and not config.services:
-        yield f"{config.source}: there is no resource file {config.confdir}/conf.d/*.toml"
-    made = {
-        os.path.dirname(template.dest)
-        for resource in config.resources
-        for template in resource.templates
-        if template.make_directories
-    }
+def _sandbox_problems(place: AgentPlace, config: AgentConfig) -> Iterator[str]:
+    """Yield the lines about the resources that would fail inside the unit."""
+    cases = [sandbox_check.Case(resource) for resource in config.resources]
+    try:
+        with progress(f"checking inside {place.unit}.service"):
+            failed = sandbox_check.check(place, tables.read_text(place.path), cases, {})
+    except NoSandboxError as reason:
+        raise ConfigError(f"--sandbox: cannot check inside {place.unit}.service: {reason}") from None
+    except CheckError as error:
+        raise ConfigError(str(error)) from error
     for resource in config.resources:
-        for problem in (*_templates(resource, applier), *_folders(resource, made)):
-            yield f"{resource.source}: {problem}"
-        named = {"check.cmd": resource.check.cmd, "reload.cmd": resource.reload.cmd}
-        named |= {"health.cmd": resource.health.cmd, "reload.unit": ("systemctl",)}
-        if resource.reload.unit is None:
-            del named["reload.unit"]
-        for name, command in named.items() if not config.sync_only else ():
-            if missing := missing_program(command):
-                yield f"{resource.source}: {name}: there is no program {missing!r}"
-    for service in config.services:
-        if missing := missing_program(service.check.cmd):
-            yield f"{service.source}: check.cmd: there is no program {missing!r}"
-
-
-def _templates(resource: Resource, applier: ResourceApplier) -> list[str]:
-    try:
-        applier.check_templates(resource)
-        for template in resource.templates:
-            owner_ids(template)
-    except AgentError as error:
-        return [str(error)]
-    return applier.mistakes(resource)
-
-
-def _folders(resource: Resource, made: set[str]) -> Iterator[str]:
-    """Destinations whose folder is missing. ``made``: folders that another template creates."""
-    for template in resource.templates:
-        folder = os.path.dirname(template.dest)
-        while (template.make_directories or folder in made) and not os.path.lexists(folder):
-            folder = os.path.dirname(folder)
-        if not os.path.isdir(folder):
-            yield f"{template.dest}: there is no folder {folder} (make_directories = true makes it)"
-
-
-def missing_program(command: Command | None) -> str:
-    """The program that a command starts with, if this host does not have it; otherwise ""."""
-    if command is None:
-        return ""
-    if not isinstance(command, str):
-        program = command[0]
-        found = shutil.which(os.path.join("/", program) if "/" in program else program)
-        return "" if found or "{{" in program else program
-    try:
-        words = shlex.split(command)
-    except ValueError:
-        return ""  # the shell may expand it
-    program = next((word for word in words if not _ASSIGNMENT.fullmatch(word)), "")
-    if not _PROGRAM.fullmatch(program):
-        return ""
-    # Only the shell knows its builtins and functions.
-    ask = ("/bin/sh", "-c", 'command -v -- "$1"', "sh", program)
-    return "" if commands.run(ask, timeout_s=_LIMIT_S).ok else program
+        if resource.name in failed:
+            yield failed[resource.name]
+            folders = (sandbox_check.written_folder(template.dest) for template in resource.templates)
+            lines = sandbox_check.needed_directives(place, config, resource, folders)
+            yield f"The unit needs at least these lines (systemctl edit {place.unit}; then restart it):"
+            yield from (f"  {line}" for line in ("[Service]", *lines))

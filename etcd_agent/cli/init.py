@@ -1,7 +1,7 @@
 """``etcd-py-agent init``: from a sample to a working configuration, and its first plan.
 
 It writes all files or none: if the result does not load, the previous files are restored. It writes no key
-and no destination, and does not call systemctl.
+and no destination, and neither starts nor reloads the agent.
 """
 
 from __future__ import annotations
@@ -11,13 +11,16 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
-from etcd_agent.adopt.place import Place
-from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, drop_in, make_folder, write
+from etcd_agent.adopt import sandbox_check
+from etcd_agent.adopt.place import AgentPlace
+from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, make_folder, write
+from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Change
 from etcd_agent.cli import preview, terminal
 from etcd_agent.cli.agent_setup import (
@@ -27,6 +30,7 @@ from etcd_agent.cli.agent_setup import (
     dns_options,
     key_prefix,
     members,
+    passes_in_sandbox,
     place_of,
     warn_of_hidden,
 )
@@ -39,8 +43,9 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import StoreError
+from etcd_agent.errors import CheckError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.systemd import drop_in
 from etcd_common.display.streams import styled
 
 _NO_PLUGIN = "none"
@@ -112,16 +117,19 @@ def init(context: click.Context, /, **options: Any) -> None:
     sample = sample.adapted(options["prefix"] or sample.prefix, options["target"] or sample.target)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns), undo, force=True)]
-        for path, text in _files(place, load(place.path, place.instance), name, sample, options).items():
+        for path, text in _files(load(place.path, place.instance), name, sample, options).items():
             done.append(write(path, text, undo, force=options["force"]))
         config = load(place.path, place.instance)
         applier = applier_of(config)  # the plugins check their settings
+        (resource,) = selected(config, [name])
+        lines = sandbox_check.needed_directives(place, config, resource, _folders(sample))
+        text = drop_in.text_of(name, (*lines, *sample.directives))
+        done.append(write(place.drop_in_path(config, name), text, undo, force=options["force"]))
         # The unit can only be allowed to write a folder that exists.
         done += [f"created    {folder}/" for folder in _folders(sample) if make_folder(Path(folder), undo)]
         undo.pop_all()
     echo(*done)
     warn_of_hidden(place, config, [sample.target])
-    (resource,) = selected(config, [name])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status = 0
     if options["plan"]:
@@ -134,7 +142,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     sys.exit(status)
 
 
-def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
+def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> None:
     """Ask for what the options do not say."""
 
     def ask(name: str, question: str, default: str | None, kind: Any) -> None:
@@ -170,17 +178,14 @@ def _ask(options: dict[str, Any], place: Place, *, store_known: bool) -> None:
 # --- the files ----------------------------------------------------------------------------------------------
 
 
-def _files(
-    place: Place, config: AgentConfig, name: str, sample: Sample, options: Mapping[str, Any]
-) -> dict[str, str]:
-    """The texts of the resource file, its template and the drop-in, by path."""
+def _files(config: AgentConfig, name: str, sample: Sample, options: Mapping[str, Any]) -> dict[str, str]:
+    """The texts of the resource file and its template, by path."""
     path = f"{config.confdir}/conf.d/{name}.toml"
     files = {path: sample.with_unit(options["unit"], path) if options["unit"] else sample.text}
     if options["plugin"] == _NO_PLUGIN:
         source = f"{name}{Path(sample.target).suffix}.j2"
         files[path] = Sample(files[path]).with_source(source).text
         files[f"{config.template_dir}/{source}"] = template_text()
-    files[place.drop_in_path(config, name)] = drop_in(name, _folders(sample), sample.directives)
     return files
 
 
@@ -192,13 +197,14 @@ def _folders(sample: Sample) -> list[str]:
 
 
 def _first_plan(
-    place: Place, config: AgentConfig, resource: Resource, examples: dict[str, str]
+    place: AgentPlace, config: AgentConfig, resource: Resource, examples: dict[str, str]
 ) -> tuple[int, dict[str, str]]:
     """Show the plan. Returns the exit status, and the examples unless the store has keys of the resource."""
     echo()
     with store_of(config) as store:
         try:
-            if read(config, store, resource).entries:
+            stored = read(config, store, resource)
+            if stored.entries:
                 examples = {}
         except StoreError as error:
             echo(styled(f"There is no plan: {error}", fg="red"), err=True)
@@ -212,11 +218,15 @@ def _first_plan(
         found = preview.previews(config, store, [resource], change)
     preview.show(found)
     status = preview.exit_status(found)
-    return (0 if status == CHANGES else status), examples
+    if status not in (0, CHANGES):
+        return status, examples
+    case = sandbox_check.Case(resource, snapshot_with(stored, change.values))
+    check = partial(sandbox_check.check, place, tables.read_text(place.path), [case], {})
+    return (0 if passes_in_sandbox(place, check) else CheckError.exit_status), examples
 
 
 def _next_steps(
-    place: Place, resource: Resource, examples: Mapping[str, str], *, failed: bool
+    place: AgentPlace, resource: Resource, examples: Mapping[str, str], *, failed: bool
 ) -> Iterator[str]:
     """Yield the commands to run next, as lines for a shell."""
     if failed:

@@ -142,7 +142,7 @@ class AgentSpecs:
 
         ``files`` are future contents by destination, and ``removed`` are destinations that would be gone; all
         other files of the service count as they are on disk. Only the commands that preview a change call
-        it, and only where SELinux enforces. The agent concludes what the policy would deny.
+        it. The agent concludes what SELinux would deny, and which drop-in its own unit needs.
         """
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.cli.config_check import missing_program, problems
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError
+from etcd_agent.operations.config_check import missing_program, problems
 from tests.unit.agent.support import load_config, write_tree
 
 

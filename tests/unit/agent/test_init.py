@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent.adopt import place
-from etcd_agent.cli import agent_setup, terminal
+from etcd_agent.cli import terminal
 from etcd_agent.cli.samples import samples
 from etcd_agent.config import agent_file
 from etcd_agent.config.toml_edit import with_settings
@@ -62,7 +62,7 @@ def test_the_packaged_agent_gets_a_drop_in_and_keeps_its_comments(
 ) -> None:
     monkeypatch.setattr(agent_file, "DEFAULT_PATH", f"{tmp_path}/agent.toml")
     monkeypatch.setattr(place, "_UNITS", f"{tmp_path}/units")
-    monkeypatch.setattr(agent_setup, "_HIDDEN", (f"{tmp_path}/ca.crt",))
+    monkeypatch.setattr("etcd_agent.systemd.drop_in.TEMPORARY", (f"{tmp_path}/ca.crt",))
     monkeypatch.chdir(tmp_path)
     write_tree(tmp_path, {"agent.toml": PACKAGED, "ca.crt": "", "a.crt": "", "a.key": ""})
     (tmp_path / "a.key").chmod(0o600)
