@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from etcd_client.connection.tls import LiveContext, Tls
+from etcd_client.connection.tls import LiveVerifier, Tls
 from etcd_client.connection.transport import (
     Answer,
     ConnectFailed,
@@ -47,7 +47,7 @@ class Protocols:
 
     def __init__(self, tls: Tls, options: tuple[float, float, int, int], *, keep: bool) -> None:
         self._tls = tls
-        self._context = LiveContext(tls)
+        self._verifier = LiveVerifier(tls)
         self._options = options
         self._keep = keep
         self._used: list[Transport] = []
@@ -143,5 +143,5 @@ class Protocols:
         from etcd_ctl.grpc.calls import GrpcTransport
         from etcd_ctl.grpc.connection import Options
 
-        self._used.append(transport := GrpcTransport(self._tls, self._context, Options(*self._options)))
+        self._used.append(transport := GrpcTransport(self._tls, self._verifier, Options(*self._options)))
         return transport

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import Awaitable
-from typing import Any
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 from etcd_client._fork import ForkAware
-from etcd_client.connection.tls import LiveContext, Tls
+from etcd_client._tls.server import Server
+from etcd_client.connection.tls import LiveVerifier, Tls
 from etcd_client.connection.transport import (
     EXPECTS_TLS,
     AsyncResponse,
@@ -40,7 +41,7 @@ class AiohttpTransport(ForkAware):
     def __init__(self, tls: Tls) -> None:
         super().__init__()
         self._tls = tls
-        self._live_context = LiveContext(tls)
+        self._live_verifier = LiveVerifier(tls)
         self._session: aiohttp.ClientSession | None = None
 
     async def send(self, request: Request) -> AsyncResponse:
@@ -49,27 +50,26 @@ class AiohttpTransport(ForkAware):
             # Each watch has a connection, so a limit would let watches block the renewals of leases.
             connector = aiohttp.TCPConnector(limit=0, use_dns_cache=False)
             self._session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
-        secured: dict[str, Any] = {}
-        if request.url.startswith("https:"):
-            secured = {"ssl": self._live_context.current(), "server_hostname": self._tls.server_name}
+        is_https = request.url.startswith("https:")
         # aiohttp has one limit for reading head and body, and none for sending.
         is_stream = request.body_timeout_s is not None
         limits = aiohttp.ClientTimeout(
             connect=request.connect_timeout_s, sock_read=None if is_stream else request.read_timeout_s
         )
+        send = partial(
+            self._session.request,
+            request.method,
+            request.url,
+            data=request.body,
+            headers={"Content-Type": "application/json", **request.headers},
+            timeout=limits,
+            allow_redirects=False,
+        )
         try:
             async with asyncio.timeout(request.connect_timeout_s + request.read_timeout_s):
-                response = await self._session.request(
-                    request.method,
-                    request.url,
-                    data=request.body,
-                    headers={"Content-Type": "application/json", **request.headers},
-                    timeout=limits,
-                    allow_redirects=False,
-                    **secured,
-                )
+                response = await (self._send_verified(send, request) if is_https else send())
         except _FAILURES as error:
-            problem = await asyncio.to_thread(self._tls_problem, error, request) if secured else None
+            problem = await asyncio.to_thread(self._tls_problem, error, request) if is_https else None
             raise (ConnectFailed(problem) if problem else _translated(error)) from error
         return _Response(response, request.body_timeout_s)
 
@@ -80,6 +80,15 @@ class AiohttpTransport(ForkAware):
 
     def _reset_in_child(self) -> None:
         self._session = None
+
+    async def _send_verified(
+        self, send: Callable[..., Awaitable[aiohttp.ClientResponse]], request: Request
+    ) -> aiohttp.ClientResponse:
+        return await self._live_verifier.current().connect_async(
+            Server.at(request.url, self._tls.server_name),
+            request.connect_timeout_s,
+            lambda context, name: send(ssl=context, server_hostname=name),
+        )
 
     def _tls_problem(self, error: Exception, request: Request) -> str | None:
         from etcd_client.connection.refusals import problem_of  # A slow import; failures are rare.

@@ -48,7 +48,7 @@ def describe(
         state = "expired"
     elif begin > now:
         state = "not valid yet"
-    elif any(each.weak_key or each.weak_signature for each in _fields_of(certificate)):
+    elif any(parsed.weakness for parsed in _fields_of(certificate)):
         state = "too weak"
     elif not is_complete:
         state = "unknown issuer"

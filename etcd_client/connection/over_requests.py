@@ -6,16 +6,18 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterator
-from socket import SHUT_WR
-from typing import Any
+from functools import partial
+from socket import SHUT_WR, socket
+from typing import TYPE_CHECKING, Any
 
 import requests
 import urllib3
 from requests.adapters import HTTPAdapter
-from urllib3.connection import HTTPSConnection
+from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from etcd_client._fork import ForkAware, ProcessLock
-from etcd_client.connection.tls import LiveContext, Tls
+from etcd_client._tls.server import Server
+from etcd_client.connection.tls import LiveVerifier, Tls
 from etcd_client.connection.transport import (
     ConnectFailed,
     ConnectionLost,
@@ -26,6 +28,9 @@ from etcd_client.connection.transport import (
     causes_of,
     expected_tls,
 )
+
+if TYPE_CHECKING:
+    from etcd_client._tls.verifier import Verifier
 
 
 class RequestsTransport(ForkAware):
@@ -40,7 +45,7 @@ class RequestsTransport(ForkAware):
         super().__init__()
         self._proxies = {"all": proxy} if proxy else {}
         self._tls = tls
-        self._live_context = LiveContext(tls)
+        self._live_verifier = LiveVerifier(tls)
         if tls.insecure_skip_verify:
             # It was asked for by name; a warning for each request would be noise.
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
@@ -51,7 +56,7 @@ class RequestsTransport(ForkAware):
     def send(self, request: Request) -> Response:
         session = self._borrow()
         if request.url.startswith("https:"):
-            self._mount(session, self._live_context.current())
+            self._mount(session, self._live_verifier.current())
         try:
             response = session.request(
                 request.method,
@@ -95,12 +100,12 @@ class RequestsTransport(ForkAware):
         session.verify = not self._tls.insecure_skip_verify
         return session
 
-    def _mount(self, session: requests.Session, context: ssl.SSLContext) -> None:
+    def _mount(self, session: requests.Session, verifier: Verifier) -> None:
         """Gives the session the present certificates; its connections with former ones are closed."""
         adapter = session.get_adapter("https://")
-        if not isinstance(adapter, TlsAdapter) or adapter.context is not context:
+        if not isinstance(adapter, TlsAdapter) or adapter.verifier is not verifier:
             adapter.close()
-            session.mount("https://", TlsAdapter(context, self._tls.server_name))
+            session.mount("https://", TlsAdapter(verifier, self._tls.server_name))
 
     def _explained(self, error: Exception, request: Request) -> TransportError:
         """As `_translated`; for https also which check of TLS failed."""
@@ -208,13 +213,32 @@ def _innermost_text(causes: list[BaseException]) -> str:
 
 
 class _Connection(HTTPSConnection):
-    """Reads the server's alert if it ends the connection while the request is sent.
-
-    In TLS 1.3 the server checks the client's certificate when the client has already begun to send. Without
-    the alert a refusal could not be told from a lost request.
+    """A connection that the verifier opens. urllib3's own way changes the context: once pyOpenSSL is
+    injected, it turns off the check of the host name.
     """
 
+    def __init__(self, *arguments: Any, verifier: Verifier, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._verifier = verifier
+
+    def connect(self) -> None:
+        server = Server(self._tunnel_host or self.host, self._tunnel_port or self.port, self.server_hostname)
+        self.sock = self._verifier.connect(server, self._dial, ["http/1.1"])
+        self.is_verified = self.sock.context.verify_mode == ssl.CERT_REQUIRED
+
+    def _dial(self) -> socket:
+        """Return a TCP connection to the server, through the proxy if there is one."""
+        HTTPConnection.connect(self)
+        plain: socket = self.sock
+        self.sock = None
+        return plain
+
     def send(self, data: Any) -> None:
+        """Reads the server's alert if it ends the connection while the request is sent.
+
+        In TLS 1.3 the server checks the client's certificate when the client has already begun to send.
+        Without the alert a refusal could not be told from a lost request.
+        """
         try:
             super().send(data)
         except (ssl.SSLError, ConnectionError):
@@ -228,21 +252,26 @@ class _Pool(urllib3.HTTPSConnectionPool):
 
 
 class TlsAdapter(HTTPAdapter):
-    """requests' adapter with a context of ours, and a name to verify that can differ from the URL's host."""
+    """requests' adapter with a verifier, and a name to verify that can differ from the URL's host."""
 
-    def __init__(self, context: ssl.SSLContext, server_name: str | None) -> None:
-        self.context = context
+    def __init__(self, verifier: Verifier, server_name: str | None) -> None:
+        self.verifier = verifier
         self._server_name = server_name
         super().__init__()
 
     def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
-        if self._server_name is not None:
-            options["server_hostname"] = self._server_name
-        super().init_poolmanager(*arguments, **options, ssl_context=self.context)
-        self.poolmanager.pool_classes_by_scheme = {"https": _Pool}
+        super().init_poolmanager(*arguments, **options)
+        self._use_verifier(self.poolmanager)
 
     def proxy_manager_for(self, proxy: str, **options: Any) -> Any:
-        return super().proxy_manager_for(proxy, **options, ssl_context=self.context)
+        manager = super().proxy_manager_for(proxy, **options, ssl_context=self.verifier.context)
+        if proxy.startswith("http:"):  # Only urllib3 can nest TLS in TLS, for a proxy with https.
+            self._use_verifier(manager)
+        return manager
+
+    def _use_verifier(self, manager: Any) -> None:
+        pool = partial(_Pool, verifier=self.verifier, server_hostname=self._server_name)
+        manager.pool_classes_by_scheme = {"https": pool}
 
     def cert_verify(self, *arguments: Any, **options: Any) -> None:
         """Files are not given to the connection: the context has them."""

@@ -8,11 +8,8 @@ failed.
 
 from __future__ import annotations
 
-import _ssl
 import datetime
-import socket
 import ssl
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from traceback import walk_tb
@@ -20,6 +17,8 @@ from urllib.parse import urlsplit
 
 from cryptography import x509
 
+from etcd_client._tls.server import Server
+from etcd_client._tls.verifier import read_chain
 from etcd_client.certificates import CertificateError
 from etcd_client.certificates.describe import hosts_of
 from etcd_client.certificates.issue import name_of
@@ -65,24 +64,12 @@ class Attempt:
         return self.tls.server_name or urlsplit(self.url).hostname or ""
 
     def certificate(self) -> x509.Certificate:
-        """What the server presents, unverified; only a handshake is sent. Raises OSError, ValueError."""
-        parts = urlsplit(self.url)
-        address = (parts.hostname or "", parts.port or 443)
-        context = Tls(insecure_skip_verify=True).context()
-        with (
-            socket.create_connection(address, timeout=self.timeout_s) as connection,
-            context.wrap_socket(
-                connection, server_hostname=self.server_name, do_handshake_on_connect=False
-            ) as secured,
-        ):
-            # In TLS 1.2 a server that requires a client certificate refuses now, after it has sent its own.
-            with suppress(ssl.SSLError):
-                secured.do_handshake()
-            # SSLSocket has this method from Python 3.13 on; the object below has it in every version used.
-            chain = secured._sslobj.get_unverified_chain()  # type: ignore[attr-defined]
-            if not chain:
-                raise ValueError("the server has sent no certificate")
-            return x509.load_der_x509_certificate(chain[0].public_bytes(_ssl.ENCODING_DER))
+        """What the server presents, unverified; only a handshake is sent. Raises ValueError."""
+        server = Server.at(self.url, self.tls.server_name)
+        chain = read_chain(server.dialer(self.timeout_s), server.name)
+        if not chain:
+            raise ValueError("the server has sent no certificate")
+        return x509.load_der_x509_certificate(chain[0])
 
 
 def problem_of(error: BaseException, request: Request, tls: Tls) -> str | None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from http.client import HTTPException
-from urllib.request import urlopen
+from contextlib import closing
+from http import HTTPStatus
+from http.client import responses
 
+from etcd_client.connection.transport import Request, TransportError
 from etcd_ctl.commandline import Failure
 from etcd_ctl.settings import Settings
 
@@ -18,12 +20,19 @@ def values(settings: Settings, endpoint: str) -> dict[str, float]:
 
 def read(settings: Settings, endpoint: str, parse: Callable[[str], dict[str, float]]) -> dict[str, float]:
     """Raises Failure."""
+    from etcd_client.connection.over_requests import RequestsTransport  # most commands do without
+
     url = f"{settings.url(endpoint)}/metrics"
+    request = Request(url, b"", settings.command_timeout_s, settings.command_timeout_s, method="GET")
     try:
-        context = settings.tls().context() if url.startswith("https:") else None
-        with urlopen(url, timeout=settings.command_timeout_s, context=context) as page:
+        with (
+            closing(RequestsTransport(settings.tls())) as transport,
+            closing(transport.send(request)) as page,
+        ):
+            if page.status != HTTPStatus.OK:
+                raise Failure(f"{url}: HTTP Error {page.status}: {responses.get(page.status, '')}")
             return parse(page.read().decode())
-    except (OSError, ValueError, HTTPException) as error:
+    except (TransportError, ValueError) as error:
         raise Failure(f"{url}: {error}") from None
 
 

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from etcd_client.admin.gateway import methods
 from etcd_client.connection.session import NOTE
-from etcd_client.connection.tls import LiveContext, Tls
+from etcd_client.connection.tls import LiveVerifier, Tls
 from etcd_client.connection.transport import (
     Answer,
     ConnectFailed,
@@ -38,9 +38,9 @@ _ALL_WATCHES = "-1"
 class GrpcTransport:
     """Each call has a connection to itself, which later calls use again. Thread-safe."""
 
-    def __init__(self, tls: Tls, context: LiveContext, options: Options) -> None:
+    def __init__(self, tls: Tls, verifier: LiveVerifier, options: Options) -> None:
         self._tls = tls
-        self._context = context
+        self._verifier = verifier
         self._options = options
         self._lock = threading.Lock()
         self._idle: dict[str, list[Connection]] = defaultdict(list)
@@ -139,8 +139,8 @@ class GrpcTransport:
             if connection.is_free():
                 return connection
             connection.close()
-        context = self._context.current() if endpoint.startswith("https:") else None
-        return Connection(endpoint, self._tls, context, self._options, timeout_s)
+        verifier = self._verifier.current() if endpoint.startswith("https:") else None
+        return Connection(endpoint, self._tls, verifier, self._options, timeout_s)
 
     def _give_back(self, endpoint: str, connection: Connection) -> None:
         with self._lock:

@@ -14,9 +14,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
+from etcd_client._tls.server import Server
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import (
     EXPECTS_TLS,
@@ -30,6 +31,9 @@ from etcd_client.connection.transport import (
 from etcd_common.grpc import Call, Cause, Channel, End, Failure, Status
 
 logger = logging.getLogger(__name__)
+
+if TYPE_CHECKING:
+    from etcd_client._tls.verifier import Verifier
 
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 INVALID_ARGUMENT = 3
@@ -53,20 +57,26 @@ class Options(NamedTuple):
 
 
 def connect(
-    url: str, tls: Tls, context: ssl.SSLContext | None, preface: bytes, timeout_s: float
+    url: str, tls: Tls, verifier: Verifier | None, preface: bytes, timeout_s: float
 ) -> tuple[socket.socket, bytes]:
     """A socket that does not block, and the first bytes of a server that has answered `preface` in HTTP/2.
 
-    context: for https. Raises ConnectFailed, or OtherProtocol if the server has only HTTP/1.
+    verifier: for https. Raises ConnectFailed, or OtherProtocol if the server has only HTTP/1.
     """
     parts = urlsplit(url)
+    address = (parts.hostname or "", parts.port or 2379)
+
+    def dial() -> socket.socket:
+        plain = socket.create_connection(address, timeout_s)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return plain
+
     sock = None
     try:
-        sock = socket.create_connection((parts.hostname, parts.port or 2379), timeout_s)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if context is not None:
-            context.set_alpn_protocols(["h2", "http/1.1"])
-            sock = context.wrap_socket(sock, server_hostname=tls.server_name or parts.hostname)
+        if verifier is None:
+            sock = dial()
+        else:
+            sock = verifier.connect(Server(*address, tls.server_name), dial, ["h2", "http/1.1"])
         # In TLS 1.3 the refusal of the client's certificate arrives now. Reading raises it.
         with suppress(ssl.SSLError, ConnectionError):
             sock.sendall(preface)
@@ -85,7 +95,7 @@ def connect(
         raise ConnectFailed(EXPECTS_TLS)
     if first:
         raise OtherProtocol("the server has no HTTP/2, which gRPC needs")
-    raise ClosedAtOnce("the server has closed the connection" + ("" if context else "; does it use https?"))
+    raise ClosedAtOnce("the server has closed the connection" + ("" if verifier else "; does it use https?"))
 
 
 def _explained(error: Exception, request: Request, tls: Tls) -> str:
@@ -135,13 +145,13 @@ class Connection:
     """`send` and `abort` are for any thread, the other methods for the thread that makes the calls."""
 
     def __init__(
-        self, url: str, tls: Tls, context: ssl.SSLContext | None, options: Options, timeout_s: float
+        self, url: str, tls: Tls, verifier: Verifier | None, options: Options, timeout_s: float
     ) -> None:
         """Connects. Raises as `connect`."""
         self._options = options
         self._lock = threading.Lock()
         self._channel = Channel[_Inbox](url, _WINDOW_BYTES, options.max_response_bytes, self._keep)
-        self._socket, self._unparsed = connect(url, tls, context, self._channel.data_to_send(), timeout_s)
+        self._socket, self._unparsed = connect(url, tls, verifier, self._channel.data_to_send(), timeout_s)
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._unwritten = bytearray()

@@ -22,7 +22,7 @@ import hpack
 from etcd_client.client import Client
 from etcd_client.connection.auth import TOKEN_TEXTS
 from etcd_client.connection.runtime import finish
-from etcd_client.connection.tls import Tls
+from etcd_client.connection.tls import Tls, verifier_of
 from etcd_client.connection.transport import ConnectFailed, ConnectionLost
 from etcd_client.errors import InvalidArgument, Unreachable
 from etcd_client.ops import put_body
@@ -216,9 +216,9 @@ class Load:
         failure = None
         for url in self._session.in_order():
             try:
-                context = self._tls.context() if url.startswith("https:") else None
+                verifier = verifier_of(self._tls) if url.startswith("https:") else None
                 preface = _PREFACE + _frame(_SETTINGS, 0, 0, b"")
-                sock, first = connect(url, self._tls, context, preface, self._session.timeout_s)
+                sock, first = connect(url, self._tls, verifier, preface, self._session.timeout_s)
             except (ConnectFailed, ValueError) as error:
                 failure = Unreachable(f"cannot connect: {error}", endpoint=url)
                 self._errors[str(failure)] += 1

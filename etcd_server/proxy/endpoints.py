@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-import ssl
 from collections.abc import Iterable, Sequence
 from random import Random
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from etcd_client._tls.verifier import Verifier
 from etcd_client.connection.srv import Srv
 from etcd_server.config import flag_values
 from etcd_server.config.settings import ConfigError
@@ -124,19 +124,12 @@ def in_order(members: Sequence[Endpoint], turn: int, random: Random) -> list[End
     return ordered
 
 
-def trusting(flag: str, ca_file: str) -> ssl.SSLContext:
-    """A context that verifies members by this file, or by the host's CAs. Raises ConfigError."""
-    from etcd_client.certificates.context import VerifyingContext  # A slow import, needed only for TLS.
-
-    context = VerifyingContext()
+def trusting(flag: str, ca_file: str, *, insecure: bool = False) -> Verifier:
+    """Return a verifier of members that trusts this file, or the host's CAs. Raises ConfigError."""
     try:
-        if ca_file:
-            context.load_verify_locations(ca_file)
-        else:
-            context.load_default_certs()
-    except OSError as error:
-        raise ConfigError(f"--{flag}: cannot load {ca_file}: {error.strerror}") from None
-    return context
+        return Verifier(ca_file or None, insecure=insecure)
+    except ValueError as error:
+        raise ConfigError(f"--{flag}: cannot load {str(error).removeprefix('CA file ')}") from None
 
 
 def probe_when_idle(connection: socket.socket) -> None:

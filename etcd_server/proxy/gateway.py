@@ -10,8 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-import socket
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -19,6 +17,8 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from etcd_client._tls.server import Server
+from etcd_client._tls.verifier import Verifier
 from etcd_server.config.settings import ConfigError
 from etcd_server.proxy import endpoints
 from etcd_server.proxy.endpoints import CONNECT_LIMIT_S, Endpoint
@@ -62,8 +62,8 @@ def _find(values: Values) -> list[Endpoint]:
     found, srv = endpoints.find(values), endpoints.srv_of(values)
     if srv is None or srv.server_name is None:
         return found
-    context = endpoints.trusting("trusted-ca-file", values["trusted-ca-file"])
-    problems = {member: _verify(member, context, srv.server_name) for member in found}
+    verifier = endpoints.trusting("trusted-ca-file", values["trusted-ca-file"])
+    problems = {member: _verify(member, verifier, srv.server_name) for member in found}
     refused = "; ".join(f"{member}: {problem}" for member, problem in problems.items() if problem)
     if all(problems.values()):
         raise ConfigError(f"--discovery-srv: no member has shown a certificate for {srv.domain}: {refused}")
@@ -72,11 +72,11 @@ def _find(values: Values) -> list[Endpoint]:
     return [member for member, problem in problems.items() if not problem]
 
 
-def _verify(member: Endpoint, context: ssl.SSLContext, name: str) -> str:
+def _verify(member: Endpoint, verifier: Verifier, name: str) -> str:
     """Why a member does not show a certificate for `name`, or ""."""
+    server = Server(member.host, member.port, name)
     try:
-        with socket.create_connection((member.host, member.port), CONNECT_LIMIT_S) as plain:
-            context.wrap_socket(plain, server_hostname=name).close()
+        verifier.connect(server, server.dialer(CONNECT_LIMIT_S)).close()
     except OSError as error:
         return endpoints.reason(error)
     return ""

@@ -8,13 +8,15 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
+from http.client import HTTPConnection, HTTPException
 from typing import NamedTuple
 
-import urllib3
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from etcd_client._tls.server import Server
 from etcd_server.api import errors
 from etcd_server.api.methods import METHODS
 from etcd_server.api.proto import rpc_pb2
@@ -154,15 +156,15 @@ class Pages:
         problem = "no member is connected"
         for member in self._pool.connected:
             try:
-                context = self._security.context() if member.is_tls else None
-                with urllib3.PoolManager(
-                    ssl_context=context, server_hostname=self._security.server_name
-                ) as http:
-                    url = f"http{'s' * member.is_tls}://{member}{path}"
-                    page = http.request("GET", url, timeout=CONNECT_LIMIT_S, retries=False)
-            except (urllib3.exceptions.HTTPError, ConfigError) as error:
+                with closing(HTTPConnection(member.host, member.port, CONNECT_LIMIT_S)) as http:
+                    if member.is_tls:
+                        server = Server(member.host, member.port, self._security.server_name)
+                        dial = server.dialer(CONNECT_LIMIT_S)
+                        http.sock = self._security.verifier().connect(server, dial, ["http/1.1"])
+                    http.request("GET", path)
+                    page = http.getresponse()
+                    kind = page.headers.get("Content-Type", "text/plain")
+                    return HttpAnswer(page.status, [("Content-Type", kind)], page.read())
+            except (OSError, HTTPException, ConfigError) as error:
                 problem = f"{member}: {error}"
-            else:
-                kind = page.headers.get("Content-Type", "text/plain")
-                return HttpAnswer(page.status, [("Content-Type", kind)], page.data)
         return error_text(503, problem)

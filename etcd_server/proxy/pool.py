@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import NamedTuple
 
+from etcd_client._tls.server import Server
+from etcd_client._tls.verifier import Verifier
 from etcd_server.api import errors
 from etcd_server.api.proto.health_pb2 import HealthCheckResponse
 from etcd_server.config.settings import ConfigError
@@ -36,9 +38,9 @@ _NOT_SERVING = HealthCheckResponse(status=HealthCheckResponse.NOT_SERVING).Seria
 
 
 class Security(NamedTuple):
-    """context: makes one from the present files; raises ConfigError. server_name: None: the member's host."""
+    """verifier: of the present files; raises ConfigError. server_name: None: the member's host."""
 
-    context: Callable[[], ssl.SSLContext]
+    verifier: Callable[[], Verifier]
     server_name: str | None
 
 
@@ -245,15 +247,24 @@ class Pool:
 
     async def _connect(self, endpoint: Endpoint, member: _Member) -> Connection:
         """Raises OSError, ConfigError."""
-        context = await asyncio.to_thread(self._security.context) if endpoint.is_tls else None
-        if context is not None:
-            context.set_alpn_protocols(["h2"])
-        connection = Connection(endpoint, self._options, self._report, self._repeat, member.is_wanted.set)
-        name = self._security.server_name if endpoint.is_tls else None
-        async with asyncio.timeout(CONNECT_LIMIT_S):
-            transport, _ = await self._loop.create_connection(
-                lambda: connection, endpoint.host, endpoint.port, ssl=context, server_hostname=name
+        verifier = await asyncio.to_thread(self._security.verifier) if endpoint.is_tls else None
+
+        async def attempt(
+            context: ssl.SSLContext | None, name: str | None
+        ) -> tuple[asyncio.Transport, Connection]:
+            if context is not None:
+                context.set_alpn_protocols(["h2"])
+            protocol = Connection(endpoint, self._options, self._report, self._repeat, member.is_wanted.set)
+            return await self._loop.create_connection(
+                lambda: protocol, endpoint.host, endpoint.port, ssl=context, server_hostname=name
             )
+
+        async with asyncio.timeout(CONNECT_LIMIT_S):
+            if verifier is None:
+                transport, connection = await attempt(None, None)
+            else:
+                server = Server(endpoint.host, endpoint.port, self._security.server_name)
+                transport, connection = await verifier.connect_async(server, CONNECT_LIMIT_S, attempt)
             try:
                 if problem := await connection.ready:
                     raise ConnectionError(problem)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import ssl
 from functools import partial
 from pathlib import Path
 
+from etcd_client._tls.verifier import Verifier
 from etcd_client.certificates.fields import blocks_of, parse
 from etcd_server.config import tls
 from etcd_server.config.settings import ConfigError
@@ -62,23 +62,23 @@ def to_members(values: Values) -> Security:
     if values["insecure-skip-tls-verify"]:
         log.warning("--insecure-skip-tls-verify: any host can pose as a member; use it only for tests")
     if is_wanted_to_members(values):
-        _context(values)
+        _verifier(values)
     srv = endpoints.srv_of(values)
-    return Security(partial(_context, values), srv.server_name if srv else None)
+    return Security(partial(_verifier, values), srv.server_name if srv else None)
 
 
-def _context(values: Values) -> ssl.SSLContext:
+def _verifier(values: Values) -> Verifier:
     """The files are read for each connection, so renewed ones need no restart."""
-    context = endpoints.trusting("cacert", values["cacert"])
-    if values["insecure-skip-tls-verify"]:
-        context.verify_mode = ssl.CERT_NONE
-    if path := values["cert"]:
-        try:
-            context.load_cert_chain(path, values["key"], password="")
-            name = parse(blocks_of(Path(path).read_bytes())[0]).common_name
-        except (OSError, ValueError, IndexError) as error:
-            raise ConfigError(f"--cert, --key: cannot load {path} and {values['key']}: {error}") from None
-        if name:
-            risk = "members would take each client without a token for this user"
-            raise ConfigError(f'--cert: {path} has the common name "{name}", expected none: {risk}')
-    return context
+    ca_file, path, insecure = values["cacert"], values["cert"], values["insecure-skip-tls-verify"]
+    verifier = endpoints.trusting("cacert", ca_file, insecure=insecure)
+    if not path:
+        return verifier
+    try:
+        verifier.present(path, values["key"])
+        name = parse(blocks_of(Path(path).read_bytes())[0]).common_name
+    except (OSError, ValueError, IndexError) as error:
+        raise ConfigError(f"--cert, --key: cannot load {path} and {values['key']}: {error}") from None
+    if name:
+        risk = "members would take each client without a token for this user"
+        raise ConfigError(f'--cert: {path} has the common name "{name}", expected none: {risk}')
+    return verifier

@@ -123,11 +123,11 @@ def _secure(session: requests.Session, tls: TlsFiles) -> None:
     import urllib3
 
     from etcd_client.connection.over_requests import TlsAdapter
-    from etcd_server.runtime.tls.peer_context import peer_context
+    from etcd_server.runtime.tls.peer_verifier import peer_verifier
 
     session.verify = not tls.auto
     try:
-        session.mount("https://", TlsAdapter(peer_context(tls), tls.server_name or None))
+        session.mount("https://", TlsAdapter(peer_verifier(tls), tls.server_name or None))
     except ValueError as error:
         raise FetchFailed(str(error)) from None
     # --peer-auto-tls does not identify members; docs/security.md says so.

@@ -44,9 +44,11 @@ class Kind:
     """Part of the reason for a refusal."""
     stricter: tuple[str, ...] = ()
     """The verifiers that refuse it although Go does not; docs/security.md lists these kinds."""
+    laxer: tuple[str, ...] = ()
+    """Those whose library accepts it although Go does not."""
 
     def is_accepted(self, side: str, verifier: str) -> bool:
-        return side in self.go_accepts and verifier not in self.stricter
+        return verifier in self.laxer or (side in self.go_accepts and verifier not in self.stricter)
 
     def write(self, folder: Path) -> None:
         folder.mkdir(parents=True)
@@ -103,7 +105,11 @@ def _leaves() -> Iterator[Kind]:
         "unknown critical extension", NEITHER, leaf(ROOT, UNKNOWN), words="critical extension 1.2.3.4"
     )
     yield of_root(
-        "an extension twice", NEITHER, leaf(ROOT, *[m.extension("1.2.3.4", m.NULL)] * 2), words="be read"
+        "an extension twice",
+        NEITHER,
+        leaf(ROOT, *[m.extension("1.2.3.4", m.NULL)] * 2),
+        words="be read",
+        laxer=(PYTHON,),
     )
     yield of_root("expired", NEITHER, leaf(ROOT, days=PAST), words="expired on 20")
     yield of_root("not yet valid", NEITHER, leaf(ROOT, days=FUTURE), words="from 20")
@@ -151,6 +157,8 @@ def _names() -> Iterator[Kind]:
         yield of_root(
             f"{listed} for {host}", go, make("app", ROOT, hosts(listed)), host=host, words=f"for {host}"
         )
+    for other in ("10.0.0.1", "localhost", "*.etcd.default.svc"):
+        yield of_root(f"*.etcd and {other}", BOTH, make("app", ROOT, hosts("*.etcd", other)), host="a.etcd")
     yield of_root(
         "names of other kinds", BOTH, make("app", ROOT, hosts("spiffe://a/b", "a@b.example", "", "127.0.0.1"))
     )
@@ -208,7 +216,13 @@ def _trusted_leaves() -> Iterator[Kind]:
     ):
         yield kind(title, go, [made], [made], words=words)
     former = leaf(None, authority())
-    yield kind("self-signed and renewed", NEITHER, [leaf(None, authority(), key=former.key)], [former])
+    yield kind(
+        "self-signed and renewed",
+        NEITHER,
+        [leaf(None, authority(), key=former.key)],
+        [former],
+        laxer=(PYTHON,),
+    )
     yield kind("sibling of a pinned one", NEITHER, [leaf(ROOT)], [leaf(ROOT)], words="unknown")
 
 
@@ -364,6 +378,16 @@ def _rotations() -> Iterator[Kind]:
     yield kind("intermediate renewed with other identifiers", BOTH, [bound, renewed], [ROOT])
     yield kind("cross-signed, the leaf names the former root", BOTH, [bound, crossed], [new])
     yield kind("the cross-signed intermediate is trusted", BOTH, [bound], [crossed])
+    yield kind(
+        "other identifiers and another key",
+        NEITHER,
+        [bound, make("middle", ROOT, authority())],
+        [ROOT],
+        words="known name",
+    )
+    yield kind("other identifiers and a forged copy", NEITHER, [bound, forged], [ROOT], words="known name")
+    for_any = leaf(MIDDLE, purposes(m.ANY))
+    yield kind("cross-signed, for any purpose", BOTH, [for_any, MIDDLE, crossed], [new])
     narrow = middle(ROOT, m.constraints("10.0.0.0/8"))
     yield kind("intermediate renewed with wider constraints", BOTH, [below, narrow, MIDDLE], [ROOT])
     for network, go in (("127.0.0.0/8", BOTH), ("10.0.0.0/8", NEITHER)):
@@ -381,7 +405,11 @@ def _rotations() -> Iterator[Kind]:
     last = make("last", None, authority(0))
     rolled = make("last", last, authority())
     yield kind(
-        "a new key counts for the path length", NEITHER, [leaf(rolled), rolled], [last], words="path length"
+        "a new key counts for the path length",
+        NEITHER,
+        [leaf(rolled), rolled],
+        [last],
+        words="path length",
     )
     for length in (255, 256, 2**31 - 1, 2**32, 2**63 - 1):
         top = make("top", None, authority(length))

@@ -16,7 +16,7 @@ from pathlib import Path
 from etcd_agent.config import agent_file
 from etcd_agent.store import follower
 from etcd_client import Client, aio
-from etcd_client.connection.tls import Tls
+from etcd_client.connection.tls import Tls, verifier_of
 from etcd_ctl.grpc import connection as grpc
 from etcd_server.config.discovery import Discovery
 from etcd_server.config.tls import TlsFiles
@@ -116,7 +116,7 @@ def by_aiohttp(asked: Asked) -> None:
 
 def by_grpc(asked: Asked) -> None:
     tls = Tls(asked.ca, None, asked.host)
-    grpc.connect(asked.server.url, tls, tls.context(), b"preface", WAIT_S)
+    grpc.connect(asked.server.url, tls, verifier_of(tls), b"preface", WAIT_S)
 
 
 def by_agent(asked: Asked) -> None:
@@ -179,3 +179,5 @@ PLACES: list[Callable[[Asked], None]] = [
 """Each raises an error: why the server was refused, or its answer."""
 BY_URL_ONLY = (by_agent, by_discovery_v2, by_discovery_v3)
 """They take the expected name from the URL."""
+FOR_EACH_KIND = (by_requests, by_aiohttp, by_joining)
+"""A socket, asyncio, and the place that has revocation lists."""

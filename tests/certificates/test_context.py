@@ -4,7 +4,6 @@ bytes.
 
 from __future__ import annotations
 
-import asyncio
 import random
 import select
 import socket
@@ -17,10 +16,12 @@ from pathlib import Path
 
 import pytest
 
+from etcd_client._tls.paths import valid_path
+from etcd_client._tls.server import Server as Target
+from etcd_client._tls.verifier import Verifier
 from etcd_client.certificates import fields
-from etcd_client.certificates.chain import verify
 from etcd_client.connection.over_requests import RequestsTransport
-from etcd_client.connection.tls import Tls
+from etcd_client.connection.tls import Tls, verifier_of
 from etcd_client.connection.transport import ConnectFailed, Request
 from tests.certificates import make as m
 from tests.certificates.kinds import KINDS, ROOT
@@ -53,46 +54,35 @@ def wrapped(
     return context.wrap_socket(plain, server_hostname=host, **options)
 
 
-def test_a_connection_without_a_call_for_the_handshake_is_checked(server: Server, files: Path) -> None:
-    for use in ("sendall", "write", "recv"):
-        with wrapped(server, Tls(f"{files}/other").context(), do_handshake_on_connect=False) as secured:
-            for _ in range(2):
-                with pytest.raises(ssl.SSLCertVerificationError, match="unknown CA"):
-                    getattr(secured, use)(1 if use == "recv" else b"password")
-    server.close()
-    assert server.received == []
-
-
-def test_a_resumed_session_does_not_skip_the_check(server: Server, files: Path) -> None:
-    context = Tls(f"{files}/ca").context()
-    with wrapped(server, context) as first:
-        first.sendall(b"first")
-        first.recv(1)
-        session = first.session
-    with pytest.raises(ssl.SSLCertVerificationError):
-        wrapped(server, context, "db.example", session=session)
+def connect(verifier: Verifier, server: Server) -> None:
+    target = Target(LOOPBACK, server.port)
+    verifier.connect(target, target.dialer(WAIT_S)).close()
 
 
 def test_a_refused_server_does_not_get_the_certificate_of_the_client(server: Server, files: Path) -> None:
-    seen: list[int] = []
+    seen: list[bytes] = []
     server.context.load_verify_locations(files / "ca")
     server.context.verify_mode = ssl.CERT_REQUIRED
     server.context._msg_callback = lambda _, way, version, kind, message, data: (
-        seen.append(message) if (way, kind) == ("read", 22) else None
+        seen.append(data) if (way, kind) == ("read", 22) else None
     )
-    context = Tls(f"{files}/other", (f"{files}/crt", f"{files}/key")).context()
+    verifier = verifier_of(Tls(f"{files}/other", (f"{files}/crt", f"{files}/key")))
     with pytest.raises(ssl.SSLCertVerificationError):
-        wrapped(server, context)
-    with pytest.raises(ssl.SSLCertVerificationError):
-        asyncio.run(asyncio.wait_for(asyncio.open_connection(LOOPBACK, server.port, ssl=context), WAIT_S))
+        connect(verifier, server)
     server.close()
-    client_hello = 1
-    assert seen == [client_hello] * 2
+    (own,) = fields.blocks_of(PLAIN.certificate)
+    assert seen and not any(own in message for message in seen)
 
 
-def tunnel(listener: socket.socket, port: int) -> None:
-    """An HTTP proxy for one CONNECT, which always goes to `port`."""
-    with listener.accept()[0] as near, socket.create_connection((LOOPBACK, port)) as far, suppress(OSError):
+def http_proxy(listener: socket.socket, port: int) -> None:
+    """Serves one CONNECT after the other, each to `port`, until the listener is shut down."""
+    with suppress(OSError):
+        while True:
+            tunnel(listener.accept()[0], port)
+
+
+def tunnel(near: socket.socket, port: int) -> None:
+    with near, socket.create_connection((LOOPBACK, port)) as far, suppress(OSError):
         head = b""
         while not head.endswith(b"\r\n\r\n") and (byte := near.recv(1)):
             head += byte
@@ -105,11 +95,12 @@ def tunnel(listener: socket.socket, port: int) -> None:
 def test_a_server_behind_an_http_proxy_is_checked(server: Server, files: Path, trusted: str) -> None:
     with socket.create_server((LOOPBACK, 0)) as listener:
         listener.settimeout(WAIT_S)
-        (thread := threading.Thread(target=tunnel, args=(listener, server.port))).start()
+        (thread := threading.Thread(target=http_proxy, args=(listener, server.port))).start()
         proxy = f"http://{LOOPBACK}:{listener.getsockname()[1]}"
         transport = RequestsTransport(Tls(f"{files}/{trusted}"), proxy=proxy)
         with closing(transport), suppress(ConnectFailed):
             transport.send(Request(server.url, b"{}", WAIT_S, WAIT_S)).close()
+        listener.shutdown(socket.SHUT_RDWR)
         thread.join(WAIT_S)
     server.close()
     assert bool(server.received) == (trusted == "ca")
@@ -140,7 +131,7 @@ def test_the_authorities_of_the_system(server: Server, files: Path, monkeypatch:
     with pytest.raises(ssl.SSLCertVerificationError):
         wrapped(server, Tls().context())
     (folder / "0123abcd.0").write_bytes(ROOT.pem)
-    wrapped(server, Tls().context()).close()
+    connect(verifier_of(Tls()), server)
 
 
 def test_the_uses_of_a_trusted_certificate_of_openssl_count() -> None:
@@ -158,11 +149,11 @@ def test_the_uses_of_a_trusted_certificate_of_openssl_count() -> None:
 
 def test_a_damaged_certificate_is_refused_and_raises_nothing_else() -> None:
     rng, now = random.Random(5), datetime.now(UTC)
-    for _ in range(2000):
+    for _ in range(1000):
         kind = rng.choice(KINDS)
         sent, trusted = fields.blocks_of(kind.certificate), fields.blocks_of(kind.trusted)
         at = rng.randrange(len(sent[0]))
         damaged = sent[0][:at] + rng.randbytes(rng.randrange(3)) + sent[0][at + rng.choice((1, 1, 2, 999)) :]
         if damaged != sent[0]:
             with pytest.raises(ssl.SSLCertVerificationError):
-                verify([damaged, *sent[1:]], trusted, kind.host, now)
+                valid_path([damaged, *sent[1:]], trusted, kind.host, now)

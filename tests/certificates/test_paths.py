@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, mldsa, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from etcd_client.certificates.chain import verify
+from etcd_client._tls.paths import valid_path
 from tests.certificates.make import LOOPBACK, authority, make, rsa_key
 
 NOW = datetime.now(UTC)
@@ -41,14 +41,14 @@ def test_a_signature_counts_only_with_its_own_key(new_key, digest, scheme):
 
     right, wrong = new_key(0), new_key(1)
     sent = [issued("app", right, x509.SubjectAlternativeName([x509.DNSName("db.example")]))]
-    verify(sent, [issued("root", right, x509.BasicConstraints(True, None))], "db.example", NOW)
+    valid_path(sent, [issued("root", right, x509.BasicConstraints(True, None))], "db.example", NOW)
     with pytest.raises(ssl.SSLCertVerificationError, match="another CA"):
-        verify(sent, [issued("root", wrong, x509.BasicConstraints(True, None))], "db.example", NOW)
+        valid_path(sent, [issued("root", wrong, x509.BasicConstraints(True, None))], "db.example", NOW)
 
 
 def test_authorities_that_all_sign_each_other_are_refused_at_the_limit():
     each = [make(f"ca{number}", None, authority()) for number in range(12)]
     crossed = [make(one.subject, other, authority(), key=one.key) for one in each for other in each]
     sent = [made.der for made in (make("app", each[0], LOOPBACK), *crossed)]
-    with pytest.raises(ssl.SSLCertVerificationError, match="over 100 checks"):
-        verify(sent, [make("root", None, authority()).der], "127.0.0.1", NOW)
+    with pytest.raises(ssl.SSLCertVerificationError, match="over 500 paths"):
+        valid_path(sent, [make("root", None, authority()).der], "127.0.0.1", NOW)

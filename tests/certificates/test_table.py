@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from etcd_client.connection.over_requests import RequestsTransport
 from etcd_client.connection.session import Backoff
 from etcd_client.connection.tls import Tls
+from etcd_client.connection.transport import ConnectFailed, Request
 from etcd_server.config.tls import TlsFiles, TlsProtocols
 from etcd_server.runtime.tls.certificates import listener_use
 from etcd_server.transport import _wire
@@ -27,6 +29,18 @@ from tests.waiting import WAIT_S
 PLAIN = KINDS[0]
 NAME_OF_A_LIBRARY = re.compile(r"[a-z][A-Z][a-z]|[A-Z]{3}_[A-Z]{3}|_ssl\.c")
 each_kind = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.title)
+AT_EACH_PLACE = (
+    "plain",
+    "expired",
+    "unknown authority",
+    "127.0.0.2 for 127.0.0.1",
+    "*.etcd for a.etcd",
+    "for any purpose",
+    "for clients",
+    "root renewed with other identifiers",
+    "intermediate renewed with wider constraints",
+)
+"""One kind for each way through the verifier, which all places share."""
 _links = count(1)
 
 
@@ -110,7 +124,7 @@ def test_where_python_connects(kind: Kind, files: Path, monkeypatch: pytest.Monk
     """A server that is refused receives no byte."""
     monkeypatch.setattr(Backoff, "next_s", lambda self: 10 * WAIT_S)  # A client gives up after one attempt.
     context = presenting(ssl.PROTOCOL_TLS_SERVER, files / "crt", files / "key")
-    for place in places.PLACES:
+    for place in places.PLACES if kind.title in AT_EACH_PLACE else places.FOR_EACH_KIND:
         # As in etcd, a client has no revocation list.
         if (kind.crl and place is not places.by_joining) or (
             kind.host != LOOPBACK and place in places.BY_URL_ONLY
@@ -138,5 +152,12 @@ def test_as_own_files_on_both_sides(kind: Kind, files: Path, served: Owner, port
     served.wire.configure_tls("t", **own)
     served.wire.configure_client_tls(**own, server_name=kind.host)
     assert link_problem(served, f"https://{LOOPBACK}:{port}") == ""
-    context = Tls(f"{files}/ca", (f"{files}/crt", f"{files}/key")).context()
-    assert is_served(port, context, kind.host)
+    tls = Tls(f"{files}/ca", (f"{files}/crt", f"{files}/key"), kind.host)
+    request = Request(f"https://{LOOPBACK}:{port}/echo", b"", WAIT_S, WAIT_S, method="GET")
+    with closing(RequestsTransport(tls)) as transport:
+        if kind.title == "*.etcd for a.etcd":  # docs/security.md lists it.
+            with pytest.raises(ConnectFailed, match=r"issue it again with the name a\.etcd"):
+                transport.send(request)
+            return
+        with closing(transport.send(request)) as response:
+            assert response.status == 200

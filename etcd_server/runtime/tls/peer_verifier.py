@@ -4,30 +4,30 @@ the members that the links of the wire accept. Imported only by a member that ha
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
 from cryptography import x509
 
-from etcd_client.certificates.context import VerifyingContext
+from etcd_client._tls.names import is_for
+from etcd_client._tls.verifier import Verifier
 from etcd_client.certificates.fields import Certificate
-from etcd_client.connection.tls import Tls
+from etcd_client.connection.tls import Tls, verifier_of
 from etcd_server.config.tls import TlsFiles
 from etcd_server.runtime.tls.certificates import outgoing_files
 
 _LIST = b"-----BEGIN X509 CRL-----"
 
 
-def peer_context(tls: TlsFiles) -> ssl.SSLContext:
+def peer_verifier(tls: TlsFiles) -> Verifier:
     """Raises ValueError, which names the file that cannot be used."""
     files = outgoing_files(tls)
     pair = (files["certificate"], files["key"]) if "certificate" in files else None
-    context = Tls(files.get("ca"), pair, insecure_skip_verify="ca" not in files).context()
-    assert isinstance(context, VerifyingContext)
-    context.objection = partial(_objection, tls, _revoked(tls.crl_file) if tls.crl_file else ())
-    return context
+    verifier = verifier_of(Tls(files.get("ca"), pair, insecure_skip_verify="ca" not in files))
+    if "ca" in files:
+        verifier.objection = partial(_objection, tls, _revoked(tls.crl_file) if tls.crl_file else ())
+    return verifier
 
 
 def _revoked(path: str) -> set[int]:
@@ -47,6 +47,6 @@ def _objection(tls: TlsFiles, revoked: Collection[int], sent: Sequence[Certifica
         return "it is revoked"
     if tls.allowed_common_names and sent[0].common_name not in tls.allowed_common_names:
         return f"its common name {sent[0].common_name!r} is not allowed (--peer-cert-allowed-cn)"
-    if tls.allowed_hostnames and not any(map(sent[0].is_for, tls.allowed_hostnames)):
+    if tls.allowed_hostnames and not any(is_for(sent[0], host) for host in tls.allowed_hostnames):
         return "none of its hosts is allowed (--peer-cert-allowed-hostname)"
     return ""
