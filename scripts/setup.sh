@@ -23,6 +23,7 @@ psql postgresql postgresql-server test-all
 pgbouncer pgbouncer pgbouncer test-all
 dnsmasq dnsmasq-base dnsmasq test-all
 my_print_defaults mariadb-client-core mariadb test-all
+mariadb-dump mariadb-client mariadb test-all
 mariadbd mariadb-server-core mariadb-server test-all
 mariadb_config libmariadb-dev mariadb-connector-c-devel test-all
 pkg-config pkgconf pkgconf-pkg-config test-all

@@ -28,7 +28,7 @@ from etcd_agent import (
 )
 
 from ..common import envfile, extra_lines, processes
-from . import drivers, formats, model, pool, spring
+from . import drivers, formats, model, option_file, pool, spring
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -54,6 +54,7 @@ class Settings:
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
     env_reader: str = envfile.UNSTATED
+    my_cnf_reader: str = ""
 
     @property
     def console(self) -> pool.Console:
@@ -79,6 +80,7 @@ def settings_of(resource: Resource) -> Settings | None:
         extra=table.take("extra", extra_lines.setting(model.LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
+        my_cnf_reader=table.take("my_cnf_reader", tables.choice(*option_file.READERS), ""),
     )
     table.finish()
     return settings
@@ -132,7 +134,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         ),
         "jdbc_url": single(formats.jdbc_url),
         "jdbc_properties": single(formats.jdbc_properties),
-        "my_cnf": single(formats.my_cnf),
+        "my_cnf": lambda view, name="": formats.my_cnf(one(view, name), settings.my_cnf_reader),
         "django_databases": lambda view: formats.django_databases(model.databases(view), settings.name),
         "mysql_url": single(formats.mysql_url),
         "redis_url": single(formats.redis_url),

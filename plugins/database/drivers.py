@@ -47,6 +47,7 @@ def dotnet_string(database: Database) -> str:
         return formats.mongodb_url(database, "dotnet")
     database.need("dotnet_string", POSTGRESQL, MYSQL)
     if database.engine == POSTGRESQL:
+        database = database.without_default_socket("Npgsql")
         options = translated(postgresql_drivers.with_implied_mode(database), postgresql_drivers.NPGSQL)
         host, port = database.hosts[0]
         every = ",".join(f"{formats.bracketed(name)}:{number}" for name, number in database.hosts)
@@ -56,7 +57,9 @@ def dotnet_string(database: Database) -> str:
         host, port = database.only_host("dotnet_string")
         how = {"Protocol": "Unix"} if host.startswith("/") else {"Port": str(port)}
         fields = {"Server": host, **how}
-    fields |= {"Database": database.database, "Username": database.user}
+    fields["Database"] = database.database
+    if database.user:
+        fields["Username"] = database.user
     if database.password is not None:
         fields["Password"] = database.password
     fields |= options
@@ -76,7 +79,8 @@ def rails_yaml(database: Database, environment: str) -> str:
     """config/database.yml with one environment (Rails, "Configuring a Database")."""
     database.need("rails_yaml", POSTGRESQL, MYSQL)
     if database.engine == POSTGRESQL:
-        fields = {"adapter": "postgresql", "host": database.host_list, "port": database.port_list}
+        adapter = "postgis" if database.notation.scheme == "postgis" else "postgresql"
+        fields = {"adapter": adapter, "host": database.host_list, "port": database.port_list}
     else:
         host, port = database.only_host("rails_yaml")
         where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}

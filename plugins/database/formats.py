@@ -8,21 +8,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
-from functools import partial
 from typing import Any
 from urllib.parse import quote
 
-from etcd_agent import RenderError
+from etcd_agent import RenderError, warn
 
 from ..common import envfile
-from . import mysql_drivers, postgresql_drivers
-from .model import MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
-from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security
-from .options import CA_ONLY, VERIFY_CA, Driver, flag, refused, standard, translated
+from . import mysql_drivers, option_file, postgresql_drivers
+from .model import DEFAULT_SOCKET, MARIADB, MONGODB, MONGODB_SRV, MYSQL, POSTGRESQL, REDIS, Database
+from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security, standard_name
+from .options import CA_ONLY, VERIFY_CA, Driver, flag, is_standard, refused, standard, translated
+from .urls import Notation
 
 _DJANGO = {POSTGRESQL: "django.db.backends.postgresql", MYSQL: "django.db.backends.mysql"}
+_GEODJANGO = "django.contrib.gis.db.backends.postgis"
 _DRIVERS = {POSTGRESQL: "postgresql+psycopg", MYSQL: "mysql+pymysql"}
 _DRIVER = re.compile(r"[a-z0-9_]+(?:\+[a-z0-9_]+)?")
 _PDO_ATTRIBUTE = re.compile(r"(?:[A-Z]+_)?ATTR_[A-Z0-9_]+")
@@ -61,26 +62,42 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def libpq_uri(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> str:
+def libpq_uri(database: Database, driver: Driver = postgresql_drivers.LIBPQ, scheme: str = POSTGRESQL) -> str:
     """``postgresql://...`` for libpq and everything built on it (PostgreSQL, "Connection URIs")."""
     database.need("libpq_uri", POSTGRESQL)
-    hosts = ",".join(
-        f"{encoded(host) if host.startswith('/') else bracketed(host)}:{port}"
-        for host, port in database.hosts
-    )
-    path = f"{hosts}/{encoded(database.database)}"
-    options = translated(database, driver)
-    return f"postgresql://{_credentials(database)}{path}{query(options.items())}"
+    hosts, parameters = _libpq_hosts(database)
+    parameters += translated(database, driver).items()
+    return f"{scheme}://{_credentials(database)}{hosts}/{encoded(database.database)}{query(parameters)}"
+
+
+def _libpq_hosts(database: Database) -> tuple[str, list[tuple[str, str]]]:
+    """The hosts of a URI: what stands before the path, and the parameters.
+
+    libpq reads them in both places, but SQLAlchemy takes a socket only as a parameter.
+    """
+    port = [] if database.port_list == "5432" else [("port", database.port_list)]
+    if database.host_list == DEFAULT_SOCKET:
+        return "", port
+    if database.notation.host_parameter:
+        placeholder, parameters = _url_host(database.notation.first_host), [("host", database.host_list)]
+        if placeholder and len(database.hosts) == 1:
+            return f"{placeholder}:{database.port_list}", parameters
+        return "", parameters + port
+    return ",".join(f"{_url_host(host)}:{number}" for host, number in database.hosts), []
+
+
+def _url_host(host: str) -> str:
+    return bracketed(quote(host, safe=":"))
 
 
 def libpq_dsn(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> str:
     """``host='...' port='...'`` (PostgreSQL, "Keyword/Value Connection Strings")."""
     database.need("libpq_dsn", POSTGRESQL)
     fields = {
-        "host": database.host_list,
+        **({"host": database.host_list} if database.host_list else {}),
         "port": database.port_list,
         "dbname": database.database,
-        "user": database.user,
+        **({"user": database.user} if database.user else {}),
         **({} if database.password is None else {"password": database.password}),
         **translated(database, driver),
     }
@@ -100,7 +117,7 @@ def pgpass(databases: Iterable[Database]) -> str:
             continue
         for host, port in database.hosts:
             # libpq uses "localhost" for its default folder, which depends on how it was built.
-            names = [host, "localhost"] if host in _DEFAULT_SOCKET_FOLDERS else [host]
+            names = [host, "localhost"] if host in _DEFAULT_SOCKET_FOLDERS else [host or "localhost"]
             for name in names:
                 fields = (name, str(port), database.database, database.user, database.password)
                 lines.append(":".join(_escaped(text, "\\:") for text in fields) + "\n")
@@ -110,12 +127,17 @@ def pgpass(databases: Iterable[Database]) -> str:
 def sqlalchemy_url(database: Database, driver: str = "") -> str:
     """The URL for ``sqlalchemy.create_engine``; ``driver`` as ``postgresql+asyncpg``."""
     database.need("sqlalchemy_url", POSTGRESQL, MYSQL)
-    driver = driver or _DRIVERS[database.engine]
+    driver = driver or _sqlalchemy_driver(database)
     if not _DRIVER.fullmatch(driver):
         raise RenderError(f"sqlalchemy_url: expected a driver such as postgresql+psycopg, not {driver!r}")
     tables = mysql_drivers if database.engine == MYSQL else postgresql_drivers
     table = tables.SQLALCHEMY.get(driver.partition("+")[2], tables.OTHER_SQLALCHEMY)
-    pairs = list(translated(database, table).items())
+    if table is tables.OTHER_SQLALCHEMY and driver == database.notation.scheme:
+        # Without a table for this driver, its own URL is the best guide. No driver's names have a hyphen.
+        names = [name for name in database.notation.parameters if "-" not in name]
+    else:
+        names = []
+    pairs = list(_translated_except(database, table, names).items())
     path = database.database
     if encoded(path) != path:
         # SQLAlchemy's versions differ in whether they decode the path. Parameters go to the driver.
@@ -123,7 +145,9 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
         path = ""
     first, port = database.hosts[0]
     where = f"{bracketed(first)}:{port}"
-    if first.startswith("/") and len(database.hosts) == 1:
+    if database.host_list == DEFAULT_SOCKET:
+        where, pairs[:0] = _libpq_hosts(database)
+    elif first.startswith("/") and len(database.hosts) == 1:
         where = ""
         if database.engine == MYSQL:
             pairs.insert(0, ("unix_socket", first))
@@ -137,24 +161,49 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
     return f"{driver}://{_credentials(database)}{where}/{path}{query(pairs)}"
 
 
+def _sqlalchemy_driver(database: Database) -> str:
+    """The dialect and the driver that the database's URL names, or the default."""
+    scheme = database.notation.scheme
+    if "+" in scheme and not database.notation.is_of_jdbc:
+        return scheme
+    return "mariadb+pymysql" if scheme == MARIADB else _DRIVERS[database.engine]
+
+
+def _translated_except(database: Database, driver: Driver, names: Collection[str]) -> dict[str, str]:
+    """As ``translated``, but the options with these names are in the driver's terms already."""
+    own = database.own_options(driver.group)
+    kept = {name: value for name, value in database.options.items() if name in names and name not in own}
+    others = {name: value for name, value in database.options.items() if name not in kept}
+    return kept | translated(replace(database, options=others), driver)
+
+
+def _jdbc_options(database: Database, driver: Driver) -> dict[str, str]:
+    """The driver's parameters, with those about TLS that a JDBC URL has had, such as ``useSSL``."""
+    written = database.notation.parameters if database.notation.is_of_jdbc else ()
+    engine = database.engine
+    names = [name for name in written if not is_standard(engine, standard_name(engine, name))]
+    return _translated_except(database, driver, names)
+
+
 def jdbc_url(database: Database) -> str:
     """``jdbc:postgresql://...``, and the like for mysql and mariadb, without user and password."""
     database.need("jdbc_url", POSTGRESQL, MYSQL)
+    database = database.without_default_socket("JDBC")
     if any(host.startswith("/") for host, _ in database.hosts):
         database.refuse("JDBC knows no Unix sockets")
     hosts = ",".join(f"{bracketed(host)}:{port}" for host, port in database.hosts)
     if database.variant == MARIADB:
         return f"jdbc:mariadb://{hosts}/{_for_mariadb_j(database)}"
     if database.engine == MYSQL:
-        options = translated(database, mysql_drivers.CONNECTOR_J)
+        options = _jdbc_options(database, mysql_drivers.CONNECTOR_J)
     else:
-        options = translated(postgresql_drivers.with_implied_mode(database), postgresql_drivers.PGJDBC)
+        options = _jdbc_options(postgresql_drivers.with_implied_mode(database), postgresql_drivers.PGJDBC)
     return f"jdbc:{database.engine}://{hosts}/{encoded(database.database)}{query(sorted(options.items()))}"
 
 
 def _for_mariadb_j(database: Database) -> str:
     """The database and the options of a URL for MariaDB's driver, which decodes nothing."""
-    options = sorted(translated(database, mysql_drivers.MARIADB_J).items())
+    options = sorted(_jdbc_options(database, mysql_drivers.MARIADB_J).items())
     for name, value in options:
         if "&" in value:
             database.refuse(f"MariaDB's JDBC driver cannot read an ampersand in its option {name!r}")
@@ -165,10 +214,14 @@ def _for_mariadb_j(database: Database) -> str:
 
 def jdbc_properties(database: Database) -> str:
     """``url``, ``user`` and ``password`` for java.util.Properties."""
-    fields = {"url": jdbc_url(database), "user": database.user}
+    return java_properties({"url": jdbc_url(database), **_jdbc_login(database)})
+
+
+def _jdbc_login(database: Database) -> dict[str, str]:
+    fields = {"user": database.user} if database.user else {}
     if database.password is not None:
         fields["password"] = database.password
-    return java_properties(fields)
+    return fields
 
 
 def java_properties(fields: Mapping[str, str]) -> str:
@@ -191,8 +244,8 @@ def _utf16(character: str) -> list[int]:
     return [int.from_bytes(data[at : at + 2], "big") for at in range(0, len(data), 2)]
 
 
-def my_cnf(database: Database) -> str:
-    """``[client]`` of an option file (MySQL, "Using Option Files")."""
+def my_cnf(database: Database, reader: str = "") -> str:
+    """``[client]`` of an option file (MySQL, "Using Option Files"); see ``option_file`` for ``reader``."""
     database.need("my_cnf", MYSQL)
     host, port = database.only_host("my_cnf")
     where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
@@ -200,6 +253,7 @@ def my_cnf(database: Database) -> str:
     of_mariadb = _taken(options, "mariadb.")
     if command := standard(database, database.options, set()).get("init-command"):
         options["init-command"] = command
+    options = {option_file.spelling(database, name, reader): value for name, value in options.items()}
     client = {**where, "user": database.user, **options}
     if database.password is not None:
         client["password"] = database.password
@@ -218,7 +272,10 @@ def _my_lines(fields: Mapping[str, str]) -> str:
 
 
 def django_databases(databases: Iterable[Database], default: str = "") -> str:
-    """A Python module with ``DATABASES``; ``default`` names the database for Django's "default"."""
+    """A Python module with ``DATABASES``; ``default`` names the database for Django's "default".
+
+    Without that name, a single database is there under its own name and as "default".
+    """
     found: dict[str, dict[str, object]] = {}
     for database in databases:
         if database.engine not in _DJANGO or database.is_pool_only:
@@ -226,7 +283,7 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
         options = _django_options(database)
         alias = "default" if database.name == default else database.name
         entry: dict[str, object] = {
-            "ENGINE": _DJANGO[database.engine],
+            "ENGINE": _GEODJANGO if database.notation.scheme == "postgis" else _DJANGO[database.engine],
             "NAME": database.database,
             "USER": database.user,
             "HOST": database.host_list,
@@ -239,7 +296,13 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
         entry |= {name: options.pop(name) for name in list(options) if name.isupper()}
         if options:
             entry["OPTIONS"] = options
-        found[alias] = entry
+        if alias not in found or database.name == default:  # another database may be called "default"
+            found[alias] = entry
+    if not default and len(found) == 1:
+        (found["default"],) = found.values()
+    if "default" not in found:
+        known = ", ".join(found) or "none"
+        warn(f'Django needs a database "default"; choose it with the setting name (known: {known})')
     return f"DATABASES = {_python(found)}\n"
 
 
@@ -314,12 +377,8 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
 
 def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
-    forms: Mapping[str, Callable[[Database], str]] = {
-        POSTGRESQL: partial(libpq_uri, driver=postgresql_drivers.ANY_URL),
-        MYSQL: mysql_url, REDIS: redis_url, MONGODB: mongodb_url,
-    }  # fmt: skip
     fields = {
-        "URL": forms[database.engine](database),
+        "URL": _application_url(database),
         "HOST": database.host_list,
         "PORT": database.port_list,
         "NAME": database.database,
@@ -332,6 +391,22 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str =
             fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
     return envfile.lines(variables, variables, reader)
+
+
+def _application_url(database: Database) -> str:
+    """The URL for an unknown application: in the notation in which it was given, else in the engine's own."""
+    notation = database.notation
+    if database.engine == REDIS:
+        return redis_url(database)
+    if database.engine == MONGODB:
+        return mongodb_url(database)
+    if notation.is_of_jdbc:
+        return jdbc_url(replace(database, jdbc={**database.jdbc, **_jdbc_login(database)}))
+    if "+" in notation.scheme or notation.parameters.count("host") > 1:
+        return sqlalchemy_url(database, notation.scheme)
+    if database.engine == MYSQL:
+        return mysql_url(database, notation.scheme or MYSQL)
+    return libpq_uri(database, postgresql_drivers.ANY_URL, notation.scheme or POSTGRESQL)
 
 
 def libpq_env(database: Database, *, reader: str = "shell") -> str:
@@ -349,17 +424,22 @@ def libpq_env(database: Database, *, reader: str = "shell") -> str:
     return envfile.lines(fields, fields, reader)
 
 
-def mysql_url(database: Database) -> str:
+def mysql_url(database: Database, scheme: str = MYSQL) -> str:
     """``mysql://...`` (MySQL, "Connecting to the Server Using URI-Like Strings")."""
     database.need("mysql_url", MYSQL)
     host, port = database.only_host("mysql_url")
     # Each program that reads such a URL has its own names, so the options are checked and stay as they are.
     standard(database, database.options, set())
-    if host.startswith("/"):
-        options = query([("socket", host), *database.options.items()])
-        return f"mysql://{_credentials(database)}localhost/{encoded(database.database)}{options}"
-    where = f"{bracketed(host)}:{port}/{encoded(database.database)}"
-    return f"mysql://{_credentials(database)}{where}{query(database.options.items())}"
+    notation = database.notation if database.notation.scheme == scheme else Notation()
+    parameters = list(database.options.items())
+    if not host.startswith("/"):
+        where = f"{bracketed(host)}:{port}"
+    elif notation.first_host.startswith("/"):
+        where = encoded(host)
+    else:
+        where = "localhost"
+        parameters.insert(0, (notation.host_parameter or "socket", host))
+    return f"{scheme}://{_credentials(database)}{where}/{encoded(database.database)}{query(parameters)}"
 
 
 def redis_url(database: Database, group: str = "") -> str:
@@ -378,6 +458,8 @@ def redis_url(database: Database, group: str = "") -> str:
     if uses_tls and host.startswith("/"):
         database.refuse("the option 'ssl' cannot be translated for a Unix socket of Redis")
     scheme = "rediss" if uses_tls else "redis"
+    if database.notation.scheme.endswith(("+sentinel", "+cluster")):
+        scheme += "+" + database.notation.scheme.rpartition("+")[2]
     if host.startswith("/"):
         return f"unix://{_credentials(database)}{host}{query([('db', database.database), *options.items()])}"
     where = f"{bracketed(host)}:{port}/{database.database}"

@@ -10,10 +10,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
-from etcd_agent import RenderError, View, syntax
+from etcd_agent import RenderError, View, syntax, warn
 
 from ..common.extra_lines import Extra, Lines
 from ..common.key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
@@ -25,6 +25,8 @@ MARIADB, MONGODB_SRV = "mariadb", "mongodb+srv"
 MARKER = "etcd_py_agent"  # the last entry of pgbouncer's [databases]
 FALLBACK = "*"
 """The name of pgbouncer's entry for all databases that have no entry of their own."""
+DEFAULT_SOCKET = ""
+"""The host of a PostgreSQL URL that names none: the socket folder that libpq was built with."""
 _FIELDS = ("engine", "host", "port", "user", "password", "database", "patroni", "role", "url")
 _GROUPS = ("options", "jdbc", "pgbouncer", "go", "dotnet", "rails", "django", "php", "sqlalchemy")
 _SECTIONS = ("users", "peers")
@@ -41,8 +43,8 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 class Database:
     """The connection data for all formats.
 
-    ``hosts`` are names, IP addresses without brackets, or socket folders. ``user`` is "" if there is none.
-    ``variant`` is MARIADB, MONGODB_SRV or "".
+    ``hosts`` are names, IP addresses without brackets, socket folders, or DEFAULT_SOCKET. ``user`` is "" if
+    there is none. ``variant`` is MARIADB, MONGODB_SRV or "".
     """
 
     name: str
@@ -61,6 +63,9 @@ class Database:
     php: Mapping[str, str] = field(default_factory=dict)
     sqlalchemy: Mapping[str, str] = field(default_factory=dict)
     variant: str = ""
+    notation: urls.Notation = field(default=urls.Notation(), compare=False)
+    has_default_user: bool = field(default=False, compare=False)
+    """Whether a URL leaves the user to the driver, which takes the account that the application runs as."""
 
     @property
     def host_list(self) -> str:
@@ -73,7 +78,7 @@ class Database:
     @property
     def is_pool_only(self) -> bool:
         """Whether this is only an entry of pgbouncer, whose clients bring the user or the database's name."""
-        return self.engine == POSTGRESQL and not (self.user and self.database)
+        return self.engine == POSTGRESQL and not ((self.user or self.has_default_user) and self.database)
 
     def own_options(self, group: str) -> Mapping[str, str]:
         """The options in the terms of one driver; none for the group ""."""
@@ -89,6 +94,16 @@ class Database:
         if len(self.hosts) != 1:
             self.refuse(f"{form} knows one host, not {len(self.hosts)}")
         return self.hosts[0]
+
+    def without_default_socket(self, form: str) -> Database:
+        """The database for a driver that cannot find libpq's default socket: at localhost, with a warning."""
+        if all(host != DEFAULT_SOCKET for host, _ in self.hosts):
+            return self
+        warn(
+            f"/databases/{self.name}: the URL means libpq's default socket, which {form} cannot find, so it "
+            "gets TCP to localhost; name the host in the URL"
+        )
+        return replace(self, hosts=tuple((host or "localhost", port) for host, port in self.hosts))
 
     def need(self, form: str, *engines: str) -> None:
         """RenderError if the format is for other engines."""
@@ -157,8 +172,8 @@ class _Reader(Reader):
         top = f"/databases/{name}"
         data = self._object(top, "url") if self.exists(top) else self._tree(top)
         self.names(top, data, (*_FIELDS, *_GROUPS))
-        if has_url := "url" in data:
-            data = self._with_url(top, data)
+        has_url, has_host_field = "url" in data, "host" in data
+        data, notation = self._with_url(top, data) if has_url else (data, urls.Notation())
         named = self.field(top, data, "engine", choice(tuple(urls.ENGINES)), POSTGRESQL)
         engine, default_port = urls.ENGINES[named]
         if engine != POSTGRESQL and (name == FALLBACK or "patroni" in data):
@@ -174,7 +189,9 @@ class _Reader(Reader):
             database = {POSTGRESQL: user or name, MONGODB: ""}.get(engine, database)
         if engine == MONGODB and "password" in data and not user:
             self.fail(top, "the field 'user' is missing")
-        servers = self._servers(top, data, default_port)
+        is_of_libpq = has_url and engine == POSTGRESQL and not notation.is_of_jdbc
+        default_host = DEFAULT_SOCKET if is_of_libpq else "localhost"
+        servers = self._servers(top, data, None if has_host_field else default_host, default_port)
         if named == MONGODB_SRV and (len(servers) > 1 or "port" in data):
             self.fail(top, f"{MONGODB_SRV} takes one host name and no port")
         groups: dict[str, Any] = {each: self._options(top, data.get(each, {}), each) for each in _GROUPS}
@@ -186,23 +203,27 @@ class _Reader(Reader):
             self.field(top, data, "password", _text) if "password" in data else None,
             database,
             variant=named if named in (MARIADB, MONGODB_SRV) else "",
+            notation=notation,
+            has_default_user=has_url and "database" in data and not user and name != FALLBACK,
             **groups,
         )
 
-    def _with_url(self, top: str, data: Mapping[str, Any]) -> dict[str, Any]:
-        """The fields of the URL, with those beside it in their place."""
-        found = self.field(top, data, "url", _url)
+    def _with_url(self, top: str, data: Mapping[str, Any]) -> tuple[dict[str, Any], urls.Notation]:
+        """The fields of the URL, with those beside it in their place. ``engine`` replaces its notation."""
+        found, notation = self.field(top, data, "url", _url)
         for name, value in data.items():
             is_group = isinstance(value, dict) and isinstance(found.get(name), dict)
             found[name] = found[name] | value if is_group else value
-        return found
+        return found, urls.Notation() if "engine" in data else notation
 
-    def _servers(self, top: str, data: Mapping[str, Any], default_port: int) -> tuple[tuple[str, int], ...]:
+    def _servers(
+        self, top: str, data: Mapping[str, Any], default_host: str | None, default_port: int
+    ) -> tuple[tuple[str, int], ...]:
         if ("host" if "patroni" in data else "role") in data:
             self.fail(top, "expected either host, or patroni and perhaps role")
         try:
             if "patroni" not in data:
-                return _hosts(data.get("host", "localhost"), data.get("port", default_port))
+                return _hosts(data.get("host", ""), data.get("port", default_port), default_host)
             cluster = self.field(top, data, "patroni", _CLUSTER)
             role = self.field(top, data, "role", choice(patroni.ROLES), "leader")
             servers = patroni.servers(self._view, cluster, role)
@@ -270,20 +291,23 @@ class _Reader(Reader):
         return dict(sorted(found.items()))
 
 
-def _url(value: Any) -> dict[str, Any]:
-    fields = urls.fields_of(_text(value.strip() if isinstance(value, str) else value))
+def _url(value: Any) -> tuple[dict[str, Any], urls.Notation]:
+    fields, notation = urls.read(_text(value.strip() if isinstance(value, str) else value))
     try:
-        _hosts(fields.get("host", "localhost"), fields.get("port", 1))
+        _hosts(fields.get("host", ""), fields.get("port", 1), DEFAULT_SOCKET)
     except ValueError:
         raise ValueError("expected valid host names and ports in the URL") from None  # and quote none
-    return fields
+    return fields, notation
 
 
-def _hosts(host: Any, ports: Any) -> tuple[tuple[str, int], ...]:
-    """``a``, ``a,b`` with one port or as many; a socket folder; IPv6 with or without brackets."""
+def _hosts(host: Any, ports: Any, default: str | None) -> tuple[tuple[str, int], ...]:
+    """``a``, ``a,b`` with one port or as many; a socket folder; IPv6 with or without brackets.
+
+    ``default`` stands for an empty host; None refuses one.
+    """
     if not isinstance(host, str):
         raise ValueError(f"host: expected a text, not {shown(host)}")
-    names = [_host(name.strip()) for name in host.split(",")]
+    names = [_host(name.strip()) if name or default is None else default for name in host.split(",")]
     numbers = [port(text.strip()) for text in str(ports).split(",")]
     if len(numbers) not in (1, len(names)):
         raise ValueError(f"port: expected one port or {len(names)}, not {len(numbers)}")

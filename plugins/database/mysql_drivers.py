@@ -164,6 +164,8 @@ PDO = Driver(
         "init-command": renamed("MYSQL_ATTR_INIT_COMMAND"),
         "local-infile": switch("MYSQL_ATTR_LOCAL_INFILE"),
     },
+    can_prefer_tls=False,
+    ignores_unknown=True,
 )
 
 # Before 0.5.5, mysql2 with MariaDB's library ignores ssl_mode; the presence of sslverify switches TLS on.
@@ -259,6 +261,7 @@ MARIADB_J = Driver(
         "local-infile": switch("allowLocalInfile"),
         "tls-version": renamed("enabledSslProtocolSuites"),
     },
+    can_prefer_tls=False,
     takes_others=False,
 )
 

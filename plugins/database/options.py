@@ -62,6 +62,10 @@ class Driver:
     """Whether its ``init-command`` can have several statements."""
     modes_with_ca: tuple[str, ...] = ()
     """MySQL's modes that it can enforce only with ``ssl-ca``."""
+    can_prefer_tls: bool = True
+    """Whether it has MySQL's mode PREFERRED. If not, it logs in without TLS, which that mode allows."""
+    ignores_unknown: bool = False
+    """Whether it logs in despite an option that it lacks. That is a warning unless TLS depends on it."""
 
 
 def renamed(name: str, unit: str = "") -> Translation:
@@ -95,6 +99,12 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
     given |= {name: value for name, value in own.items() if "-" in name and name in MYSQL_OPTIONS}
     left_out = {standard_name(database.engine, name) for name, value in own.items() if not value}
     options = standard(database, given, left_out)
+    if options.get("ssl-mode") == PREFERRED and not driver.can_prefer_tls:
+        warn(
+            f"/databases/{database.name}: {driver.title} has no mode {PREFERRED}, and logs in without TLS; "
+            f"set ssl-mode to {REQUIRED} or {DISABLED} under {driver.group}"
+        )
+        options, own = _without_standard_tls(options), _without_standard_tls(own)
     found: dict[str, str] = {}
     for name, value in _with_tls_check(database, driver, options).items():
         parameters = _parameters(database.engine, driver, name, value)
@@ -103,6 +113,11 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
             if name not in own and name not in driver.table and not is_standard(database.engine, name):
                 _warn_if_unknown(database, driver, name)
             own.pop(name, None)
+        elif name not in own and driver.ignores_unknown and not _may_require_tls(name, options):
+            warn(
+                f"/databases/{database.name}: the option {name!r} has no effect for {driver.title}; "
+                f"give it an empty value under {driver.group}"
+            )
         elif name not in own or (is_standard(database.engine, name) and is_about_security(name)):
             _refuse(database, driver, "ssl-ca" if value == CA_ONLY else name)
     if options.get("ssl-mode") in driver.modes_with_ca and not {"ssl-ca", "ssl-capath"} & options.keys():
@@ -112,6 +127,24 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
         if TLS_CHECK in found.get(name, ""):
             own[name] = _after_tls_check(database, driver, value)
     return found | own
+
+
+def _without_standard_tls(options: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: value
+        for name, value in options.items()
+        if not (name in MYSQL_OPTIONS and is_about_security(name))
+    }
+
+
+def _may_require_tls(name: str, options: Mapping[str, str]) -> bool:
+    """Whether a login without this option may be less secure than the options ask for."""
+    if name in ("tls-version", "tls-ciphersuites"):
+        return any(other.startswith("ssl") for other in options)
+    is_switched_off = flag(options[name]) is False and not re.search(
+        "skip|disable|trust", name, re.IGNORECASE
+    )
+    return is_about_security(name) and not is_switched_off
 
 
 def standard(database: Database, given: Mapping[str, str], left_out: set[str]) -> dict[str, str]:

@@ -62,7 +62,11 @@ class Console:
 
 def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False) -> str:
     """pgbouncer.ini; without settings only its ``[databases]``, to be included at the end of another file."""
-    pooled = [each for each in databases if each.engine == POSTGRESQL]
+    pooled = [
+        database.without_default_socket("pgbouncer")
+        for database in databases
+        if database.engine == POSTGRESQL
+    ]
     pool, comments = pool_tls.secured(pooled, pool, has_console=has_console)
     sections = {
         "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],

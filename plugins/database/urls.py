@@ -7,6 +7,7 @@ be a piece of the password.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import unquote
 
@@ -37,8 +38,29 @@ _ENCODE = "in user and password, write / ? # % as %2F %3F %23 %25"
 _FORM = f"expected a URL of the form ENGINE://USER:PASSWORD@HOST:PORT/DATABASE?OPTION=VALUE; {_ENCODE}"
 
 
-def fields_of(text: str) -> dict[str, Any]:
-    """The fields that the URL has; their values are not checked. Raises ValueError."""
+@dataclass(frozen=True, slots=True)
+class Notation:
+    """How a URL was written. Its application may understand no other scheme, or other name of a socket."""
+
+    scheme: str = ""
+    """With ``jdbc:`` and ``+driver``; "" for a database that is not given as a URL."""
+    first_host: str = ""
+    """The first host before the path. A parameter may override it."""
+    parameters: tuple[str, ...] = ()
+    """The names of the parameters, as often as they occur."""
+
+    @property
+    def is_of_jdbc(self) -> bool:
+        return self.scheme.startswith("jdbc:")
+
+    @property
+    def host_parameter(self) -> str:
+        """The name of the parameter that has the host or the socket, or ""."""
+        return next((name for name in self.parameters if _FIELDS.get(name) == "host"), "")
+
+
+def read(text: str) -> tuple[dict[str, Any], Notation]:
+    """The fields that the URL has, with unchecked values, and its notation. Raises ValueError."""
     url = _URL.fullmatch(text.strip())
     # Without a path, an "@" in the options is the end of a password with a question mark.
     if url is None or (url["path"] is None and "@" in (url["query"] or "")):
@@ -51,6 +73,11 @@ def fields_of(text: str) -> dict[str, Any]:
         raise ValueError(f"expected a URL whose scheme is one of {', '.join(ENGINES)}, rediss")
     engine, default_port = ENGINES[name]
     fields: dict[str, Any] = {"engine": name, **_servers(url["hosts"], default_port)}
+    notation = Notation(
+        scheme=(url["jdbc"] or "") + re.sub(r"^postgres\b", "postgresql", scheme),  # SQLAlchemy needs this
+        first_host=fields.get("host", "").partition(",")[0].strip("[]"),
+        parameters=tuple(re.findall(r"(?:^|&)([^&=]+)=", url["query"] or "")),
+    )
     user, colon, password = (url["login"] or "").partition(":")
     if user:
         fields["user"] = _decoded(user)
@@ -64,11 +91,11 @@ def fields_of(text: str) -> dict[str, Any]:
     fields |= {_FIELDS[each]: options.pop(each) for each in list(options) if each in _FIELDS}
     if re.search(r"(?:^|,)(?:\[[^\]]+\]|[^:,/]+):[0-9]+(?:,|$)", fields.get("host", "")):
         fields |= _servers(fields["host"], default_port)  # SQLAlchemy's form: host=a:1&host=b:2
-    if scheme == "rediss":
+    if scheme.partition("+")[0] == "rediss" or scheme in ("redis+ssl", "redis+tls"):
         options["ssl"] = "true"
     if url["jdbc"]:
         fields["jdbc"] = _of_jdbc(engine, options)
-    return {**fields, "options": options}
+    return {**fields, "options": options}, notation
 
 
 def _servers(text: str, default_port: int) -> dict[str, str]:
@@ -78,7 +105,7 @@ def _servers(text: str, default_port: int) -> dict[str, str]:
     for server in text.split(","):
         if not (found := _HOST.fullmatch(server)):
             raise ValueError(_FORM)
-        hosts.append(_decoded(found[1]) or "localhost")
+        hosts.append(_decoded(found[1]))
         ports.append(found[2])
     if not any(ports):
         return {"host": ",".join(hosts)}

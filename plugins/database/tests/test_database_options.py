@@ -28,6 +28,14 @@ VALUES = {
 }  # fmt: skip
 
 
+@pytest.fixture
+def warnings(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    lines: list[str] = []
+    for module in ("formats", "model", "option_file", "options", "pool_tls"):
+        monkeypatch.setattr(plugin_module(f"database.{module}"), "warn", lines.append)
+    return lines
+
+
 def text_of(form: str, engine: str, options: dict[str, Any], driver: str = "", **more: Any) -> str:
     keys = {"/databases/app": json.dumps({"engine": engine, "user": "u", "options": options, **more})}
     return rendered("database", resource_of("database", {"driver": driver}), keys, f"{form}.j2")
@@ -38,7 +46,7 @@ def django_entry(engine: str, options: dict[str, Any], **more: Any) -> Any:
 
 
 @pytest.mark.parametrize(("engine", "form"), EACH_FORM)
-def test_a_standard_option_has_an_effect_or_is_refused_by_name(engine: str, form: str) -> None:
+def test_a_standard_option_has_an_effect_or_is_named(engine: str, form: str, warnings: list[str]) -> None:
     names = plugin_module("database.option_names")
     without = text_of(form, engine, {})
     for name in names.POSTGRESQL_OPTIONS if engine == "postgresql" else names.MYSQL_OPTIONS:
@@ -47,7 +55,7 @@ def test_a_standard_option_has_an_effect_or_is_refused_by_name(engine: str, form
         except RenderError as error:
             assert repr(name) in str(error) or (name.startswith("ssl") and "'ssl-" in str(error))
         else:
-            assert text != without, name
+            assert text != without or (form == "php" and repr(name) in warnings.pop()), name
             # Only option files and URLs know names with hyphens.
             assert "-" not in name or name not in text or form in ("my.cnf", "mysql.url", "env")
 
@@ -193,18 +201,14 @@ def test_pgbouncer_gets_the_tls_of_its_databases() -> None:
             pool_of(keys)
 
 
-def test_an_included_file_warns_if_its_tls_cannot_be_verified(monkeypatch: pytest.MonkeyPatch) -> None:
-    warnings: list[str] = []
-    monkeypatch.setattr(plugin_module("database.pool_tls"), "warn", warnings.append)
+def test_an_included_file_warns_if_its_tls_cannot_be_verified(warnings: list[str]) -> None:
     assert "needs at least: server_tls_sslmode = verify-full" in pool_of(VERIFIED, pgbouncer="host=/run")
     assert warnings == []
     pool_of(VERIFIED)
     assert len(warnings) == 1 and "'sslmode' has no effect unless" in warnings[0]
 
 
-def test_an_option_that_would_fail_every_login_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    warnings: list[str] = []
-    monkeypatch.setattr(plugin_module("database.options"), "warn", warnings.append)
+def test_an_option_that_would_fail_every_login_is_a_warning(warnings: list[str]) -> None:
     for form in ("env", "rails.yml"):
         text_of(form, "postgres", {"schema": "public"})
     text_of("django.py", "postgres", {"pool": True}, django={"new": 1})
@@ -216,3 +220,62 @@ def test_an_option_that_would_fail_every_login_is_a_warning(monkeypatch: pytest.
     for form in ("django.py", "sqlalchemy.url"):
         text_of(form, "mysql", {"pool": 5})
         assert "'pool' is not known" in warnings.pop()
+
+
+@pytest.mark.parametrize(
+    ("form", "options"),
+    [
+        ("php", {"ssl-mode": "PREFERRED"}),
+        ("php", {"sslmode": "prefer", "ssl-ca": "/a", "tls-version": "TLSv1.3"}),
+        ("php", {"max-allowed-packet": "1G"}),
+        ("php", {"useSSL": False}),
+        ("jdbc.properties", {"ssl-mode": "PREFERRED"}),
+    ],
+)
+def test_a_missing_option_that_requires_no_tls_is_a_warning(form, options, warnings) -> None:
+    assert text_of(form, "mariadb", options) == text_of(form, "mariadb", {})
+    assert len(warnings) == 1
+
+
+def test_pdo_drops_no_rule_for_tls() -> None:
+    for options in ({"tls-version": "TLSv1.3", "ssl": True}, {"ssl-crl": "/a"}, {"skip-ssl": False}):
+        with pytest.raises(RenderError, match=f"'{next(iter(options))}' cannot be translated"):
+            text_of("php", "mysql", options)
+    assert "MYSQL_ATTR_SSL" in text_of(
+        "php", "mysql", {"ssl-mode": "PREFERRED"}, php={"ssl-mode": "REQUIRED"}
+    )
+
+
+def test_my_cnf_keeps_what_an_application_may_depend_on(warnings) -> None:
+    options = {"init-command": "SET @a=1", "connect-timeout": 5}
+    assert '\nloose-connect-timeout="5"\ninit-command="SET @a=1"\n' in text_of("my.cnf", "mysql", options)
+    assert "'init-command'" in warnings.pop()
+    keys = {"/databases/app": json.dumps({"url": "mysql://u@a/d", "options": options})}
+    resource = resource_of("database", {"my_cnf_reader": "library"})
+    assert "loose-" not in rendered("database", resource, keys, "my.cnf.j2")
+    assert warnings == []
+
+
+@pytest.mark.parametrize("form", ["jdbc.properties", "spring.yaml", "dotnet.json", "pgbouncer.ini"])
+def test_a_driver_that_cannot_find_the_default_socket_is_a_warning(form, warnings) -> None:
+    assert "localhost" in text_of(form, "postgresql", {}, url="postgresql:///d")
+    assert "default socket" in warnings.pop()
+
+
+@pytest.mark.parametrize(
+    ("names", "setting", "aliases"),
+    [
+        ("a", "", {"a": "a", "default": "a"}),
+        ("a b", "b", {"a": "a", "default": "b"}),
+        ("a default", "", {"a": "a", "default": "default"}),
+        ("a default", "a", {"default": "a"}),
+        ("a b", "", {"a": "a", "b": "b"}),
+        ("a", "mistyped", {"a": "a"}),
+    ],
+)
+def test_django_gets_a_default_or_a_warning(names, setting, aliases, warnings) -> None:
+    keys = {f"/databases/{name}/user": "u" for name in names.split()} | {"/databases/cache": "redis://a"}
+    text = rendered("database", resource_of("database", {"name": setting}), keys, "django.py.j2")
+    entries = ast.literal_eval(text.partition("=")[2].strip())
+    assert {alias: entry["NAME"] for alias, entry in entries.items()} == aliases
+    assert bool(warnings) == ("default" not in aliases)

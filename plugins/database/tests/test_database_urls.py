@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import io
 import json
 import random
 from typing import Any
 
 import pytest
 import sqlalchemy
+from dotenv import dotenv_values
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from psycopg.conninfo import conninfo_to_dict
 
 from etcd_agent import RenderError
-from tests.plugin_support import plugin_module, resource_of, view_of
+from tests.plugin_support import plugin_module, rendered, resource_of, view_of
 
 FILLED = st.text(st.characters(exclude_categories=["Cc", "Cs"]) | st.sampled_from("@:/?#%&=+ ,"), min_size=1)
 WRITERS = {"postgresql": "libpq_uri", "mysql": "mysql_url", "mongodb": "mongodb_url"}
@@ -146,3 +149,85 @@ def test_the_spelling_of_one_driver_reaches_libpq(url: str, query: str) -> None:
 
 def test_pdo_gets_an_ipv6_address_of_mysql_in_brackets() -> None:
     assert "mysql:host=[::1];" in plugin_module("database.formats").php_array(read("mysql://u@[::1]/d"))
+
+
+def written(form: str, url: str, **beside: Any) -> str:
+    keys = {"/databases/app": json.dumps({"url": url, **beside})}
+    return rendered("database", resource_of("database"), keys, f"{form}.j2").strip()
+
+
+def database_url(url: str, **beside: Any) -> Any:
+    return dotenv_values(stream=io.StringIO(written("env", url, **beside)))["DATABASE_URL"]
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "mysql2://u:old@a:1/d?pool=5",
+        "mysql2://u:old@localhost/d?socket=%2Fs",
+        "mariadb://u:old@a:1/d",
+        "mysql://u:old@%2Fs/d",
+        "mysql://u:old@localhost/d?unix_socket=%2Fs",
+        "mariadb+mariadbconnector://u:old@a:1/d?ssl=true",
+        "postgis://u:old@a:1/d",
+        "postgresql://u:old@localhost:1/d?host=%2Fs&schema=public",
+        "postgresql+pg8000://u:old@/d?unix_sock=%2Fs",
+        "jdbc:postgresql://a:1/d?password=old&tcpKeepAlive=true&user=u",
+        "jdbc:mysql://a:1/d?password=old&serverTimezone=UTC&useSSL=false&user=u",
+        "jdbc:mariadb://a:1/d?password=old&trustServerCertificate=true&useSsl=true&user=u",
+        "rediss+sentinel://:old@a:1/0",
+    ],
+)
+def test_the_url_of_an_application_comes_back_with_a_new_password(url: str) -> None:
+    assert database_url(url) == url
+    assert database_url(url, password="new") == url.replace("old", "new")
+
+
+def test_an_engine_beside_the_url_gives_the_plain_scheme() -> None:
+    assert database_url("mysql+pymysql://u@a:1/d", engine="mysql") == "mysql://u@a:1/d"
+    assert database_url("postgres://u@a:1/d") == "postgresql://u@a:1/d"
+
+
+def as_sqlalchemy_connects(text: str) -> tuple[str, dict[str, str]]:
+    url = sqlalchemy.make_url(text)
+    arguments = {"port": 5432, **url.get_dialect()().create_connect_args(url)[1]}
+    return url.drivername, {name: str(value) for name, value in arguments.items()}
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "mysql+pymysql://u:p@a:1/d?charset=utf8mb4&ssl_ca=/ca",
+        "mysql+mysqldb://u:p@/d?unix_socket=/s",
+        "mariadb+pymysql://u:p@a:1/d",
+        "postgresql+asyncpg://u:p@a/d?ssl=require",
+        "postgresql+asyncpg:///d",
+        "postgresql+psycopg2://u@:1/d",
+        "postgresql+psycopg2://u@/d?host=/s",
+        "postgresql+psycopg2://u@/d?host=a:1&host=b:2",
+    ],
+)
+def test_sqlalchemy_connects_as_with_the_given_url(url: str) -> None:
+    assert as_sqlalchemy_connects(written("sqlalchemy.url", url)) == as_sqlalchemy_connects(url)
+    without_driver = url.replace("+psycopg2", "").replace("+mysqldb://u:p@", "://u:p@localhost")
+    for given_url in (url, without_driver):
+        assert as_sqlalchemy_connects(database_url(given_url)) == as_sqlalchemy_connects(given_url)
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["/d", "u@/d", "u@:1/d", "/d?port=1", "a/d", "u@:1,a:2/d", "/d?host=a,/s&port=1,2", "/d?hostaddr=::1"],
+)
+def test_libpq_connects_as_with_the_given_url(rest: str) -> None:
+    url, default = f"postgresql://{rest}", {"port": "5432"}
+    for text in (written("libpq.uri", url), written("go.dsn", url), database_url(url)):
+        assert default | conninfo_to_dict(text) == default | conninfo_to_dict(url)
+
+
+def test_the_other_formats_keep_the_default_socket_and_the_dialect() -> None:
+    url = "postgis://u:p@/d"
+    for form in ("env", "libpq.env", "django.py", "php", "rails.yml", "json"):
+        assert "localhost" not in written(form, url)
+    assert written("pgpass", url) == "localhost:5432:d:u:p"  # libpq's name for its default socket
+    assert "'django.contrib.gis.db.backends.postgis'" in written("django.py", url)
+    assert 'adapter: "postgis"' in written("rails.yml", url)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
@@ -21,6 +22,7 @@ from tests.database_clients import OF_MARIADB, OF_POSTGRESQL, Client
 from tests.plugin_support import rendered, resource_of
 from tests.servers import free_ports
 from tests.tls import Issuer
+from tests.waiting import WAIT_S
 
 PASSWORD = "p@ss:'w\"${o}#/\\d"
 NAME = "my db+1"
@@ -167,7 +169,7 @@ MYSQL_LIMITS: dict[str, dict[str, tuple]] = {
     "django": {"PREFERRED": _ANY},
     "mysqlclient": {"PREFERRED": _ANY},
     "pymysql": {"no CA": NEVER},
-    "pdo": {"PREFERRED": NEVER},
+    "pdo": {"PREFERRED": DISABLED},
     # Whether mysql2 can verify depends on its version and library; if not, it must not log in.
     "rails": {
         "VERIFY_CA": (MAY_FAIL, *VERIFY_CA[1:]),
@@ -205,6 +207,36 @@ def test_the_other_options_of_mysql(name: str, maria: Site, tmp_path: Path) -> N
     assert found["no TLS"].startswith(FAILED) or name == "libmariadb"
     assert "Access denied" in found["no certificate"]
     assert found["two hosts"].startswith(REFUSED) and "knows one host, not 2" in found["two hosts"]
+
+
+@pytest.mark.parametrize("reader", ["programs", None])
+def test_each_program_of_mariadb_works_with_my_cnf(reader: str | None, maria: Site, tmp_path: Path) -> None:
+    if not shutil.which("mariadb-dump"):
+        pytest.skip("MariaDB's client programs are not installed")
+    options = {"ssl-mode": "REQUIRED", "connect-timeout": 60, "compress": True, "pool": 5}
+    options["tls-ciphersuites"] = "TLS_AES_256_GCM_SHA384"
+    if reader:
+        options |= {"init-command": "SET @a = 'set'", "local-infile": 1, "max-allowed-packet": "1G"}
+        options["charset"] = "utf8mb4"
+    resource = resource_of("database", {"my_cnf_reader": reader} if reader else {})
+    keys = {"/databases/app": json.dumps(maria.fields("good", options))}
+    (tmp_path / "my.cnf").write_text(rendered("database", resource, keys, "my.cnf.j2"))
+    (tmp_path / "imported").write_text("1\n")
+
+    def run(program: str, *arguments: str) -> str:
+        command = [program, "--defaults-file=my.cnf", *arguments]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
+        assert done.returncode == 0 and "ERROR" not in done.stderr, done.stderr
+        return done.stdout.strip()
+
+    variable = run("mariadb", "-Ne", "CREATE OR REPLACE TABLE imported (a INT); SELECT @a")
+    assert variable == ("set" if reader else "NULL")
+    run("mariadb-import", "--local", "app", "imported")
+    for program in ("mariadb-dump", "mariadb-check", "mariadb-show"):
+        assert "imported" in run(program, "app")
+    run("mariadb-admin", "status")
+    run("mariadb-slap", "--create-schema=app", "--query=SELECT 1")
+    run("mariadb-binlog", "--version")
 
 
 POSTGRESQL_MODES = {
