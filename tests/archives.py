@@ -15,7 +15,7 @@ from etcd_server.storage import snapshot
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.appender import Appender
 from etcd_server.storage.archive.claim import Claim
-from etcd_server.storage.archive.segments import TIME_ONLY, Record
+from etcd_server.storage.archive.segments import TIME_ONLY, Record, read
 from tests.unit.machine.machines import Lab
 
 Keys = list[tuple[bytes, bytes, int]]
@@ -176,3 +176,17 @@ class Member:
             for each in records:
                 checked = struct.pack("<QQQB", each.index, each.term, each.time_ms, each.kind) + each.data
                 file.write(struct.pack("<II", len(each.data), crc32(checked)) + checked)
+
+
+def last_entry(folder: str) -> tuple[Record | None, int]:
+    """The last entry, None if there is none, and the last time in the archive."""
+    time_ms = 0
+    for segment in reversed(archive.segments(folder)):
+        entry = None
+        for record in read(segment.path):
+            time_ms = max(time_ms, record.time_ms)
+            if record.kind != TIME_ONLY:
+                entry = record
+        if entry is not None:
+            return entry, time_ms
+    return None, time_ms

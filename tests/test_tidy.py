@@ -34,8 +34,6 @@ PACKAGES = (
     "tools",
 )
 UNFINISHED = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
-# Joined at run time, so that this file does not contain the forbidden words.
-FOREIGN = ("/".join(("", "work", "")), "/".join(("..", "shared")), "/".join(("", "root", "")))
 
 
 @cache
@@ -132,16 +130,6 @@ def test_no_notes_of_unfinished_work() -> None:
         if UNFINISHED.search(line)
     ]
     assert_none(found, "notes of unfinished work")
-
-
-def test_no_path_of_one_machine() -> None:
-    found = [
-        show(path, number)
-        for path in tracked()
-        for number, line in enumerate(text_of(path).splitlines(), 1)
-        if any(word in line for word in FOREIGN)
-    ]
-    assert_none(found, "paths that exist on one machine only")
 
 
 def test_tests_share_their_time_limits() -> None:

@@ -21,6 +21,7 @@ import requests
 
 from etcd_server.interchange.archive import ranges, rebuild
 from etcd_server.storage.archive import folder as archive
+from tests.archives import last_entry
 from tests.live import Calls, LiveServer, assert_no_traceback
 from tests.unit.machine.machines import Lab
 from tests.waiting import WAIT_S, wait_until
@@ -137,7 +138,7 @@ def last_revision(server: LiveServer) -> int:
 
 def covers(archived: Path, time_s: float) -> bool:
     """Whether the archive is complete up to this time."""
-    return archive.last_entry(str(archived))[1] >= time_s * 1000
+    return last_entry(str(archived))[1] >= time_s * 1000
 
 
 @pytest.mark.parametrize("is_killed", [False, True])

@@ -300,17 +300,6 @@ class WatchHub:
                     self._control(watcher, _CANCELED + bytes_field(6, reason.encode()))
             self._answer_progress(stream)
 
-    def cancel_all(self, reason: str) -> None:
-        """Cancel every watch with this reason; the streams stay open."""
-        fields = _CANCELED + bytes_field(6, reason.encode())
-        for stream in self._streams.values():
-            for watcher in stream.watchers.values():
-                if watcher.state != ENDED:
-                    self._groups.end(watcher)
-                    self._control(watcher, fields)
-            stream.watchers.clear()
-            stream.progress_wanted = False
-
     def take_deliveries(self) -> list[tuple[int, bytes]]:
         """(stream id, serialised WatchResponse) of all responses made since the last call, in order."""
         deliveries, self._deliveries = self._deliveries, []

@@ -22,7 +22,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from etcd_server.storage.archive import manifest
-from etcd_server.storage.archive.segments import TIME_ONLY, Record, read, scan
+from etcd_server.storage.archive.segments import scan
 from etcd_server.storage.directory.filesystem import OPERATING_SYSTEM, failures_of, sync_file
 from etcd_server.storage.errors import StorageError
 from etcd_server.storage.snapshot import SnapshotFile, inspect
@@ -122,20 +122,6 @@ def problem_of(base: Base) -> str:
     if (contents.applied_index, contents.revision) != (base.index, base.revision):
         return f"it holds entry {contents.applied_index} and revision {contents.revision}, unlike its name"
     return ""
-
-
-def last_entry(folder: str) -> tuple[Record | None, int]:
-    """The last entry, None if there is none, and the last time in the archive. Raises DiskFailed."""
-    time_ms = 0
-    for segment in reversed(segments(folder)):
-        entry = None
-        for record in read(segment.path):
-            time_ms = max(time_ms, record.time_ms)
-            if record.kind != TIME_ONLY:
-                entry = record
-        if entry is not None:
-            return entry, time_ms
-    return None, time_ms
 
 
 def expire(

@@ -10,7 +10,7 @@ import grpc
 from etcd_server.interchange.archive import check
 from etcd_server.storage import revision_ages
 from etcd_server.storage.archive import folder as archive
-from tests.archives import restored
+from tests.archives import last_entry, restored
 from tests.live import Calls, LiveServer
 from tests.waiting import wait_until
 
@@ -41,7 +41,7 @@ def test_a_restore_by_time_after_the_clock_was_wrong(tmp_path: Path) -> None:
             for is_wanted in (True, False):
                 value = b"value %d %d" % (steps, is_wanted)
                 revision = calls.put(b"k", value).header.revision
-                wait_until(lambda v=value: v in archive.last_entry(str(folder))[0].data, "it is archived")
+                wait_until(lambda v=value: v in last_entry(str(folder))[0].data, "it is archived")
                 if is_wanted:
                     # The step is measured to a few milliseconds, or less exactly on a loaded machine.
                     time.sleep(0.3)

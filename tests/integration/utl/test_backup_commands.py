@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from etcd_server.storage.archive import folder as archive
-from tests.archives import Member, flip, keys_of, restored
+from tests.archives import Member, flip, keys_of, last_entry, restored
 from tests.integration.utl.test_restore_etcd import run
 from tests.live import LiveServer
 from tests.live_cluster import LiveCluster
@@ -49,7 +49,7 @@ def test_the_commands_of_the_chapter(tmp_path: Path, monkeypatch: pytest.MonkeyP
         wait_until(lambda: archive.bases(str(archived)), "a base copy")
         for value in (b"1", b"2", b"3"):
             revision = calls.put(b"/app/config", value).header.revision
-        wait_until(lambda: archive.last_entry(str(archived))[0] is not None, "the archive has entries")
+        wait_until(lambda: last_entry(str(archived))[0] is not None, "the archive has entries")
         done = {}
         for words in with_each_option():
             name = words[1]
@@ -58,7 +58,7 @@ def test_the_commands_of_the_chapter(tmp_path: Path, monkeypatch: pytest.MonkeyP
                 name = words[5].lstrip("-") if len(words) > 5 else "latest"
                 words[4] = str(tmp_path / name)
             if name == "to-time":
-                words[-1] = archive.shown(archive.last_entry(str(archived))[1])
+                words[-1] = archive.shown(last_entry(str(archived))[1])
             done[name] = run(*words)
     assert len(done) == 7
     assert f"revision {revision}, " in done["create"]

@@ -551,21 +551,6 @@ def test_a_cancellation_is_answered_once_and_only_for_a_known_watch(world: World
     assert world.take() == []
 
 
-def test_cancel_all_names_the_reason_and_leaves_the_stream_usable(world: World) -> None:
-    world.create(7, b"a")
-    world.create(7, b"a", start_revision=50)
-    world.take(7)
-    world.hub.cancel_all("etcdserver: no leader")
-    assert [(r.watch_id, r.canceled, r.cancel_reason) for r in world.take(7)] == [
-        (0, True, "etcdserver: no leader"),
-        (1, True, "etcdserver: no leader"),
-    ]
-    assert world.hub.statistics().watchers == 0
-    world.create(7, b"a")
-    world.put(b"a")
-    assert [r.watch_id for r in world.take(7)] == [2, 2]
-
-
 def test_requests_on_a_closed_stream_are_ignored(world: World) -> None:
     world.hub.close_stream(7)
     world.hub.close_stream(7)

@@ -219,7 +219,10 @@ def test_a_changed_queue_is_seen_after_a_compaction(member: Member) -> None:
     """A waiting client whose history has gone looks at the queue again."""
     member.result(LOCK, ask(member, 1))
     second = ask(member, 2)
-    member.engine.hub.cancel_all("")
+    for stream_id, stream in member.engine.hub._streams.items():
+        for watch_id in list(stream.watchers):
+            member.engine.hub.cancel(stream_id, watch_id)
+    assert member.engine.hub.statistics().watchers == 0
     member.settle()
     assert second not in member.answers
     unlock(member, b"a/1")

@@ -14,6 +14,7 @@ from etcd_server.storage import snapshot
 from etcd_server.storage.archive import folder as archive
 from etcd_server.storage.archive.folder import NotInArchive
 from etcd_server.storage.archive.segments import TIME_ONLY, Record, Writer, read
+from tests.archives import last_entry
 from tests.unit.machine.machines import Lab
 
 
@@ -171,5 +172,5 @@ def test_old_files_are_removed(archived: Archived, tmp_path: Path) -> None:
     assert len(archive.expire(archived.folder, 9000)) == 2
     assert rebuild(archived.folder, str(tmp_path / "state.db"), time_ms=9500).time_ms == 9000
     assert archive.expire(archived.folder, 10**12) == []
-    last, _ = archive.last_entry(archived.folder)
+    last, _ = last_entry(archived.folder)
     assert last is not None and replace(last, data=b"") == Record(19, 1, 19_000, 0, b"")
