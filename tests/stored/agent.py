@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from tests.stored.packing import WORKING_DIRECTORY
 from tests.waiting import WAIT_S
 
 _SETTINGS = """\
@@ -17,6 +18,8 @@ runtime_dir = "{folder}/run"
 [host]
 id = "web-1"
 labels = {{ role = "web" }}
+"""
+_GROUP = """\
 [rollout]
 group = "web"
 max_failures = 0
@@ -45,31 +48,44 @@ metadata = { weight = "10" }
 class Agent:
     """The agent in `folder`, of the programs in `programs`, which follows the member at `url`."""
 
-    def __init__(self, programs: Path, folder: Path, url: str) -> None:
+    def __init__(self, programs: Path, folder: Path, url: str, *, has_group: bool = True) -> None:
         self.folder = folder
         self.command = [str(programs / "etcd-py-agent"), "--config", str(folder / "agent.toml")]
         # A command that fails is quoted in the fleet's keys, which must have no path.
         self.environment = {**os.environ, "FIXTURE": str(folder)}
         folder.mkdir(exist_ok=True)
-        (folder / "agent.toml").write_text(_SETTINGS.format(url=url, folder=folder))
+        settings = _SETTINGS.format(url=url, folder=folder)
+        self._write("agent.toml", settings + _GROUP if has_group else settings)
 
     def add_resources(self) -> None:
         """`app` and `steady`, whose reload fails for the value "bad", and a service."""
-        files = {f"conf.d/{n}.toml": _RESOURCE.format(name=n, folder=self.folder) for n in ("app", "steady")}
-        files |= {"templates/value.j2": '{{ getv("/value") }}\n', "services.d/web.toml": _SERVICE}
-        for name, text in files.items():
-            (self.folder / name).parent.mkdir(exist_ok=True)
-            (self.folder / name).write_text(text)
+        self.add_resource("app")
+        self.add_resource("steady")
+        self._write("services.d/web.toml", _SERVICE)
 
-    def run(self, *arguments: str, fails: bool = False) -> str:
-        done = subprocess.run(
+    def add_resource(self, name: str, more_tables: str = "") -> None:
+        self._write(
+            f"conf.d/{name}.toml", _RESOURCE.format(name=name, folder=WORKING_DIRECTORY) + more_tables
+        )
+        self._write("templates/value.j2", '{{ getv("/value") }}\n')
+
+    def _write(self, name: str, text: str) -> None:
+        (self.folder / name).parent.mkdir(exist_ok=True)
+        (self.folder / name).write_text(text)
+
+    def call(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
             [*self.command, *arguments],
+            cwd=self.folder,
             env=self.environment,
             capture_output=True,
             text=True,
             timeout=WAIT_S,
             check=False,
         )
+
+    def run(self, *arguments: str, fails: bool = False) -> str:
+        done = self.call(*arguments)
         assert bool(done.returncode) == fails, (arguments, done.returncode, done.stdout, done.stderr)
         return done.stdout
 

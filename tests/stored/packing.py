@@ -19,6 +19,9 @@ from etcd_server.storage.directory.files import FRAME_SIZE_BYTES
 
 FIXTURES = Path(__file__).parent / "fixtures"
 EXPECTED = "expected.json"
+WORKING_DIRECTORY = "/proc/self/cwd"
+"""The same path wherever a fixture is unpacked. The agent stores hashes of its destinations, and its name in
+a group has one of its state directory."""
 _JOURNAL_HEADER_BYTES = 32
 
 

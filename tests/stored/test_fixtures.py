@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -21,11 +22,11 @@ from etcd_server.storage.schema import STATE_SCHEMA_VERSION
 from etcd_server.storage.verify import verify
 from tests import markdown
 from tests.live import ROOT, LiveServer
-from tests.stored import content
+from tests.stored import content, holds, proposals
 from tests.stored.agent import Agent
 from tests.stored.content import Api
 from tests.stored.packing import FIXTURES, unpack
-from tests.stored.waves import Group
+from tests.stored.waves import HOSTS, Group
 from tests.waiting import WAIT_S, wait_until
 
 PROGRAMS = Path(sys.executable).parent
@@ -35,6 +36,7 @@ BETWEEN = [name for name in NAMES if name.startswith("state-")]
 RELEASES = [name for name in NAMES if name not in BETWEEN]
 WITH_ALL_FEATURES = [name for name in RELEASES if name != "7cd90b6"]
 WITH_WAVES = [name for name in WITH_ALL_FEATURES if name != "8e58883"]
+WITH_PROPOSALS = [name for name in WITH_WAVES if name != "0b0d05f9"]
 ENDS = ("stopped", "killed")
 
 
@@ -161,19 +163,47 @@ def test_the_state_of_an_agent_and_the_keys_of_its_fleet(tmp_path: Path, name: s
 
 @pytest.mark.parametrize("name", WITH_WAVES)
 def test_a_paused_rollout_stays_paused_and_can_be_promoted(tmp_path: Path, name: str) -> None:
-    unpack(name, tmp_path)
+    # The fixture of 0.2.0 does not list them. It released a second host when the first one's agent stopped.
+    exposed = unpack(name, tmp_path).get("exposed", ["b", "c"])
+    others = {*HOSTS, "added"}.difference(exposed)
     with LiveServer(tmp_path, name="waves") as server:
         group = Group(PROGRAMS, tmp_path / "agent/waves", server.url)
-        # 0.2.0 released a second host when the agent of the first one was stopped.
-        assert group.hosts_with("new") == {"b", "c"}
-        with group.running("a", "added"):
+        assert group.hosts_with("new") == set(exposed)
+        with group.running(*others):
             wait_until(lambda: len(group.values()) == 4, "the files of the new host")
-            wait_until(lambda: "the stage is full" in group.rollout("status"), "the wait for b and c")
-            with group.running("b", "c"):
-                wait_until(lambda: "exposed  b, c" in group.rollout("status"), "their records")
+            wait_until(lambda: re.search("the stage is full|PAUSED", group.rollout("status")), "the wait")
+            with group.running(*exposed):
+                line = f"exposed  {', '.join(exposed)}"
+                wait_until(lambda: line in group.rollout("status"), "their records")
                 wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
-                assert (group.hosts_with("good"), group.hosts_with("new")) == ({"a", "added"}, {"b", "c"})
+                assert (group.hosts_with("good"), group.hosts_with("new")) == (others, set(exposed))
                 group.promote_until("new", 4)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the hash of a held content includes its owner, which is root")
+@pytest.mark.parametrize("name", WITH_PROPOSALS)
+def test_held_contents_stay_held_until_a_key_changes(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["holds"]
+    assert expected["files"] == dict.fromkeys(holds.RESOURCES, "good\n")
+    with LiveServer(tmp_path, name="pending") as server:
+        agent = holds.agent_of(PROGRAMS, tmp_path, server.url)
+        assert holds.read(agent) == expected
+        for resource in holds.RESOURCES:
+            Api(server.url).call("kv/put", key=f"/{resource}/value".encode(), value=b"next")
+        agent.run("once")
+    assert [path.read_text() for path in agent.folder.glob("*.conf")] == ["next\n", "next\n"]
+
+
+@pytest.mark.parametrize("name", WITH_PROPOSALS)
+def test_proposals_can_be_approved_unless_they_are_outdated(tmp_path: Path, name: str) -> None:
+    expected = unpack(name, tmp_path)["proposals"]
+    with LiveServer(tmp_path, name="pending") as server:
+        assert with_the_fields_of(expected, proposals.read(PROGRAMS, server.url)) == expected
+        for proposal, status in zip(expected, (0, 0, 1), strict=True):
+            words = ("approve", str(proposal["number"]), "--digest", proposal["digest"], "--yes")
+            assert proposals.ctl(PROGRAMS, server.url, "proposal", *words).returncode == status
+        keys = proposals.ctl(PROGRAMS, server.url, "get", "--prefix", "/shop/").stdout
+    assert keys.splitlines() == ["/shop/mode", "changed meanwhile", "/shop/pool", "größer"]
 
 
 def test_a_manifest_of_the_first_format() -> None:

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from tests.stored.packing import WORKING_DIRECTORY
 from tests.waiting import WAIT_S, wait_until
 
 HOSTS = ("a", "b", "c")
 _SETTINGS = """\
 nodes = ["{url}"]
-state_dir = "{folder}/state"
+state_dir = "{home}/state"
 runtime_dir = "{folder}/run"
 [host]
 id = "{host}"
@@ -44,16 +45,20 @@ class Group:
             for host in hosts:
                 folder = self._folder / host
                 (folder / "conf.d").mkdir(parents=True, exist_ok=True)
-                (folder / "agent.toml").write_text(_SETTINGS.format(url=self._url, folder=folder, host=host))
-                (folder / "conf.d/app.toml").write_text(_RESOURCE.format(folder=folder))
+                (folder / "agent.toml").write_text(
+                    _SETTINGS.format(url=self._url, home=WORKING_DIRECTORY, folder=folder, host=host)
+                )
+                if not (resource := folder / "conf.d/app.toml").exists():
+                    resource.write_text(_RESOURCE.format(folder=WORKING_DIRECTORY))
                 command = [self._program, "--config", str(folder / "agent.toml"), "run"]
-                stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
+                stack.callback(stack.enter_context(subprocess.Popen(command, cwd=folder)).terminate)
             wait_until(lambda: all(map(self._is_ready, hosts)), "the first pass of each host")
             yield
 
     def _is_ready(self, host: str) -> bool:
         command = [self._program, "--config", str(self._folder / host / "agent.toml"), "status", "--json"]
-        status = json.loads(subprocess.run(command, capture_output=True, timeout=WAIT_S).stdout or "{}")
+        done = subprocess.run(command, cwd=self._folder / host, capture_output=True, timeout=WAIT_S)
+        status = json.loads(done.stdout or "{}")
         return bool(status.get("alive") and status["ready"])
 
     def rollout(self, command: str) -> str:

@@ -1,7 +1,7 @@
 """Writes the fixture of a release with that release's programs: `python -m tests.stored.write BIN NAME`.
 
-BIN is the folder `.venv/bin` of its checkout. Encrypted data need `scripts/setup.sh test` there.
-What the release itself reads from the data afterwards is recorded as the expected content.
+Run it as root. BIN is the folder `.venv/bin` of its checkout. Encrypted data need `scripts/setup.sh test`
+there. What the release itself reads from the data afterwards is recorded as the expected content.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.servers import Server
-from tests.stored import content
+from tests.stored import content, holds, proposals
 from tests.stored.agent import Agent
 from tests.stored.content import PASSWORDS, Api, encoded
 from tests.stored.packing import EXPECTED, pack
@@ -138,7 +138,7 @@ def write_agent(programs: Path, folder: Path) -> dict[str, Any]:
                 and b"/_agents/rollout/web/slot/0" not in values
             )
 
-        with subprocess.Popen([*agent.command, "run"], env=agent.environment) as process:
+        with subprocess.Popen([*agent.command, "run"], cwd=agent.folder, env=agent.environment) as process:
             try:
                 wait_until(is_settled, "the reports of the rollback")
             finally:
@@ -151,8 +151,11 @@ def write_agent(programs: Path, folder: Path) -> dict[str, Any]:
         return agent.views()
 
 
-def write_waves(programs: Path, folder: Path) -> None:
-    """A completed rollout of "good", and one of "new" that is paused after its first wave."""
+def write_waves(programs: Path, folder: Path) -> list[str]:
+    """A completed rollout of "good", and one of "new" that is paused after its first wave.
+
+    Returns the hosts that have "new".
+    """
     with Server([str(programs / "etcd-py")], folder, name="waves") as server:
         api, group = Api(server.url), Group(programs, folder / "agent/waves", server.url)
         api.call("kv/put", key=b"/app/value", value=b"good")
@@ -160,10 +163,20 @@ def write_waves(programs: Path, folder: Path) -> None:
             group.promote_until("good", len(HOSTS))
             api.call("kv/put", key=b"/app/value", value=b"new")
             wait_until(lambda: "PAUSED" in group.rollout("status"), "the pause")
+        return sorted(group.hosts_with("new"))
 
 
-def has_waves(programs: Path) -> bool:
-    asked = [programs / "etcd-py-agent", "rollout", "promote", "--help"]
+def write_pending(programs: Path, folder: Path) -> dict[str, Any]:
+    """What waits for a person: held contents, and proposals."""
+    with Server([str(programs / "etcd-py")], folder, name="pending") as server:
+        agent = holds.agent_of(programs, folder, server.url)
+        holds.write(agent, Api(server.url))
+        proposals.write(programs, server.url)
+        return {"holds": holds.read(agent), "proposals": proposals.read(programs, server.url)}
+
+
+def has_command(program: Path, *words: str) -> bool:
+    asked = [program, *words, "--help"]
     return subprocess.run(asked, capture_output=True, timeout=WAIT_S, check=False).returncode == 0
 
 
@@ -176,8 +189,10 @@ def main(programs: Path, name: str) -> None:
         if "encryption" in features:
             expected["encrypted"] = write_encrypted(programs, folder, features)
         expected["agent"] = write_agent(programs, folder)
-        if has_waves(programs):
-            write_waves(programs, folder)
+        if has_command(programs / "etcd-py-agent", "rollout", "promote"):
+            expected["exposed"] = write_waves(programs, folder)
+        if has_command(programs / "etcd-pyctl", "proposal", "list"):
+            expected |= write_pending(programs, folder)
         (folder / EXPECTED).write_text(json.dumps(expected, indent=1))
         print(pack(folder, name))
 
