@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import ssl
 from datetime import UTC, datetime
 from enum import StrEnum
 
 from etcd_client.connection.tls import Tls
-from etcd_client.connection.transport import causes_of
+from etcd_client.connection.transport import IdleTimeout, causes_of
 from etcd_client.errors import EtcdError
 from etcd_common.member_errors import LOST_WRITES
 
@@ -56,6 +57,15 @@ def fault_of(error: EtcdError) -> Fault:
         if isinstance(cause, ClosedAtOnce | RemoteDisconnected):
             return Fault.DROPPED
     return Fault.OTHER
+
+
+def is_down(error: EtcdError) -> bool:
+    """Whether the endpoint has refused the connection or kept silent, as a stopped member or host does."""
+    return any(
+        isinstance(cause, ConnectionRefusedError | TimeoutError | IdleTimeout)
+        or (isinstance(cause, OSError) and cause.errno == errno.EHOSTUNREACH)
+        for cause in causes_of(error)
+    )
 
 
 def _presents_expired(url: str) -> bool:

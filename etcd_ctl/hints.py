@@ -14,11 +14,6 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.NoSpace, "", "`etcd-pyctl doctor` prints the commands that make room"),
     (errors.InvalidArgument, "key is not provided", 'with --prefix, "" is every key'),
     (errors.InvalidArgument, "trying to send message larger", "raise --max-request-bytes"),
-    (
-        errors.InvalidArgument,
-        "received message larger",
-        "raise --max-recv-bytes; the server has carried out the request",
-    ),
     (errors.NotFound, "lease not found", "`etcd-pyctl lease list` shows the leases"),
     (errors.NotFound, "member not found", "`etcd-pyctl member list` shows the members"),
     (errors.PermissionDenied, "", "`etcd-pyctl auth can USER read KEY`, or write, shows what a user may do"),

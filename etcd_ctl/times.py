@@ -57,8 +57,8 @@ def revision_for(
 ) -> int:
     """A revision at which these keys were as at this time. Raises Failure if that is unknown.
 
-    The log has whole seconds, and a time that it shows includes its change. A member's own record is finer,
-    but lags by up to a second, and does not survive a restore. by_log: prefer the log also for a time with a
+    The log has whole seconds, and a time that it shows includes its change. A member also knows fractions,
+    and the times of other keys, but lags by up to a second. by_log: prefer the log also for a time with a
     fraction, because only the log shows that a clock was set. option: the one that takes a revision.
     """
     from etcd_client import changelog  # Imported here, because most commands do not need them.

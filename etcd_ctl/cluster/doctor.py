@@ -8,10 +8,11 @@ from etcd_client.errors import EtcdError
 from etcd_client.internal_keys import AGENTS
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.cluster.examination import Scope, examine, examine_endpoints
+from etcd_ctl.cluster.examination import Scope, are_all_down, examine, examine_endpoints
 from etcd_ctl.cluster.findings import CRITICAL, Finding, certificates, findings, no_quorum
 from etcd_ctl.cluster.observed import Cluster
 from etcd_ctl.commandline import Failure
+from etcd_ctl.faults import is_down
 from etcd_ctl.hints import reason, told
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
@@ -50,8 +51,8 @@ def doctor(
     descriptors, clocks, certificates, backups, open access, agents and rollouts. What this user or this
     server cannot show is listed as not checked.
 
-    Exit status 0: no finding; 1: a warning; 2: a critical finding; 3: the cluster, or one of its members,
-    could not be asked.
+    Exit status 0: no finding; 1: a warning; 2: a critical finding, also if no endpoint answers; 3: the
+    cluster, or one of its members, could not be asked from here, as without the CA or a login.
 
     \b
     Example:
@@ -70,6 +71,9 @@ def doctor(
             cluster = Cluster((), 0, unchecked=["all else"])
             found = [*certificates(examine_endpoints(settings)), no_quorum(error.diagnosis)]
             found.sort(key=lambda each: each.level)
+        elif isinstance(error, EtcdError) and is_down(error) and are_all_down(settings):
+            cluster = Cluster((), 0, unchecked=["all else"])
+            found = [no_quorum(f"no endpoint answers: {error}")]
         else:
             short, long = (
                 (reason(error), told(error)) if isinstance(error, EtcdError) else [error.message] * 2

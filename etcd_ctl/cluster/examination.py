@@ -29,7 +29,7 @@ from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS, re
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
-from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
+from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault, is_down
 from etcd_ctl.hints import reason
 from etcd_ctl.settings import Settings
 
@@ -90,6 +90,20 @@ def examine_endpoints(settings: Settings) -> Cluster:
         with suppress(Failure):
             each.metrics = metrics.read(settings, each.name, metrics.series)
     return Cluster(seen, time.time())
+
+
+def are_all_down(settings: Settings) -> bool:
+    """Whether each endpoint refuses the connection or is silent. An error tells only of the last one."""
+
+    def probe(endpoint: str) -> bool:
+        try:
+            with settings.client(endpoint) as client:
+                call(client, "Status", endpoint=client.endpoints[0])
+        except EtcdError as error:
+            return is_down(error)
+        return False
+
+    return all(all_at_once(probe, list(settings.listed())))
 
 
 def _how_to_ask(seen: Seen) -> str:

@@ -127,7 +127,9 @@ def error_of(end: Status | Failure) -> Status | TransportError:
         case Cause.BROKEN:
             return ConnectionLost("the server has ended the call without a status")
         case Cause.TOO_LARGE:
-            return Status(INVALID_ARGUMENT, f"grpc: received message larger than max {end.detail}")
+            # The advice is given here, because a server refuses a large request with the same words.
+            advice = "raise --max-recv-bytes; the server has carried out the request"
+            return Status(INVALID_ARGUMENT, f"grpc: received message larger than max {end.detail}; {advice}")
         case Cause.NO_GRPC:
             kind = OtherProtocol if end.detail in ("404", "405", "415") else ConnectionLost
             return kind(f"the server has answered HTTP {end.detail}, without a gRPC status")

@@ -33,6 +33,7 @@ from etcd_server.machine.changes import Change, Event
 from etcd_server.machine.compaction import Compaction
 from etcd_server.machine.hasher import Hasher
 from etcd_server.machine.hashing import small_tables_hash
+from etcd_server.machine.history import revisions_during
 from etcd_server.machine.key_count import KeyCount
 from etcd_server.machine.leases import Leases
 from etcd_server.machine.members import Members
@@ -132,6 +133,10 @@ class Machine:
     def compacted_revision(self) -> int:
         """The lowest revision that can be read; -1 before the first compaction."""
         return self._store.compacted_revision
+
+    def revisions_during(self, time_s: int, now_s: int) -> range:
+        """The revisions that the store had during one second; empty if that is not recorded."""
+        return revisions_during(self._store, time_s, now_s)
 
     @property
     def has_authors(self) -> bool:

@@ -6,6 +6,7 @@ store. Changes at the compacted revision itself are left out: the values before 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from heapq import nlargest
 
 from etcd_server.api.keys import interval
@@ -16,6 +17,8 @@ from etcd_server.storage.schema import last_of, main_revision
 MAX_EVENTS = 5000
 MAX_BYTES = 2 << 20
 """A response ends with the event that reaches this."""
+_SKEW_S = 2
+"""Times are whole seconds, and the clocks of healthy members differ by less than one."""
 
 
 def changes(store: Store, request: history_pb2.ChangesRequest) -> bytes:
@@ -46,6 +49,26 @@ def changes(store: Store, request: history_pb2.ChangesRequest) -> bytes:
         _fill(event, store, packed, keys_only=request.keys_only)
         size_bytes += event.ByteSize()
     return response.SerializeToString()
+
+
+def revisions_during(store: Store, time_s: int, now_s: int) -> range:
+    """The revisions that the store had during one second, by the times of their authors.
+
+    It is empty if they do not tell: the second is before the kept history, or the times around it are
+    missing or in the future.
+    """
+
+    def time_of(revision: int) -> int:
+        return store.tables.changes.author_of(revision)[0]
+
+    kept = range(max(store.compacted_revision, 1), store.revision + 1)
+    end = bisect_right(kept, time_s, key=time_of)
+    if not end or not time_of(kept[end - 1]):
+        return range(0)
+    following_s = time_of(kept[end]) if end < len(kept) else time_s
+    if following_s > now_s + _SKEW_S:
+        return range(0)
+    return kept[max(bisect_left(kept, time_s, hi=end, key=time_of) - 1, 0) : end]
 
 
 def _fill(event: kv_pb2.Event, store: Store, packed: int, *, keys_only: bool) -> None:

@@ -150,9 +150,11 @@ class Pages:
             if isinstance(result, EtcdError):
                 exchange.respond(gateway.failure(result))
             else:
-                exchange.respond_beside(
-                    self._beside, partial(revisions.answer, request.body, self._times.read)
-                )
+                replicated, time_ms = range(0), revisions.asked_time_ms(request.body)
+                if time_ms is not None and self._engine.is_ready:  # without a leader it may lack changes
+                    replicated = self._engine.machine.revisions_during(time_ms // 1000, int(time.time()))
+                answer = partial(revisions.answer, request.body, self._times.read, replicated)
+                exchange.respond_beside(self._beside, answer)
 
         exchange.ask(batch, STATUS, rpc_pb2.StatusRequest(), checked, request.caller())
 

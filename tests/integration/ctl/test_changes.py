@@ -18,6 +18,7 @@ from etcd_client import Client, LiveConfig, aio, changeset, ops
 from etcd_client.changelog import log
 from etcd_client.connection.session import NOTE
 from etcd_client.errors import Compacted, InputError
+from etcd_client.past import revision_at
 from etcd_ctl.data import confirmation
 from etcd_server.storage.archive import folder as archive
 from tests.ctl import Done, run_ctl
@@ -348,5 +349,7 @@ def test_authors_are_the_same_after_restarts_snapshots_and_restores(tmp_path: Pa
         place = ("--data-dir", server.data_dir, "--name", "m1", "--initial-cluster", f"m1={server.peer_url}")
         words = (source[0], "restore", source[1], *place, "--initial-advertise-peer-urls", server.peer_url)
         run(*words)
-        with server:
+        with server, Client(server.url, **APP) as app:
             assert log_of(server.url) == wanted
+            # The member's own record begins after the restore.
+            assert revision_at(app, wanted[0].time) == wanted[0].revision

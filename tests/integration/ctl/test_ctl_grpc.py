@@ -94,6 +94,10 @@ def test_the_limits_of_sizes(server: Server) -> None:
     for command in ("get large0", "watch large0 --rev 1"):
         refused = ctl(server, *command.split(), "--max-recv-bytes=1000")
         assert refused.returncode and "received message larger than max (1000" in refused.stderr
+        assert "raise --max-recv-bytes" in refused.stderr
+    for options in ((), ("--max-request-bytes=4000000",)):  # over the gateway, and over gRPC
+        refused = ctl(server, "put", "large", *options, stdin=b"x" * 2_200_000)
+        assert "larger than max" in refused.stderr and "carried out" not in refused.stderr
     everything = ("get", "--prefix", "large", "--max-recv-bytes=7000000")
     assert ctl(server, *everything).stdout.count("x") == 6 * len(value)
     assert ctl(server, *everything, "--max-request-bytes=8000000").returncode == 2

@@ -217,7 +217,6 @@ def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
     )
     for options, reason in (
         (("--user", "root:wrong"), "invalid user ID or password"),
-        (("--endpoints", free_address()), "Connection refused"),
         (("--endpoints", secure), "certificate"),
         (("--endpoints", single.members[0].url.replace("http:", "https:")), "cannot connect"),
     ):
@@ -225,6 +224,16 @@ def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
         assert reason in single.report["not_checked"][0]
     done = single.ctl("doctor", "--cacert", str(single.folder / "missing.crt"))
     assert done.returncode == 3 and "missing.crt" in done.stderr
+
+
+def test_a_total_outage_is_critical(single: Patient) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        silent, refusing = f"127.0.0.1:{listener.getsockname()[1]}", free_address()
+        for endpoints in (refusing, silent, f"https://{silent},https://{refusing}"):
+            limits = ("--dial-timeout=0.2s", "--command-timeout=0.3s")
+            assert single.findings("--endpoints", endpoints, *limits) == {"critical quorum"}, single.report
+    without_tls = single.members[0].url.replace("http:", "https:")
+    assert single.findings("--endpoints", f"{without_tls},https://{refusing}", *IMPATIENT) == {"unknown"}
 
 
 def test_a_wrong_clock_and_too_many_clients(cluster: Patient) -> None:

@@ -37,6 +37,14 @@ def test_the_answers(body: bytes, status: int, expected: object) -> None:
     assert (document if status == 200 else document["code"]) == expected
 
 
+@pytest.mark.parametrize(
+    ("time_ms", "replicated", "revision"),
+    [(2500, range(5, 9), 6), (2500, range(7, 9), 7), (2500, range(3, 5), 4), (999, range(2, 5), 4)],
+)
+def test_the_replicated_times_decide(time_ms: int, replicated: range, revision: int) -> None:
+    assert json.loads(answer(b'{"at": %d}' % time_ms, records, replicated).body) == {"revision": revision}
+
+
 def test_a_record_that_cannot_be_read() -> None:
     def fail() -> Records:
         raise DiskFailed("times: Input/output error")
