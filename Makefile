@@ -36,6 +36,12 @@ test-upgrade: setup-test ## rolling upgrades from earlier commits, and going bac
 test-upgrade-short: setup-test ## one rolling upgrade under writes from the latest release
 	@$(PYTHON) -m tests.upgrade latest -- -k rolling_upgrade
 
+test-compatibility: setup-test-all ## the latest release's tests, unchanged, on today's programs: PARTS="agent ...", default all
+	@set -f; $(PYTHON) -m tests.compatibility $(PARTS) -- -n 4 --dist loadfile
+
+test-compatibility-short: setup-test-all ## their quick part: plugins' output, configuration files, commands, the library
+	@$(PYTHON) -m tests.compatibility quick -- -n 2 --dist loadfile
+
 test-lowest: setup-demo ## the demo with the lowest allowed version of each dependency
 	@scripts/test_lowest.sh
 

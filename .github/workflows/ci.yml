@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test, test-all, test-packages, test-upgrade-short test-lowest check-workflow]
+        targets: [test, test-compatibility-short test-all, test-packages, test-upgrade-short test-lowest check-workflow]
     uses: ./.github/workflows/make.yml
     with:
       targets: ${{ matrix.targets }}
@@ -31,7 +31,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test-long, test-upgrade, test-srpm, test-glibc, test-selinux, fuzz, bench-growth]
+        targets: [test-long, test-upgrade, test-compatibility, test-srpm, test-glibc, test-selinux, fuzz, bench-growth]
     uses: ./.github/workflows/make.yml
     with:
       targets: ${{ matrix.targets }}
