@@ -32,17 +32,18 @@ import requests
 from benchmarks.servers import BenchError, Binary, Server, places
 from etcd_agent.config.agent_file import load
 from etcd_agent.errors import AgentError
-from etcd_agent.fleet.gate import FleetGate
-from etcd_agent.fleet.last_good import entries_of
-from etcd_agent.fleet.records import Paths, Progress, Result
-from etcd_agent.fleet.records import load as load_record
 from etcd_agent.fleet.report import StoreReporter
-from etcd_agent.fleet.versions import revisions_of
 from etcd_agent.model.gate import ApplyKind, ApplyStep, HostFiles
 from etcd_agent.model.results import APPLIED, UNCHANGED, WAITING, PassOutcome, ResourceStatus, Snapshot, State
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.rollout.gate import FleetGate
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
+from etcd_client._fleet.protocol.codec import load as load_record
+from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.entries import entries_of, revisions_of
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.protocol.progress import Progress
 from etcd_client.connection.plain import PlainTransport
 
 HOSTS_OF_A_PROCESS = 200

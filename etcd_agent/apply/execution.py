@@ -185,8 +185,10 @@ class Execution:
         if self.gate is None:
             return None
         with workers.idle():
-            reason = self.gate.acquire(self.resource, revision)
-        return None if reason is None else PassOutcome(WAITING, revision, detail=reason)
+            notice = self.gate.acquire(self.resource, revision)
+        if notice is None:
+            return None
+        return PassOutcome(WAITING, revision, detail=notice.text, wait_reason=notice.reason)
 
     def _replace_files(self, plan: Plan, before: Manifest, *, then: Phase) -> Manifest:
         self.on_swap(self.resource.name)

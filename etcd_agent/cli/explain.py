@@ -16,7 +16,7 @@ from itertools import islice
 import click
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.cli.fleet import Host, read_hosts, table
+from etcd_agent.cli.fleet import read_reports
 from etcd_agent.cli.support import CHANGES, LoadConfig, complete_key, store_of, unread
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.daemon import logs
@@ -28,6 +28,8 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.store.layers import with_readable_layers
 from etcd_client import EtcdError, PermissionDenied
+from etcd_client._fleet.protocol.reports import HostReports
+from etcd_client._fleet.views.hosts import table
 from etcd_common.display.streams import styled
 
 _MOST_FILES, _MOST_KEYS = 5, 50
@@ -138,7 +140,7 @@ def _rendered(applier: ResourceApplier, resource: Resource, snapshot: Snapshot) 
         return str(error)
 
 
-def hosts_reading(key: str, hosts: Sequence[Host]) -> Iterator[HostUse]:
+def hosts_reading(key: str, hosts: Sequence[HostReports]) -> Iterator[HostUse]:
     """The reported resources that follow the key."""
     for host in hosts:
         for name, report in host.resources.items():
@@ -175,7 +177,7 @@ def _explanation(config: AgentConfig, store: Store, key: str) -> Explanation:
     revisions = followed if resources else _revisions(store, key)
     found = [revision for name, revision in (revisions or {}).items() if in_subtree(name, key)]
     try:
-        reported = read_hosts(store.client, config.report.prefix)
+        reported = read_reports(store.client, config.report.prefix)
         note = "no host that reports to the store reads it"
         if not reported:
             note = "no host reports to the store; that needs enabled = true in [report]"

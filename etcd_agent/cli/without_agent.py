@@ -10,14 +10,12 @@ from dataclasses import replace
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.cli.terminal import progress
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.fleet.gate import open_gate
+from etcd_agent.fleet.sharing import open_gate
 from etcd_agent.model.results import WAITING, PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 
 _SLOT_WAIT_S = 1.0
-_NEEDS_A_PERSON = ("paused", "blocked", "halted")
-"""How the reasons of the grants begin that no waiting ends (``fleet/rules.py``)."""
 
 
 @contextmanager
@@ -40,7 +38,7 @@ def group_applier(
 def in_turn(resource: Resource, run: Callable[[], PassOutcome], *, waits_for_people: bool) -> PassOutcome:
     """Repeat a pass until its group lets it through, or until only a person can change that."""
     while (outcome := run()).kind == WAITING:
-        if not waits_for_people and outcome.detail.startswith(_NEEDS_A_PERSON):
+        if not waits_for_people and outcome.wait_reason and outcome.wait_reason.needs_operator:
             break
         with progress(f"{resource.name} waits for a slot of its rollout group"):
             time.sleep(_SLOT_WAIT_S)

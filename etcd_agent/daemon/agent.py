@@ -518,6 +518,7 @@ class Agent:
             nodes=self._config.nodes or self._store.nodes,
             revision=self._watch_groups.revision,
             store_error=self._watch_groups.trouble,
+            is_store_replaced=self._watch_groups.is_store_replaced,
             stopping=self._stopping.is_set(),
             ready=self._ready,
             cluster_id=self._watch_groups.cluster_id,

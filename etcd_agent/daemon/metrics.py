@@ -12,7 +12,6 @@ from prometheus_client.registry import Collector
 
 from etcd_agent.daemon.status import AgentStatus
 from etcd_agent.errors import AgentError
-from etcd_agent.fleet.records import Phase, Progress
 from etcd_agent.model.results import (
     APPLIED,
     RESUMED,
@@ -22,6 +21,8 @@ from etcd_agent.model.results import (
     ResourceStatus,
     State,
 )
+from etcd_client._fleet.protocol.codes import Phase
+from etcd_client._fleet.protocol.progress import Progress
 
 _BUCKETS_S = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30, 100)
 

@@ -18,7 +18,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_agent.errors import AgentError
+from etcd_agent.errors import AgentError, ReplacedStoreError
 from etcd_agent.model.results import (
     DRIFTED,
     HELD,
@@ -340,7 +340,12 @@ class Scheduler:
             self._push(resource.name)
             return  # the configuration has changed meanwhile
         status = self.statuses[resource.name]
-        status = replace(status, passes=status.passes + complete, reload_pending=pending)
+        status = replace(
+            status,
+            passes=status.passes + complete,
+            reload_pending=pending,
+            is_store_replaced=isinstance(result, ReplacedStoreError),
+        )
         if isinstance(result, AgentError):
             pacer.failed(now, pending=pending)
             pacer.in_force = False

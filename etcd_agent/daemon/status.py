@@ -48,6 +48,8 @@ class AgentStatus:
     cluster_id: int
     services: Mapping[str, str]
     resources: tuple[ResourceStatus, ...]
+    is_store_replaced: bool = False
+    """The agent refuses the store's keys until ``accept-cluster``."""
 
     @property
     def degraded(self) -> bool:
@@ -120,11 +122,17 @@ def present_status(state_dir: str) -> AgentStatus:
 
 def _parse(document: Mapping[str, Any]) -> AgentStatus:
     resources = tuple(
-        ResourceStatus(**{**each, "state": State(each["state"]), **lists})
+        ResourceStatus(**{**_with_code(each, "error"), "state": State(each["state"]), **lists})
         for each in document["resources"]
         for lists in [{name: tuple(each.get(name, ())) for name in ("drift", "warnings")}]
     )
+    document = _with_code(document, "store_error")
     return AgentStatus(**{**document, "resources": resources, "nodes": tuple(document["nodes"])})
+
+
+def _with_code(document: Mapping[str, Any], error_field: str) -> dict[str, Any]:
+    """Add ``is_store_replaced`` to a status of 0.3.0 or earlier, which said that only in its error."""
+    return {"is_store_replaced": "etcd-py-agent accept-cluster" in document.get(error_field, ""), **document}
 
 
 def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from etcd_agent.fleet.last_good import folder_of
 from etcd_agent.fleet.plans import answers_prefix, requests_prefix
-from etcd_agent.fleet.records import Paths
-from etcd_agent.fleet.report import host_key
-from etcd_agent.fleet.subtrees import subtrees_of
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig, minimal_ranges
+from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_agent.store.keyspace import in_subtree
+from etcd_client._fleet.protocol.paths import Paths, copies_folder, host_key
 from etcd_client.admin.permissions import Permission, Span
 from etcd_client.ops import prefix_of
 from etcd_client.types import to_bytes
@@ -44,8 +42,10 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
         for resource in config.resources:
             for subtree in subtrees_of(resource) if resource.rollout.group else ():
-                folder = folder_of(config.rollout.last_good_prefix, paths.group, resource.name, subtree.top)
-                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.top}")
+                folder = copies_folder(
+                    config.rollout.last_good_prefix, paths.group, resource.name, subtree.root
+                )
+                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.root}")
         for canary in config.rollout.canary:
             if canary != config.host_id:
                 key = host_key(config.report.prefix, canary)

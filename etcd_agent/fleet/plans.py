@@ -22,13 +22,15 @@ from typing import Any
 
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
-from etcd_agent.fleet.records import MAX_ERROR
-from etcd_agent.fleet.report import SENSITIVE, host_key, parse
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
 from etcd_agent.store.keyspace import in_subtree, key_text
+from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
+from etcd_client._fleet.protocol.codec import parse_object
+from etcd_client._fleet.protocol.paths import host_key
+from etcd_client._fleet.protocol.records import MAX_ERROR
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
 
@@ -50,7 +52,7 @@ def answers_prefix(config: AgentConfig) -> str:
 
 def parse_request(value: bytes) -> Change | None:
     """The proposed change; None if the request is not valid."""
-    document = parse(value)
+    document = parse_object(value)
     try:
         key, proposed = (b64decode(document[name], validate=True) for name in ("key", "value"))
     except (KeyError, TypeError, ValueError):
@@ -60,7 +62,7 @@ def parse_request(value: bytes) -> Change | None:
 
 def parse_proposal_request(value: bytes) -> tuple[bytes, int] | None:
     """The key and the number of the proposal; None if the request names none."""
-    document = parse(value)
+    document = parse_object(value)
     try:
         key, number = b64decode(document["proposal"], validate=True), int(document["number"])
     except (KeyError, TypeError, ValueError, OverflowError):

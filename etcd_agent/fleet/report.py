@@ -1,9 +1,4 @@
-"""Writes each host's reports to the store.
-
-    <prefix>/<host>             {version, started, group, labels, canary, plans, services}, with a lease: the
-                                key is there while the agent lives
-    <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
-                                lease: the last report stays readable when the host is gone
+"""Writes each host's reports to the store. etcd_client/_fleet/protocol/reports.py has their keys.
 
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
 ``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
@@ -26,41 +21,25 @@ from importlib import metadata
 from typing import Any
 
 from etcd_agent.errors import ConfigError
-from etcd_agent.fleet.records import MAX_ERROR, MOST_OPERATIONS, batches
-from etcd_agent.fleet.subtrees import overlap
-from etcd_agent.model.keys import key_part
 from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import with_remedy
-from etcd_agent.store.history import ACCEPT
+from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import Client, EtcdError, Lease, RequestError, ops
+from etcd_client._fleet.protocol.paths import host_key, resource_key
+from etcd_client._fleet.protocol.records import MAX_ERROR
+from etcd_client._fleet.protocol.subtrees import overlap
+from etcd_client._fleet.state.batches import MOST_OPERATIONS, batches
 
 logger = logging.getLogger(__name__)
 
 SETTLE_S = 0.2
 REVISION_S = 60.0
-SENSITIVE = "see the agent's log on the host: this resource is sensitive"
-_REPLACED = f"another cluster answers, or an older copy of it. If that is meant: {ACCEPT}"
 _MOST_WARNINGS = 5
 _RETRY = Retry(backoff_s=0.5, max_backoff_s=15.0)
 
 Document = Mapping[str, Any]
-
-
-def host_key(prefix: str, host: str) -> str:
-    return f"{prefix}/{key_part(host)}"
-
-
-def resource_key(prefix: str, host: str, resource: str) -> str:
-    return f"{prefix}/{key_part(host)}/{key_part(resource)}"
-
-
-def public_error(error: str, *, sensitive: bool) -> str:
-    """An error as all who may read the agents' keys see it. For a sensitive resource it is a fixed text."""
-    if error and sensitive:
-        return _REPLACED if error.endswith(ACCEPT) else SENSITIVE
-    return " ".join(error.split())[:MAX_ERROR]
 
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
@@ -71,7 +50,7 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
         "revision": status.revision,
         "hash": status.hash,
         "since": round(status.since, 3),
-        "error": public_error(status.error, sensitive=sensitive),
+        "error": public_error(status.error, sensitive=sensitive, is_store_replaced=status.is_store_replaced),
         "reload_pending": status.reload_pending,
         "drift": list(status.drift),
         **({"warnings": [SENSITIVE] if sensitive else warnings} if warnings else {}),
@@ -270,12 +249,3 @@ class StoreReporter:
 
     def _put(self, key: str, document: Document, lease: int = 0) -> ops.Operation:
         return ops.put(key, json.dumps(document, separators=(",", ":")), lease=lease)
-
-
-def parse(value: bytes) -> dict[str, Any]:
-    """The report in ``value``; ``{}`` if it is not valid."""
-    try:
-        document = json.loads(value)
-    except (ValueError, RecursionError):
-        return {}
-    return document if isinstance(document, dict) else {}

@@ -4,13 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from etcd_agent.fleet.gate import open_gate
-from etcd_agent.fleet.records import Progress
+from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.registrar import Registrar
 from etcd_agent.fleet.report import StoreReporter, check_prefixes
 from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.rollout.gate import FleetGate
 from etcd_client import Client
+from etcd_client._fleet.protocol.progress import Progress
+
+
+def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) -> FleetGate:
+    """Open the gate of a configuration with a group. ``wake(resource)`` starts a pass that had to wait.
+
+    Raises ConfigError for a resource that watches the fleet's own keys, and for canaries without reports.
+    """
+    check_prefixes(config)
+    if config.rollout.canary and not config.report.enabled:
+        raise ConfigError(
+            f"{config.source}: rollout.canary needs [report] enabled = true: the other hosts "
+            f"wait for the canaries' reports"
+        )
+    return FleetGate(config, client, wake)
 
 
 class Services:

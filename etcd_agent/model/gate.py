@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -10,23 +9,10 @@ from typing import Protocol
 from etcd_agent.errors import AgentError
 from etcd_agent.model.results import PassOutcome, Snapshot
 from etcd_agent.model.settings import Resource
+from etcd_client._fleet.protocol.codes import ApplyKind as ApplyKind
+from etcd_client._fleet.protocol.codes import WaitNotice
 
 PassResult = PassOutcome | AgentError
-
-
-class ApplyKind(enum.StrEnum):
-    """Why a host of a group applies a version. That decides what it has to wait for."""
-
-    FIRST_FILES = "first files"
-    """It has no files, or has lost one. It waits for nothing."""
-    URGENT = "urgent"
-    """Only urgent keys differ. It waits for nothing."""
-    RESTORE = "restore"
-    """It returns to the last good state, or catches up with it. It needs a slot."""
-    REPAIR = "repair"
-    """The version is the one that it runs, but a file may differ. It needs a slot."""
-    CHANGE = "change"
-    """The version is untested. It needs a slot, and a place in the present stage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +68,10 @@ class Gate(Protocol):
     def rendered(self, resource: Resource, files_hash: str) -> None:
         """Note that the step would lead to these files."""
 
-    def acquire(self, resource: Resource, revision: int) -> str | None:
+    def acquire(self, resource: Resource, revision: int) -> WaitNotice | None:
         """Ask for a slot, between check and swap.
 
-        None: this host holds a slot until the step ends. A line: why it must wait.
+        Returns None if this host holds a slot until the step ends, and otherwise why it must wait.
 
         Raises StoreError if the store cannot be reached; the pass is then repeated with backoff.
         """

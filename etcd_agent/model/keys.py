@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote
-
-
-def key_part(name: str) -> str:
-    """A host's or resource's name as one part of a key: "/" and what is not printable is percent-encoded."""
-    return quote(name, safe="@:+=,")
+from etcd_client._fleet.protocol.paths import key_part as key_part
 
 
 def subtree_range(top: str) -> tuple[str, str]:

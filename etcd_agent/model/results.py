@@ -14,29 +14,9 @@ from operator import attrgetter
 from typing import Any
 
 from etcd_agent.model.blame import Verdict
-
-
-class State(enum.StrEnum):
-    """The state of a resource on this host, named as in OpAMP's remote configuration status."""
-
-    UNKNOWN = "UNKNOWN"
-    PENDING = "PENDING"
-    WAITING_SLOT = "WAITING_SLOT"
-    APPLYING = "APPLYING"
-    APPLIED = "APPLIED"
-    FAILED = "FAILED"
-    ROLLED_BACK = "ROLLED_BACK"
-    DRIFTED = "DRIFTED"
-    NOT_RUNNING = "NOT_RUNNING"
-
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """A key of the store: its value, the revision of its last change, and whether it can expire."""
-
-    value: bytes
-    mod_revision: int
-    leased: bool = False
+from etcd_client._fleet.protocol.codes import State as State
+from etcd_client._fleet.protocol.codes import WaitReason
+from etcd_client._fleet.protocol.entries import Entry as Entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,6 +250,8 @@ class PassOutcome:
     hash: str = ""
     verdict: Verdict | None = None
     findings: Findings = Findings()
+    wait_reason: WaitReason | None = None
+    """Why the rollout group has not permitted the change; ``detail`` has it in words."""
 
     @property
     def retry(self) -> bool:
@@ -308,3 +290,5 @@ class ResourceStatus:
     due_at: float = 0.0
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    is_store_replaced: bool = False
+    """``error`` is the refusal of another cluster, or of an older copy of the store."""

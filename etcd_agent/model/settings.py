@@ -11,7 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_client.internal_keys import AGENTS, LAST_GOOD
+from etcd_client._fleet.protocol.policy import Rollout as Rollout
+from etcd_client._fleet.protocol.policy import Wave as Wave
+from etcd_client.internal_keys import AGENTS
 
 Command = tuple[str, ...] | str
 
@@ -118,53 +120,6 @@ class Rollback:
 
 
 @dataclass(frozen=True, slots=True)
-class Wave:
-    """A stage of a rollout: by its end ``hosts`` have the change, or that many per cent of them.
-
-    ``bake_s`` None: that of the rollout. ``pause``: the next stage waits for ``rollout promote``.
-    """
-
-    hosts: int = 1
-    is_percent: bool = False
-    bake_s: float | None = None
-    pause: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Rollout:
-    """``[rollout]``: how a change moves through the hosts of ``group``; "" means no coordination.
-
-    ``canary`` are the ids of the hosts that change first, ``canaries`` is a number of any hosts instead.
-    ``concurrent_percent`` replaces ``max_concurrent`` if it is set. ``bake_s`` is how long health must hold
-    before the slot is released. After more than ``max_failures`` rollbacks the group is halted.
-    ``lease_ttl_s`` frees the slot of a dead host. The hosts of one value of the label ``spread`` never all
-    change at once. ``urgent`` are patterns of keys, relative to the resource's prefix, that need no stage.
-    ``pause_templates``: a pause also holds a rollout that changes no key.
-    """
-
-    group: str = ""
-    max_concurrent: int = 1
-    canary: tuple[str, ...] = ()
-    bake_s: float = 0.0
-    max_failures: int = 1
-    lease_ttl_s: float = 120.0
-    prefix: str = f"{AGENTS}/rollout"
-    concurrent_percent: int = 0
-    canaries: int = 0
-    waves: tuple[Wave, ...] = ()
-    spread: str = ""
-    deadline_s: float = 600.0
-    on_failure: str = "halt"
-    urgent: tuple[str, ...] = ()
-    last_good_prefix: str = LAST_GOOD
-    pause_templates: bool = False
-
-    @property
-    def longest_bake_s(self) -> float:
-        return max([self.bake_s, *(wave.bake_s or 0.0 for wave in self.waves)])
-
-
-@dataclass(frozen=True, slots=True)
 class Resource:
     """One unit of apply: N templates, one check, one reload, one health check, one rollback.
 
@@ -194,7 +149,7 @@ class Resource:
     reload: Reload = Reload()
     health: Health = Health()
     rollback: Rollback = Rollback()
-    rollout: Rollout = Rollout()
+    rollout: Rollout = Rollout()  # noqa: RUF009 (it is frozen)
     plugins: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     interval_s: float | None = None
     trigger: str | None = None
@@ -388,7 +343,7 @@ class AgentConfig:
     safety: Safety
     plugins: PluginsConfig
     resources: tuple[Resource, ...]
-    rollout: Rollout = Rollout()
+    rollout: Rollout = Rollout()  # noqa: RUF009 (it is frozen)
     report: Report = Report()
     plan: Plans = Plans()
     services: tuple[ServiceConfig, ...] = ()

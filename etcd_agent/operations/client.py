@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
-from etcd_agent.errors import AgentError, ConfigError, StoreError
+from etcd_agent.errors import AgentError, ConfigError, GuardError, StoreError
 from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import (
     AgentConfig,
 )
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
+from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
 
 _OPERATIONS_AT_ONCE = 100
 
@@ -28,6 +29,10 @@ def client_of(config: AgentConfig) -> Iterator[Client]:
             yield client
     except EtcdError as error:
         raise error_of(error) from error
+    except NotApplicable as error:
+        raise ConfigError(str(error)) from error
+    except KeysNotRestored as error:
+        raise GuardError(str(error)) from error
 
 
 def error_of(error: EtcdError) -> AgentError:

@@ -17,7 +17,6 @@ from etcd_agent.errors import (
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store, declared_secrets
-from etcd_agent.store.history import ACCEPT
 from etcd_agent.store.layers import read_keys
 
 
@@ -64,7 +63,7 @@ def _is_accepted(config: AgentConfig, preview: Preview) -> bool:
     with suppress(FilesError):
         status = present_status(config.state_dir)
         own = [each for each in status.resources if each.name == preview.resource.name and each.passes]
-        errors = (status.store_error, *(each.error for each in own))
+        is_refused = status.is_store_replaced or any(resource.is_store_replaced for resource in own)
         is_same = status.cluster_id == preview.snapshot.cluster_id
-        return is_same and bool(own) and not any(ACCEPT in each for each in errors)
+        return is_same and bool(own) and not is_refused
     return False

@@ -19,15 +19,8 @@ from etcd_agent.errors import RenderError
 from etcd_agent.model.results import Entry, Snapshot
 from etcd_agent.model.settings import Resource, minimal_ranges
 from etcd_agent.store.key_index import KeyIndex
-
-
-def key_text(key: bytes) -> str:
-    return key.decode("utf-8", "surrogateescape")
-
-
-def in_subtree(key: str, top: str) -> bool:
-    """Whether ``key`` is ``top`` or lies below it: ``/ab`` is not below ``/a``."""
-    return key == top or key.startswith(top + "/") or not top
+from etcd_client._fleet.protocol.entries import in_subtree as in_subtree
+from etcd_client._fleet.protocol.entries import key_text as key_text
 
 
 def watch_groups(tops: Iterable[str]) -> dict[str, tuple[str, ...]]:

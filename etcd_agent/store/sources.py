@@ -107,6 +107,11 @@ class Sources:
         return (self.trouble, self.unseen) != before
 
     @property
+    def is_store_replaced(self) -> bool:
+        """Whether there is trouble because the store has gone back in time. From any thread."""
+        return bool(self.trouble) and any(groups.is_store_replaced for groups in self._both)
+
+    @property
     def revision(self) -> int:
         return (self._fallback if self._from_v3 else self._configured).revision
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from etcd_agent.errors import GuardError
+from etcd_agent.errors import ReplacedStoreError
 from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, minimal_ranges
 from etcd_agent.store.follower import Follower, Store, changes
@@ -271,7 +271,8 @@ class WatchGroups:
         def read() -> Snapshot:
             found = store.read(resource.ranges)
             if found.revision < floor and not self._accepts_any:
-                raise GuardError(replaced(found, floor))  # the groups are listed again, which logs it
+                # The groups are listed again, which logs it.
+                raise ReplacedStoreError(replaced(found, floor))
             return replace(found, schemas=schemas)
 
         return read
@@ -300,6 +301,11 @@ class WatchGroups:
         for group in self._groups if everything or again else ():
             if group.follower is not None and (everything or group.refused):
                 group.follower.relist()
+
+    @property
+    def is_store_replaced(self) -> bool:
+        """Whether a list was refused because the store has gone back in time. From any thread."""
+        return any(group.refused for group in self._groups)
 
     def check_troubles(self, now: float) -> bool:
         """Update ``trouble`` and ``unseen`` from the followers. Returns whether either has changed."""

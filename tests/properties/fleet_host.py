@@ -7,13 +7,7 @@ import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from etcd_agent.errors import AgentError, CheckError, GuardError, StoreError
-from etcd_agent.fleet import control, status
-from etcd_agent.fleet.coordinator import Coordinator
-from etcd_agent.fleet.member import Membership
-from etcd_agent.fleet.records import Paths
-from etcd_agent.fleet.report import host_key, resource_key
-from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.errors import CheckError, StoreError
 from etcd_agent.model import settings
 from etcd_agent.model.gate import ApplyKind, HostFiles
 from etcd_agent.model.results import (
@@ -27,7 +21,20 @@ from etcd_agent.model.results import (
     PassOutcome,
     Snapshot,
 )
+from etcd_agent.rollout.coordinator.driver import Coordinator
+from etcd_agent.rollout.host.membership import Membership
 from etcd_client import EtcdError, WatchBatch, ops
+from etcd_client._fleet.operator import actions
+from etcd_client._fleet.operator.actions import halt_group, resume_group
+from etcd_client._fleet.operator.doubts import find_doubts
+from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_client._fleet.operator.queries import read_group
+from etcd_client._fleet.operator.restore_keys import keys_to_put_back
+from etcd_client._fleet.operator.status import rollouts_of, warnings_of
+from etcd_client._fleet.operator.stored_keys import StoredKeys
+from etcd_client._fleet.operator.undo import plan_undo, request_undo
+from etcd_client._fleet.protocol.entries import revisions_of
+from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
 from tests.properties.fleet_oracle import has, render
 from tests.properties.memory_client import MemoryClient
 
@@ -141,13 +148,13 @@ class Host:
 
     def lose_store(self, accepted_after_s):
         self.coordinator, self.events = None, 0
-        self.member.write_again()
+        self.member.distrust_store()
         self.accepts_at = self.away_until = self.world.now + accepted_after_s
 
     @property
     def holds_slot(self):
-        slot = self.member._slot
-        return self.member.is_changing and slot is not None and slot.lease.lease_id in self.world.store.leases
+        lease = self.member.slot.lease
+        return self.member.is_changing and lease is not None and lease.id in self.world.store.leases
 
     # --- the agent's threads ------------------------------------------------------------------------------
 
@@ -198,7 +205,7 @@ class Host:
             self.name in self.world.policy.canary
             and host_key(prefix, self.name).encode() not in self.world.store.keys
         ):
-            self.client.put(host_key(prefix, self.name), "{}", self.member._membership.lease.lease_id)
+            self.client.put(host_key(prefix, self.name), "{}", self.member._lease.id)
             for name in self.disks:
                 self.client.put(resource_key(prefix, self.name, name), '{"state": "PENDING"}')
 
@@ -227,7 +234,7 @@ class Host:
             if self.coordinator is None and world.random.random() < 0.3:
                 self.coordinator, self.renews_at = Coordinator.campaign(self.client, self.config), 0.0
                 if self.coordinator is not None:
-                    self.coordinator._author = lambda top, revision: ("", "")
+                    self.coordinator._find_author = lambda top, revision: ("", "")
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return
@@ -251,7 +258,7 @@ class Host:
     def _pass(self, resource, snapshot):
         name = resource.name
         resource = replace(resource, sources=(("main", self.template),))
-        steps = self.member.begin_pass(resource, has_keys=True).steps(
+        steps = self.member.begin_pass(resource, has_keys=True).run_pass(
             resource, snapshot, self.disks[name].observe, False
         )
         result = None
@@ -275,7 +282,7 @@ class Host:
         keys = {key: entry.value.decode() for key, entry in snapshot.entries.items()}
         files = render(name, self.name, step.resource.sources[0][1], keys)
         content = Content(files, revisions_of(snapshot.entries), snapshot.revision)
-        self.member.tracked[name].reconciler.rendered(repr(files))
+        self.member.tracked[name].reconciler.runner.note_rendered(repr(files))
         service = "" if self.is_service_running else "the service does not run"
         if disk.target is None and files == disk.files and not step.force:
             if step.is_present or step.kind is not ApplyKind.REPAIR:
@@ -307,22 +314,22 @@ class Host:
         return PassOutcome(APPLIED, snapshot.revision).with_findings(service=service)
 
     def _acquire(self, name, revision):
-        one = self.member.tracked[name]
-        one.is_asking = True
+        tracked = self.member.tracked[name]
+        tracked.is_pass_waiting = True
         try:
             self.member.ask(name)
             for _ in range(self.world.random.choice((0, 3, 3, 3))):  # the gate waits a moment for the answer
-                if not (one.reconciler.records.active or one.reconciler.answer):
+                if not (tracked.records.attempt or tracked.records.current_grant):
                     yield
             had_slot = self.holds_slot
-            reason = self.member.claim(name, revision)
+            notice = self.member.claim(name, revision)
         except EtcdError as error:
             return StoreError(str(error))
         finally:
-            one.is_asking = False
-        if reason is None and not had_slot:
+            tracked.is_pass_waiting = False
+        if notice is None and not had_slot:
             self.world.began(self)
-        return None if reason is None else PassOutcome(WAITING, revision, detail=reason)
+        return None if notice is None else PassOutcome(WAITING, revision, detail=notice.text)
 
 
 class Operator:
@@ -333,48 +340,46 @@ class Operator:
 
     def __str__(self):
         group, stored = self.look()
-        return f"{[each.reason for each in status.doubts(group, stored, {})]} {status.rollouts_of(group)}"
+        return f"{[each.reason for each in find_doubts(group, stored, {})]} {rollouts_of(group)}"
 
     def look(self):
-        stored, group = status.StoredKeys(self._client, PATHS.halt), control.read_group(self._client, PATHS)
+        stored, group = StoredKeys(self._client, PATHS), read_group(self._client, PATHS)
         stored.read(group)
         return group, stored
 
     def rollout(self):
-        return status.rollouts_of(*self.look())[0]
+        return rollouts_of(*self.look())[0]
 
     def is_applied(self):
         group, stored = self.look()
-        return group.halt is None and not any(status.doubts(group, stored, {}))
+        return group.halt is None and not any(find_doubts(group, stored, {}))
 
     def duplicates(self):
-        warnings = status.warnings_of(self.look()[0], {})
+        warnings = warnings_of(self.look()[0], {})
         return [each.split(";")[0].split()[-1] for each in warnings if "same id" in each]
 
     def halt(self):
-        control.halt_group(self._client, PATHS, by="ann", reason="", now=0)
+        halt_group(self._client, PATHS, by="ann", reason="", now=0)
 
     def resume(self):
-        control.resume_group(self._client, PATHS)
+        resume_group(self._client, PATHS)
 
     def promote(self, *, to_all=False):
-        group = control.read_group(self._client, PATHS)
-        return [each.resource for each in control.promote(self._client, group, by="ann", to_all=to_all)]
+        group = read_group(self._client, PATHS)
+        return [each.resource for each in actions.promote(self._client, group, by="ann", to_all=to_all)]
 
     def undo(self, *, keys, to=None, resource=None):
         """Returns whether there was something to undo."""
-        client, group = self._client, control.read_group(self._client, PATHS)
+        client, group = self._client, read_group(self._client, PATHS)
         try:
-            targets = control.plan_undo(client, group, to, resource)
-        except AgentError:
+            targets = plan_undo(client, group, to, resource)
+        except NotApplicable:
             return False
-        control.request_undo(client, group, targets, by="ann")
+        request_undo(client, group, targets, by="ann")
         changes = {}
         for pair in targets.items() if keys else ():
-            with suppress(GuardError):  # the oracle sees what follows from it
-                changes.update(
-                    {each.key: each.value for each in control.keys_to_put_back(client, group, *pair)}
-                )
+            with suppress(KeysNotRestored):  # the oracle sees what follows from it
+                changes.update({each.key: each.value for each in keys_to_put_back(client, group, *pair)})
         client.txn(
             success=[
                 ops.delete(key) if value is None else ops.put(key, value) for key, value in changes.items()

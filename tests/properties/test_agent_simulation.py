@@ -21,7 +21,6 @@ from etcd_agent.apply import evidence, observer, plan
 from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.service_watch import ServiceWatch
-from etcd_agent.cli.fleet import is_well
 from etcd_agent.cli.main import _status_of
 from etcd_agent.daemon.metrics import Metrics
 from etcd_agent.daemon.scheduler import Pacer, Scheduler
@@ -32,6 +31,7 @@ from etcd_agent.model.service import Due
 from etcd_agent.render import render_cache
 from etcd_agent.render.renderer import Renderer
 from etcd_agent.store.watch_groups import WatchGroups
+from etcd_client._fleet.protocol.reports import is_well
 from tests.properties.agent_world import (
     KEYS,
     MARKS,

@@ -6,11 +6,17 @@ import os
 
 import pytest
 
-from etcd_agent.fleet import grants, host_versions, last_good, stages, status, undo, versions
+from etcd_agent.rollout.coordinator import driver
+from etcd_agent.rollout.coordinator.rules.admission import Admission
+from etcd_agent.rollout.coordinator.rules.slots import assignments_of
+from etcd_agent.rollout.host import known_versions
+from etcd_client._fleet.protocol.subtrees import split_urgent
+from etcd_client._fleet.state.group import ResourceState
+from etcd_client._fleet.state.last_good import LastGoodStore
+from tests.properties import fleet_host
 from tests.properties.fleet_world import simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
-ORIGINAL_ASSIGNMENTS = grants.assignments_of
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
@@ -19,23 +25,27 @@ def test_the_guarantees_hold(seed: int) -> None:
 
 
 def one_slot_more(group, decisions, before):
-    for each in decisions.values():
-        each.slots += 1
-    return ORIGINAL_ASSIGNMENTS(group, decisions, before)
+    for decision in decisions.values():
+        decision.max_slots += 1
+    return assignments_of(group, decisions, before)
 
 
 def all_urgent_keys(old, seen, new, patterns, *_):
-    return {**versions.split(old.entries, patterns)[0], **versions.split(new.entries, patterns)[1]}
+    return {**split_urgent(old.entries, patterns).staged, **split_urgent(new.entries, patterns).urgent}
 
 
 BUGS = {
-    "too many hosts at once": (grants, "assignments_of", one_slot_more),
-    "exposed beyond": (stages.Stage, "_admit", lambda stage: stage._tally.ready),
-    "no files|not back": (last_good.LastGoodStore, "_copy", lambda *_: None),
-    "torn": (host_versions, "with_urgent", all_urgent_keys),
-    "urgent keys have not arrived": (host_versions, "with_urgent", lambda old, *_: old.entries),
-    "not back after the undo": (undo, "versions_after_undo", lambda known, to: known),
-    "exit status 0": (status, "doubts", lambda *_: ()),
+    "too many hosts at once": (driver, "assignments_of", one_slot_more),
+    "exposed beyond": (Admission, "choose", lambda admission: admission._tally.ready),
+    "no files|not back": (LastGoodStore, "_read_copy", lambda *_: None),
+    "torn": (known_versions, "with_urgent_changes", all_urgent_keys),
+    "urgent keys have not arrived": (known_versions, "with_urgent_changes", lambda old, *_: old.entries),
+    "not back after the undo": (
+        ResourceState,
+        "versions_after_undo",
+        lambda state, root, to: state.last_good[root],
+    ),
+    "exit status 0": (fleet_host, "find_doubts", lambda *_: ()),
 }
 
 

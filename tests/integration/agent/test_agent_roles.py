@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from etcd_agent.cli.main import cli
-from etcd_agent.fleet.report import parse
 from etcd_client import Client, OutcomeUnknown, PermissionDenied
+from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
 from etcd_ctl import commands
@@ -141,7 +141,7 @@ def test_the_printed_role_is_enough_and_permits_nothing_else(store: Store, tmp_p
 
         def states() -> list[str]:
             reports = [root.get(f"/_agents/status/{name}/app") for name in fleet.names]
-            return [parse(each.value)["state"] for each in reports if each is not None]
+            return [parse_object(each.value)["state"] for each in reports if each is not None]
 
         for value in ("one", "two"):
             root.put("/app/value", value)

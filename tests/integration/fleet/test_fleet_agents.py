@@ -13,9 +13,11 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.cli.fleet import Host, hosts_of
-from etcd_agent.fleet.records import HostState, HostStatus, load
 from etcd_client import Client, Event, EventKind
+from etcd_client._fleet.protocol.codec import load
+from etcd_client._fleet.protocol.codes import HostState
+from etcd_client._fleet.protocol.records import HostStatus
+from etcd_client._fleet.protocol.reports import HostReports, hosts_of
 from tests.integration.fleet_support import AgentFleet
 from tests.live_cluster import LiveCluster
 from tests.servers import start_server, stores_of_plugins
@@ -35,7 +37,7 @@ class World:
     def put(self, value: str) -> int:
         return self.client.put("/app/value", value).revision
 
-    def hosts(self) -> list[Host]:
+    def hosts(self) -> list[HostReports]:
         return hosts_of(STATUS, self.client.get_prefix(f"{STATUS}/").kvs)
 
     def states(self) -> dict[str, str]:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_agent.fleet.report import host_key, resource_key
 from etcd_client import Client
+from etcd_client._fleet.protocol.paths import host_key, resource_key
 from tests.integration.fleet_support import run_agent
 from tests.servers import Server, available_servers, free_ports, start_server
 from tests.waiting import WAIT_S, wait_until

@@ -14,14 +14,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.errors import AgentError, HealthError
-from etcd_agent.fleet import member, rules
-from etcd_agent.fleet.control import halt_group
-from etcd_agent.fleet.gate import FleetGate
-from etcd_agent.fleet.last_good import entries_of
-from etcd_agent.fleet.member import NO_ANSWER
-from etcd_agent.fleet.records import Paths
-from etcd_agent.fleet.report import StoreReporter, host_key, parse, resource_key
-from etcd_agent.fleet.versions import revisions_of
+from etcd_agent.fleet.report import StoreReporter
 from etcd_agent.model.blame import Verdict
 from etcd_agent.model.gate import HostFiles
 from etcd_agent.model.results import (
@@ -44,7 +37,15 @@ from etcd_agent.model.settings import (
     Safety,
     Template,
 )
+from etcd_agent.rollout.coordinator import driver
+from etcd_agent.rollout.gate import FleetGate
+from etcd_agent.rollout.host import tracked
+from etcd_agent.rollout.host.membership import NO_ANSWER
 from etcd_client import Client, lag
+from etcd_client._fleet.operator.actions import halt_group
+from etcd_client._fleet.protocol.codec import parse_object
+from etcd_client._fleet.protocol.entries import entries_of, revisions_of
+from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
 from tests.servers import Server, available_servers, start_server, stores_of_plugins
 from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
@@ -148,16 +149,16 @@ class Host:
         """The answer of the coordinator to a pass with the present keys. With a slot, it waits for `done`."""
         if name in self.outcomes:
             return None
-        return wait_until(lambda: [each for each in self._ask_once(name) if each != NO_ANSWER], "an answer")[
-            0
-        ]
+        return wait_until(
+            lambda: [each for each in self._ask_once(name) if each != NO_ANSWER.text], "an answer"
+        )[0]
 
     def _ask_once(self, name: str) -> list[str | None]:
         answers, outcomes = queue.Queue(), queue.Queue()
 
         def change(step):
-            if reason := self.gate.acquire(step.resource, step.snapshot.revision):
-                return PassOutcome(WAITING, 1, detail=reasons.append(reason) or reason)
+            if notice := self.gate.acquire(step.resource, step.snapshot.revision):
+                return PassOutcome(WAITING, 1, detail=reasons.append(notice.text) or notice.text)
             self.outcomes[name] = outcomes
             answers.put([None])
             return outcomes.get(timeout=FOREVER_S)
@@ -236,7 +237,7 @@ def test_so_many_at_a_time_and_the_next_is_woken_with_its_slot(make: Make) -> No
 def test_a_turn_that_is_not_used_goes_to_another_host(
     make: Make, is_needed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(member, "CLAIM_S", 0.5 if is_needed else 600.0)
+    monkeypatch.setattr(tracked, "CLAIM_S", 0.5 if is_needed else 600.0)
     fleet = make()
     fleet.change()
     a, b, c = (fleet.host(name) for name in "abc")
@@ -395,11 +396,11 @@ def test_reports(make: Make) -> None:
     web = ResourceStatus("web", State.APPLYING, 5, 10.0, hash="h")
     reporter.changed(web)
     alive = wait_until(lambda: fleet.client.get(host_key(prefix, "web1")), "the host's key")
-    assert alive.lease and parse(alive.value)["labels"] == {"role": "web"}
+    assert alive.lease and parse_object(alive.value)["labels"] == {"role": "web"}
     key = resource_key(prefix, "web1", "web")
     first = wait_until(lambda: fleet.client.get(key), "the first report")
     assert first.lease == 0
-    assert parse(first.value) == {
+    assert parse_object(first.value) == {
         "state": "APPLYING", "revision": 5, "hash": "h", "since": 10.0, "error": "", "reload_pending": False,
         "drift": [], "keys": list(host.config.resources[0].ranges),
     }  # fmt: skip
@@ -417,7 +418,7 @@ def test_reports(make: Make) -> None:
     reporter.changed(ResourceStatus("web", State.APPLIED, 7, 13.0))
     reporter.close()
     last = fleet.client.get(key)
-    assert last is not None and parse(last.value)["state"] == "APPLIED", "the last state is written"
+    assert last is not None and parse_object(last.value)["state"] == "APPLIED", "the last state is written"
     assert fleet.client.get(host_key(prefix, "web1")) is None
 
 
@@ -427,8 +428,10 @@ def test_an_unexpected_exception_ends_neither_waiting_nor_reporting(
     fleet = make()
     b = fleet.host("b")
     fleet.change()
-    rule, bugs = rules.decide, iter([True])
-    monkeypatch.setattr(rules, "decide", lambda *arguments: (next(bugs, False) and 1 / 0) or rule(*arguments))
+    rule, bugs = driver.decide, iter([True])
+    monkeypatch.setattr(
+        driver, "decide", lambda *arguments: (next(bugs, False) and 1 / 0) or rule(*arguments)
+    )
     assert b.ask() is None
     reporter = StoreReporter(b.config, b.client, settle_s=0.02)
     write, failing = reporter._write, iter([True])

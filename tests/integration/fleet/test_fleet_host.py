@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.disk.locks import is_locked
-from etcd_agent.fleet.report import parse
 from etcd_client import Client
+from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client.certificates.issue import Use
 from etcd_client.registry import find
 from tests.integration.fleet_support import AgentFleet
@@ -122,7 +122,7 @@ def test_an_agent_over_https_as_a_user_whose_password_changes(tmp_path: Path) ->
 
             def state() -> str:
                 report = client.get("/_agents/status/h00/app")
-                return "" if report is None else parse(report.value)["state"]
+                return "" if report is None else parse_object(report.value)["state"]
 
             wait_until(lambda: state() == "APPLIED", "reported")
             assert len(find(client, "/services/web/")) == 1

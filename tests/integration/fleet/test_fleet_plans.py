@@ -17,10 +17,10 @@ from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.permissions import needs
 from etcd_agent.fleet.plans import MAX_DIFF, Planner, parse_request
-from etcd_agent.fleet.report import SENSITIVE
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
 from etcd_agent.store.follower import Store
+from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import Client
 from etcd_client.types import base64_text
 from tests.live import LiveServer

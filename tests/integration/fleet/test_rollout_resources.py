@@ -8,10 +8,15 @@ from contextlib import ExitStack
 import pytest
 
 from etcd_agent.disk.locks import is_locked
-from etcd_agent.fleet import control, status
-from etcd_agent.fleet.last_good import LastGoodStore
-from etcd_agent.fleet.records import Paths
 from etcd_client import Client, changeset
+from etcd_client._fleet.operator import actions
+from etcd_client._fleet.operator.doubts import find_doubts
+from etcd_client._fleet.operator.queries import read_group
+from etcd_client._fleet.operator.restore_keys import keys_to_put_back
+from etcd_client._fleet.operator.stored_keys import StoredKeys
+from etcd_client._fleet.operator.undo import plan_undo, request_undo
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.state.last_good import LastGoodStore
 from tests.ctl import run_ctl
 from tests.integration.fleet_support import AgentFleet
 from tests.servers import start_server
@@ -36,19 +41,19 @@ class Pair:
         self.fleet.start(*self.fleet.names)
 
         def is_done():
-            control.promote(self.client, control.read_group(self.client, PATHS), by="ann", to_all=True)
+            actions.promote(self.client, read_group(self.client, PATHS), by="ann", to_all=True)
             return all(map(self.fleet.content, self.fleet.names)) and self.is_applied()
 
         wait_until(is_done, "the first rollout")
 
     def is_applied(self):
-        stored, group = status.StoredKeys(self.client, PATHS.halt), control.read_group(self.client, PATHS)
+        stored, group = StoredKeys(self.client, PATHS), read_group(self.client, PATHS)
         stored.read(group)
-        return not any(status.doubts(group, stored, {}))
+        return not any(find_doubts(group, stored, {}))
 
     def reach(self, state, first, second):
         def look():
-            progress = control.read_group(self.client, PATHS).resources["app"].progress
+            progress = read_group(self.client, PATHS).resources["app"].progress
             return progress.state, *map(self.fleet.content, self.fleet.names)
 
         try:
@@ -62,10 +67,10 @@ class Pair:
         return '/app/value", ' in saved, bool(self.client.get_prefix("/_last_good/").kvs)
 
     def undo(self, with_keys=True):
-        group = control.read_group(self.client, PATHS)
-        targets = control.plan_undo(self.client, group)
-        control.request_undo(self.client, group, targets, by="ann")
-        if with_keys and (changes := control.keys_to_put_back(self.client, group, "app", targets["app"])):
+        group = read_group(self.client, PATHS)
+        targets = plan_undo(self.client, group)
+        request_undo(self.client, group, targets, by="ann")
+        if with_keys and (changes := keys_to_put_back(self.client, group, "app", targets["app"])):
             changeset.write(self.client, changes)
 
 
@@ -155,7 +160,7 @@ def test_a_command_without_the_agent_keeps_the_rules_of_the_group(pair):
         done = pair.fleet.run("h01", *command)
         assert (done.returncode, pair.fleet.content("h01")) == (6, "old one a"), done
         assert "waiting" in done.stdout
-    control.promote(pair.client, control.read_group(pair.client, PATHS), by="ann", to_all=True)
+    actions.promote(pair.client, read_group(pair.client, PATHS), by="ann", to_all=True)
     wait_until(lambda: pair.fleet.run("h01", "apply", "app").returncode == 0, "its turn")
     pair.reach("done", "old two a", "old two a")
 

@@ -23,6 +23,7 @@ from etcd_agent.model.gate import ApplyKind, ApplyStep
 from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING, Applied, PassOutcome, Problem, State
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout
 from etcd_client import Compacted
+from etcd_client._fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import Host, Service, configure, load_config, make_applier, snapshot
 from tests.waiting import wait_until
@@ -359,10 +360,10 @@ class OneAtATime:
         self.baked_s = self.baked_s + baked_s if baked_s else 0.0
         return resource.rollout.bake_s - self.baked_s
 
-    def acquire(self, resource: Resource, revision: int) -> str | None:
+    def acquire(self, resource: Resource, revision: int) -> WaitNotice | None:
         self.log.append(f"acquire {revision}")
         if self.holder not in ("", resource.name):
-            return "slot: 1 of 1 taken"
+            return WaitNotice(WaitReason.SLOT, "slot: 1 of 1 taken")
         self.holder = resource.name
         return None
 
@@ -381,7 +382,7 @@ def test_16_a_host_waits_for_its_turn_with_its_old_files(tmp_path: Path) -> None
     waited: list[float] = []
     executor._sleep = waited.append
     first = applier.run(only, snapshot({"/app/value": "one"}, 10))
-    assert (first.kind, first.detail) == (WAITING, "slot: 1 of 1 taken")
+    assert (first.kind, first.wait_reason, first.detail) == (WAITING, WaitReason.SLOT, "slot: 1 of 1 taken")
     assert not (tmp_path / "a.conf").exists() and service.reloads == 0
     gate.holder = ""
     assert applier.run(only, snapshot({"/app/value": "two"}, 11)).kind == APPLIED, "with the newest keys"

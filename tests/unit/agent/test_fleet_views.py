@@ -9,14 +9,18 @@ from typing import Any
 import click
 import pytest
 
-from etcd_agent.cli.fleet import Host, age, fleet_document, hosts_of, rows, summary, table
-from etcd_agent.cli.rollout import group_document, group_lines, view_of
 from etcd_agent.config.agent_file import load
-from etcd_agent.fleet.group import Group
-from etcd_agent.fleet.records import By, Failure, Halt, Paths, Slot, dump
-from etcd_agent.fleet.report import host_key, resource_key
 from etcd_agent.model.results import State
 from etcd_client import KeyValue
+from etcd_client._fleet.operator.status import view_of
+from etcd_client._fleet.protocol.codec import dump
+from etcd_client._fleet.protocol.codes import HaltedBy
+from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
+from etcd_client._fleet.protocol.records import Failure, Halt, Slot
+from etcd_client._fleet.protocol.reports import HostReports, hosts_of
+from etcd_client._fleet.state.group import Group
+from etcd_client._fleet.views.hosts import age, fleet_document, rows, summary, table
+from etcd_client._fleet.views.rollouts import group_document, group_lines
 from tests import markdown
 
 PREFIX = "/_agents/status"
@@ -32,7 +36,7 @@ def report(state: str = "APPLIED", **more: Any) -> dict[str, Any]:
             "reload_pending": False, "drift": [], **more}  # fmt: skip
 
 
-def fleet() -> list[Host]:
+def fleet() -> list[HostReports]:
     return hosts_of(
         PREFIX,
         [
@@ -52,8 +56,8 @@ def test_hosts() -> None:
     gone, idle, slashed, web = fleet()
     assert [host.name for host in (gone, idle, slashed, web)] == ["gone", "idle", "web/2", "web1"]
     assert [host.well for host in (gone, idle, slashed, web)] == [False, True, False, False]
-    assert Host("x", {}, {"a": report()}).well
-    assert not Host("x", {}, {"a": report(reload_pending=True)}).well
+    assert HostReports("x", {}, {"a": report()}).well
+    assert not HostReports("x", {}, {"a": report(reload_pending=True)}).well
 
 
 def test_the_table() -> None:
@@ -107,7 +111,7 @@ def test_a_group() -> None:
         "state    running",
         "slots    none is taken",
     ]
-    halt = Halt(By.AGENT, "web1", "nginx", 7, "c", ("/n",), "unhealthy: 502", NOW - 60)
+    halt = Halt(HaltedBy.AGENT, "web1", "nginx", 7, "c", ("/n",), "unhealthy: 502", NOW - 60)
     failure = Failure("web1", "nginx", 7, "c", "unhealthy: 502", NOW - 60)
     entries = {
         paths.halt: dump(halt),
@@ -144,10 +148,12 @@ def test_the_table_in_the_guide() -> None:
     text = markdown.section(markdown.read("docs/fleet.md"), "What hosts report")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "text")
 
-    def host(number: int, state: str, seconds: int, revision: int, files: str, error: str = "") -> Host:
+    def host(
+        number: int, state: str, seconds: int, revision: int, files: str, error: str = ""
+    ) -> HostReports:
         about: dict[str, Any] | None = None if error else {}
         told = report(state, since=NOW - seconds, revision=revision, hash=files, error=error)
-        return Host(f"web-eu-{number}", about, {"nginx": told})
+        return HostReports(f"web-eu-{number}", about, {"nginx": told})
 
     hosts = [
         host(1, "APPLIED", 192, 4711, "9f3c01ab"),

@@ -10,17 +10,13 @@ import pytest
 
 from etcd_agent.daemon.scheduler import Scheduler
 from etcd_agent.errors import ConfigError
-from etcd_agent.fleet.gate import open_gate
-from etcd_agent.fleet.report import (
-    MAX_ERROR,
-    check_prefixes,
-    document_of,
-    host_key,
-    is_news,
-    parse,
-)
+from etcd_agent.fleet.report import check_prefixes, document_of, is_news
+from etcd_agent.fleet.sharing import open_gate
 from etcd_agent.model.results import UNCHANGED, PassOutcome, ResourceStatus, State
 from etcd_agent.model.settings import Report, Retry, Rollout
+from etcd_client._fleet.protocol.codec import parse_object
+from etcd_client._fleet.protocol.paths import host_key
+from etcd_client._fleet.protocol.records import MAX_ERROR
 from tests.unit.agent.support import load_config
 
 STATUS = ResourceStatus("web", State.APPLIED, 7, 10.0004, hash="abc", drift=("/etc/web.conf",))
@@ -35,7 +31,9 @@ def test_a_report() -> None:
 
 def test_a_sensitive_resource_says_that_it_waits_for_accept_cluster() -> None:
     error = "another cluster answers: 8; a secret. If that is meant: etcd-py-agent accept-cluster"
-    shown = document_of(ResourceStatus("db", State.FAILED, error=error), sensitive=True)["error"]
+    shown = document_of(
+        ResourceStatus("db", State.FAILED, error=error, is_store_replaced=True), sensitive=True
+    )["error"]
     assert "another cluster answers" in shown and "accept-cluster" in shown and "secret" not in shown
 
 
@@ -65,7 +63,11 @@ def test_which_changes_are_reported() -> None:
 
 def test_names_are_one_part_of_a_key() -> None:
     assert host_key("/_agents/status", "a/b c") == "/_agents/status/a%2Fb%20c"
-    assert parse(b"[]") == {} and parse(b"\xff") == {} and parse(b'{"state":1}') == {"state": 1}
+    assert (
+        parse_object(b"[]") == {}
+        and parse_object(b"\xff") == {}
+        and parse_object(b'{"state":1}') == {"state": 1}
+    )
 
 
 @pytest.mark.parametrize("keys", ["/_agents/status/web1", "/_agents", "/"])

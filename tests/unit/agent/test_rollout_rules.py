@@ -10,27 +10,31 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_agent.cli import rollout as rollout_commands
-from etcd_agent.errors import ConfigError, GuardError
-from etcd_agent.fleet import control, records, status
-from etcd_agent.fleet.last_good import LastGoodStore
-from etcd_agent.fleet.records import (
+from etcd_agent.model.settings import Report, Resource, Rollout, Wave
+from etcd_agent.rollout.host.definitions import subtrees_of
+from etcd_client import ops
+from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_client._fleet.operator.queries import read_group, read_history
+from etcd_client._fleet.operator.restore_keys import keys_to_put_back
+from etcd_client._fleet.operator.status import hosts_by_version, rollouts_of, warnings_of
+from etcd_client._fleet.operator.undo import plan_undo
+from etcd_client._fleet.operator.waiting import GroupObserver
+from etcd_client._fleet.protocol.codec import dump, load
+from etcd_client._fleet.protocol.codes import HaltedBy, Phase, Reason
+from etcd_client._fleet.protocol.paths import host_key, resource_key
+from etcd_client._fleet.protocol.progress import Progress
+from etcd_client._fleet.protocol.records import (
     Assignment,
-    By,
+    Failure,
     Grant,
     Halt,
     HostStatus,
-    Phase,
-    Progress,
+    LastGood,
     Version,
-    dump,
-    load,
     load_halt,
 )
-from etcd_agent.fleet.report import host_key, resource_key
-from etcd_agent.fleet.subtrees import KeySubtree, is_urgent, name_of, subtree_of, subtrees_of
-from etcd_agent.model.settings import Report, Resource, Rollout, Wave
-from etcd_client import ops
+from etcd_client._fleet.protocol.subtrees import KeySubtree, is_urgent, subtree_of, version_name
+from etcd_client._fleet.state.last_good import LastGoodStore
 from tests.properties.fleet_host import PATHS, Disk
 from tests.properties.fleet_oracle import Oracle
 from tests.properties.fleet_world import URGENT, World
@@ -52,7 +56,7 @@ def having(world, start, field="a", resource="app"):
 
 
 def state(world):
-    return control.read_group(world.client, PATHS).resources["app"]
+    return read_group(world.client, PATHS).resources["app"]
 
 
 def changing(world):
@@ -101,7 +105,7 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
 def test_the_first_rollout_has_no_last_good_state():
     world = World(1, Rollout("web", waves=PAUSE), 2, ("app",))
     world.run(10)
-    versions = status.versions_of(world.operator.look()[0], "app")
+    versions = hosts_by_version(world.operator.look()[0], "app")
     assert [name.split()[0] for name in versions] == ["no", "revision"]
     assert not world.operator.undo(keys=False)
 
@@ -272,7 +276,7 @@ def test_undo_returns_the_hosts_and_then_the_keys(is_completed):
     world.settle()
     assert (world.keys["/app/a"], "/app/added" in world.keys) == ("good 1", False)
     assert having(world, "own") == ["h1"] and "/app/unread" in world.keys, "later writes are no part of it"
-    results = [each.result for each in control.history(world.client, PATHS)]
+    results = [each.result for each in read_history(world.client, PATHS)]
     assert world.operator.is_applied() and results[-2:] == ["undone", "completed"]
 
 
@@ -291,12 +295,12 @@ def test_undo_to_goes_further_back_in_each_resource_of_the_change():
     for value in ("second", "third"):
         world.put("/app/a", value)
         world.roll_out()
-    found = control.read_group(world.client, PATHS)
-    assert control.plan_undo(world.client, found) == {"app": 2, "second": 2}
-    with pytest.raises(ConfigError, match="--to needs --resource"):
-        control.plan_undo(world.client, found, 1)
-    with pytest.raises(ConfigError, match="--to 7: expected one of the completed rollouts 1, 2, 3"):
-        control.plan_undo(world.client, found, 7, "app")
+    found = read_group(world.client, PATHS)
+    assert plan_undo(world.client, found) == {"app": 2, "second": 2}
+    with pytest.raises(NotApplicable, match="--to needs --resource"):
+        plan_undo(world.client, found, 1)
+    with pytest.raises(NotApplicable, match="--to 7: expected one of the completed rollouts 1, 2, 3"):
+        plan_undo(world.client, found, 7, "app")
     world.compact()
     assert world.operator.undo(keys=True, to=1, resource="app")
     world.settle()
@@ -329,15 +333,15 @@ def test_an_undo_does_not_overwrite_a_later_write(is_compacted, is_seen):
     world.hosts[0].is_alive = is_seen
     world.run(20)
     world.same_value()
-    found = control.read_group(world.client, PATHS)
-    assert len(control.keys_to_put_back(world.client, found, "app", 1)) == 2
+    found = read_group(world.client, PATHS)
+    assert len(keys_to_put_back(world.client, found, "app", 1)) == 2
     world.put("/app/unread", "colleague")
     world.run(5)
-    found = control.read_group(world.client, PATHS)
+    found = read_group(world.client, PATHS)
     if is_compacted:
         world.compact()
-    with pytest.raises(GuardError, match="/app/unread: written after the rollout"):
-        control.keys_to_put_back(world.client, found, "app", 1)
+    with pytest.raises(KeysNotRestored, match="/app/unread: written after the rollout"):
+        keys_to_put_back(world.client, found, "app", 1)
 
 
 def test_an_undo_that_is_repeated_does_not_go_further_back():
@@ -357,7 +361,7 @@ def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
     world.put("/app/a", "new")
     until(world, lambda: world.operator.rollout().done == 4)
     change = next(iter(state(world).statuses.values())).change
-    failure = records.Failure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
+    failure = Failure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
     world.client.put(PATHS.failure("app", "gone"), dump(failure))
     world.run(60)
     assert len(having(world, "good")) == 10
@@ -542,7 +546,7 @@ def test_a_renamed_resource_does_not_release_a_paused_change(first):
         world.run(10)
     world.run(70)
     assert having(world, "new", resource="second") == exposed
-    assert [each.state for each in status.rollouts_of(*world.operator.look())] == [Phase.DONE, Phase.PAUSED]
+    assert [each.state for each in rollouts_of(*world.operator.look())] == [Phase.DONE, Phase.PAUSED]
     world.operator.promote()
     world.run(20)
     assert len(having(world, "new", resource="second")) == 4 and world.operator.is_applied()
@@ -689,10 +693,10 @@ def test_a_change_after_the_canary_has_stopped_is_a_new_rollout():
     world.put("/app/a", "second")
     for host in world.living:
         host._read_keys()
-        records = host.member.tracked["app"].reconciler.records
-        versions = host.member.tracked["app"].reconciler.versions
-        versions.see_keys(versions.present.resource, host.snapshots["app"])
-        records.want(versions.present, is_v2=False)
+        records = host.member.tracked["app"].records
+        versions = host.member.tracked["app"].versions
+        versions.begin_pass(versions.present.resource, host.snapshots["app"], versions.files)
+        records.begin_pass(versions.present, is_v2=False)
         host.member.flush()
         host.due_at["app"] = world.now + 5
     world.settle()
@@ -715,7 +719,7 @@ def test_a_refusal_before_any_test_is_not_answered_with_promote():
 def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():
     world = group(hosts=2)
     world.hosts[1].stop()
-    warnings = status.warnings_of(world.operator.look()[0], {}, ["h1", "of another group"])
+    warnings = warnings_of(world.operator.look()[0], {}, ["h1", "of another group"])
     assert [each.rpartition(": ")[2] for each in warnings] == ["h1"]
 
 
@@ -753,7 +757,7 @@ def test_a_returning_host_catches_up_while_another_resource_has_halted_the_group
     away.is_alive = False
     world.put("/app/b", "new")
     world.roll_out()
-    halt = Halt(By.AGENT, "h0", "third")
+    halt = Halt(HaltedBy.AGENT, "h0", "third")
     world.client.put(PATHS.halt, dump(halt))
     away.start()
     world.settle()
@@ -851,7 +855,7 @@ def test_a_new_host_with_the_newer_template_is_listed():
     world.run(10)
     world.join()
     world.run(10)
-    versions = status.versions_of(world.operator.look()[0], "app")
+    versions = hosts_by_version(world.operator.look()[0], "app")
     assert versions["last good keys with the newer templates"] == ["h2"] and len(versions) == 3
 
 
@@ -892,33 +896,33 @@ def test_a_status_right_after_a_put_is_not_that_of_the_rollout_before():
     world.put("/services/a", "urgent")
     assert world.operator.rollout().state == Phase.DONE
     world.put("/app/a", "new")
-    assert (world.operator.rollout().state, world.operator.rollout().reason) == (
+    assert (world.operator.rollout().state, world.operator.rollout().reason_code) == (
         Phase.IN_PROGRESS,
-        status.UNREPORTED,
+        Reason.UNREPORTED,
     )
     until(world, lambda: having(world, "new"))
     world.hosts[0].is_alive = world.hosts[1].is_alive = False
     world.run(15)
-    assert (world.operator.rollout().state, world.operator.rollout().reason) == (
+    assert (world.operator.rollout().state, world.operator.rollout().reason_code) == (
         Phase.BLOCKED,
-        status.UNCOORDINATED,
+        Reason.NO_COORDINATOR,
     )
 
 
 def test_a_subtree_has_the_patterns_that_concern_it():
     rollout = Rollout(urgent=("/services", "/up/*/servers"))
     up, other = subtrees_of(Resource("a", "", "/p[1]", ("/up", "/x,y"), (), rollout=rollout))
-    assert (up.top, other) == ("/p[1]/up", KeySubtree("/p[1]/x,y"))
+    assert (up.root, other) == ("/p[1]/up", KeySubtree("/p[1]/x,y"))
     assert all(subtree_of(each.id) == each for each in (up, other, KeySubtree("/a", trigger="/a/v")))
     keys = dict.fromkeys(("/p[1]/up/a/servers/1", "/p[1]/up/a/servers2", "/p[1]/up/a", "/p[1]/up2"), 1)
-    assert up.version(keys).name == name_of({"/p[1]/up/a/servers2": 1, "/p[1]/up/a": 1})
+    assert up.version(keys).name == version_name({"/p[1]/up/a/servers2": 1, "/p[1]/up/a": 1})
     assert not is_urgent("/up/a/b/servers", rollout.urgent)
 
 
 def test_a_version_is_named_by_keys_and_revisions():
-    assert name_of({"/a": 3, "/b": 5}) == name_of({"/b": 5, "/a": 3})
-    assert len({name_of(each) for each in ({}, {"/a": 3}, {"/a": 4}, {"/a": 3, "/b": 5})}) == 4
-    assert name_of({"a 1": 2}) != name_of({"a": 1, "1": 2})
+    assert version_name({"/a": 3, "/b": 5}) == version_name({"/b": 5, "/a": 3})
+    assert len({version_name(each) for each in ({}, {"/a": 3}, {"/a": 4}, {"/a": 3, "/b": 5})}) == 4
+    assert version_name({"a 1": 2}) != version_name({"a": 1, "1": 2})
 
 
 def test_documents_are_read_back():
@@ -926,8 +930,8 @@ def test_documents_are_read_back():
     for document in (
         HostStatus("ready", 5, "change", "c", {"/a": Version("n", 3, applied="m")}, policy=policy),
         Assignment(2, 3, {"app": Grant("go", 5, bake_s=1.5)}),
-        Progress("app", 4, targets={"/a": records.Version("n", 3, 2)}),
-        Halt(By.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
+        Progress("app", 4, targets={"/a": Version("n", 3, 2)}),
+        Halt(HaltedBy.AGENT, "web1", "nginx", 7, "abc", ("/n",), "unhealthy", 5.0),
     ):
         assert load(type(document), dump(document).encode()) == document
 
@@ -943,14 +947,17 @@ FIELDS = ["by", "host", "revision", "ranges", "at", "parts", "policy", "waves", 
     lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(FIELDS), inner),
 ).map(lambda value: json.dumps(value).encode())))  # fmt: skip
 def test_any_value_can_be_read(value):
-    for kind in (HostStatus, Assignment, records.LastGood, Progress, records.Failure):
+    for kind in (HostStatus, Assignment, LastGood, Progress, Failure):
         assert load(kind, dump(load(kind, value)).encode()) == load(kind, value)
     assert load_halt(value).reason
 
 
 def test_an_unreadable_halt_counts_as_a_manual_one():
     halt = load_halt(b"stop!")
-    assert (halt.by, halt.reason) == (By.OPERATOR, "halted by an operator: the halt key holds no document")
+    assert (halt.by, halt.reason) == (
+        HaltedBy.OPERATOR,
+        "halted by an operator: the halt key holds no document",
+    )
 
 
 def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
@@ -1043,14 +1050,11 @@ def test_a_pipeline_waits_a_while_for_a_host_that_is_reinstalled_after_the_rollo
     new.start()
     new.member.flush()
     new.due_at["app"], new.wake = began + (1000 if is_stuck else 3), lambda name: None
-    clock = SimpleNamespace(monotonic=lambda: world.now, sleep=lambda _: world.run(0.5))
-    monkeypatch.setattr(rollout_commands, "time", clock)
-
-    def look(stored):
-        found, stored = world.operator.look()
-        return rollout_commands.view_of(found, [], world.now, stored), stored
-
-    _, doubts = rollout_commands.wait_for_hosts(look, 100)
+    clock = SimpleNamespace(
+        monotonic=lambda: world.now, time=lambda: world.now, sleep=lambda _: world.run(0.5)
+    )
+    monkeypatch.setattr("etcd_client._fleet.operator.waiting.time", clock)
+    _, doubts = GroupObserver(world.client, PATHS, Report().prefix).wait(limit_s=100)
     assert [each.reason for each in doubts] == ["h2: app: it has not applied the keys yet"] * is_stuck
     assert (20 if is_stuck else 3) <= world.now - began < (25 if is_stuck else 8)
 
@@ -1060,4 +1064,4 @@ def test_a_version_without_keys_needs_neither_history_nor_a_copy():
     world.put("/hosts/h0/app/a", "own")
     world.compact()
     store = LastGoodStore(world.client, PATHS, "app", "/no/copies")
-    assert store.values(Version(name_of({}), 2, subtree="/hosts/h0"), {}) == {}
+    assert store.values(Version(version_name({}), 2, subtree="/hosts/h0"), {}) == {}

@@ -1,0 +1,186 @@
+"""Moves an open rollout on: to its next stage, to a pause or a block, or to its end.
+
+A stage begins in three places: the first one with the rollout (``changes.py``) or after a resumed undo, a
+later one by itself in ``_enter_due_stage``, or at an operator's request in ``_promote``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from etcd_agent.rollout.coordinator.rules import acceptance, failures, undo
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
+from etcd_agent.rollout.coordinator.rules.stage import Stage
+from etcd_agent.rollout.coordinator.rules.tally import DEPLOYMENT_S, Tally, count_members, with_counts
+from etcd_client._fleet.protocol.codes import HostState, Phase, Reason, Result, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.records import Request
+
+_MOST_CANARIES_NAMED = 3
+
+
+class _Pause(NamedTuple):
+    """Why the next stage does not begin although it is due."""
+
+    reason: Reason
+    text: str
+
+
+def advance(decision: Decision) -> None:
+    """Set the stage and the phase of the open rollout, and choose the members that may take the change."""
+    if _is_abandoned(decision):
+        decision.end_rollout(Result.ABANDONED, Reason.ABANDONED, "no living host has this resource")
+        return
+    if decision.progress.is_undone:
+        undo.send_members_back(decision)
+        return
+
+    tally = count_members(decision)
+    decision.progress = with_counts(decision, tally)
+    decision.sent_back = _left_with_untested_files(decision.observed, tally)
+
+    if failures.has_rollout_failed(decision, tally):
+        failures.stop_failed_rollout(decision, tally)
+        return
+    if decision.halt is not None:
+        failures.obey_halt(decision, decision.halt)
+        return
+    if request := _valid_promotion(decision):
+        _promote(decision, tally, request)
+    if decision.progress.is_open:
+        _run_stage(decision, _enter_due_stage(decision, tally))
+
+
+def _is_abandoned(decision: Decision) -> bool:
+    """Whether no living host has had the resource for a while, and no exposed host is dead."""
+    observed = decision.observed
+    is_exposed_host_dead = not observed.exposures.keys() <= decision.group.members.keys()
+    if observed.statuses or is_exposed_host_dead:
+        return False
+    if observed.exposures:  # They are alive, so their resource file was removed.
+        return decision.stalled_s > DEPLOYMENT_S
+    return decision.stalled_s > decision.policy.deadline_s and not decision.failures
+
+
+def _left_with_untested_files(observed: ObservedState, tally: Tally) -> set[str]:
+    """Return the members whose bake a restart has cut short, and which refuse the version that came since."""
+    return {
+        member
+        for member in tally.refusing
+        if observed.statuses[member].state == HostState.REFUSED
+        and observed.has_unfinished_bake(member)
+        and not observed.has_tried_present(member)
+    }
+
+
+def _valid_promotion(decision: Decision) -> Request | None:
+    """Return the operator's request for a promotion, unless it was meant for another rollout or stage."""
+    request, progress = decision.stored.promotion, decision.progress
+    if request is None or request.rollout != progress.number:
+        return None
+    return request if request.to_all or request.stage == progress.stage else None
+
+
+def _promote(decision: Decision, tally: Tally, request: Request) -> None:
+    """Begin the next stage, and excuse the dead hosts. A blocked rollout with nothing left to try ends."""
+    observed, before = decision.observed, decision.progress
+    for member in tally.lost:
+        decision.put_exposure(member, replace(observed.exposures[member], is_baking=False))
+    tally.lost = []
+    decision.progress = before.promoted(
+        to_all=request.to_all, living_hosts=observed.living_count, followers=tally.followers
+    )
+    is_stuck = before.state == Phase.BLOCKED and not tally.ready and not tally.changing
+    can_later_stage_help = before.stage < before.last_stage and bool(tally.pending)
+    if is_stuck and not can_later_stage_help and acceptance.can_finish(decision, tally):
+        acceptance.finish(decision, tally)
+
+
+def _enter_due_stage(decision: Decision, tally: Tally) -> Stage:
+    """Go past each stage that is over and has no pause after it, and return the one that is reached."""
+    stage = Stage(decision, tally)
+    decision.canaries_to_look_up = stage.missing_canaries
+    while _is_next_stage_due(stage) and _pause_after(decision, stage) is None:
+        decision.progress = decision.progress.at_next_stage(living_hosts=decision.observed.living_count)
+        stage = Stage(decision, tally)
+    return stage
+
+
+def _is_next_stage_due(stage: Stage) -> bool:
+    """Whether the stage is over without an obstacle, and further hosts need the change or may come back."""
+    are_hosts_missing = stage.observed.living_count < stage.progress.known_hosts
+    has_more_hosts = bool(stage.tally.unfinished) or are_hosts_missing
+    return has_more_hosts and stage.is_over and find_obstacle(stage) is None
+
+
+def _pause_after(decision: Decision, stage: Stage) -> _Pause | None:
+    """Return why the stage after this one must not begin by itself, or None if it may.
+
+    Each decision asks again, so a pause ends with its cause. A promotion does not ask.
+    """
+    changes_only_templates = decision.progress.templates and not decision.progress.keys
+    skips_planned_pauses = changes_only_templates and not decision.policy.pause_templates
+    if stage.wave.pause and not skips_planned_pauses:
+        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done")
+    return None
+
+
+def _run_stage(decision: Decision, stage: Stage) -> None:
+    """Block, pause, continue or finish the rollout in its present stage."""
+    if obstacle := find_obstacle(stage):
+        _block(decision, stage, obstacle)
+    elif _is_next_stage_due(stage) and (pause := _pause_after(decision, stage)):
+        _pause(decision, stage, pause)
+    elif stage.tally.unfinished:
+        _continue(decision, stage)
+    elif acceptance.can_finish(decision, stage.tally):
+        acceptance.finish(decision, stage.tally)
+    else:
+        _block(decision, stage, Obstacle(Reason.UNTESTED, "no living host has run all of the change"))
+
+
+def _block(decision: Decision, stage: Stage, obstacle: Obstacle) -> None:
+    """Show the obstacle, and admit no further members, except in the stage of the named canaries."""
+    decision.admitted = stage.restarted
+    if stage.has_named_canaries:
+        decision.admitted += stage.admitted
+    decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
+    advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
+    decision.set_phase(Phase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts)
+
+
+def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
+    """Whether to advise a promotion of a blocked rollout, and not an undo."""
+    if tally.refusing and not tally.tested:
+        return False  # All evidence is against the change.
+    if tally.ready:
+        return True
+    return bool(tally.tested) and obstacle.reason is not Reason.UNTESTED
+
+
+def _pause(decision: Decision, stage: Stage, pause: _Pause) -> None:
+    """Keep the rollout at the end of its stage. The deadline does not run meanwhile."""
+    decision.admitted = stage.restarted
+    decision.wait_notice = WaitNotice(WaitReason.PAUSED, f"paused after {stage.title}")
+    decision.set_phase(Phase.PAUSED, pause.reason, pause.text, advice=decision.command("promote"))
+
+
+def _continue(decision: Decision, stage: Stage) -> None:
+    """Admit the stage's members. After the deadline the rollout shows as blocked, but they may still go."""
+    policy = decision.policy
+    decision.admitted = [*stage.restarted, *stage.admitted]
+    if stage.is_canary:
+        canaries = ", ".join(policy.canary[:_MOST_CANARIES_NAMED]) or "another host goes first"
+        decision.wait_notice = WaitNotice(WaitReason.STAGE, f"canary: {canaries}")
+    else:
+        decision.wait_notice = WaitNotice(WaitReason.STAGE, "wave: other hosts go first")
+    decision.set_phase(Phase.IN_PROGRESS, Reason.STAGE_RUNNING, stage.title, waiting=stage.awaited_hosts)
+
+    has_progressed = decision.progress.mark != decision.stored.progress.mark
+    limit_s = policy.deadline_s + policy.longest_bake_s
+    if decision.stalled_s > limit_s and not has_progressed:
+        text = f"no progress for {limit_s:g} s in {stage.title}"
+        advice = decision.command("promote")
+        decision.set_phase(Phase.BLOCKED, Reason.DEADLINE, text, advice=advice, waiting=stage.awaited_hosts)

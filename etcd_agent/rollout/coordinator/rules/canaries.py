@@ -1,0 +1,55 @@
+"""Judges a named canary that is no member of the group by its reports."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from etcd_client._fleet.protocol.codes import State
+from etcd_client._fleet.protocol.records import Version
+from etcd_client._fleet.protocol.reports import ResourceReport, has_applied
+from etcd_client._fleet.protocol.subtrees import overlap, root_of
+
+
+class CanaryState(Enum):
+    """How far an absent canary is with a change."""
+
+    UNAFFECTED = auto()
+    AWAITED = auto()
+    """It has not applied the change yet, or has never reported."""
+    APPLIED = auto()
+    REFUSES = auto()
+    DEAD = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class AbsentCanary:
+    """A named canary that is no member: it is dead, has not started yet, or has an agent that never joins."""
+
+    is_dead: bool = False
+    """Its agent is known not to run."""
+    reports: Mapping[str, ResourceReport] = field(default_factory=dict)
+    """Its last report about each resource."""
+
+    def state(self, resource: str, targets: Mapping[str, Version]) -> CanaryState:
+        """Return how far it is with the versions that the resource's rollout carries."""
+        if not self.reports:
+            return CanaryState.AWAITED
+        report = self.reports.get(resource)
+        if report is None:
+            return CanaryState.UNAFFECTED
+        writes = [target.since for subtree_id, target in targets.items() if _follows(report, subtree_id)]
+        if not writes:
+            return CanaryState.UNAFFECTED
+        if has_applied(report, max(writes)):
+            return CanaryState.APPLIED
+        if self.is_dead:
+            return CanaryState.DEAD
+        return CanaryState.REFUSES if report.get("state") == State.FAILED else CanaryState.AWAITED
+
+
+def _follows(report: ResourceReport, subtree_id: str) -> bool:
+    """Whether the reported resource reads keys of the subtree. That is assumed if the report does not say."""
+    roots = report.get("keys")
+    return not isinstance(roots, list) or any(overlap(root_of(subtree_id), str(root)) for root in roots)

@@ -1,0 +1,75 @@
+"""Keeps the record of an ended rollout true, and deletes the records that are no longer needed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codes import HostState, Reason
+from etcd_client._fleet.protocol.progress import Progress
+from etcd_client._fleet.protocol.records import MOST_NAMES, HostStatus
+
+
+def list_lagging_hosts(decision: Decision) -> None:
+    """Make an ended rollout name the hosts that lack its version, until they have it."""
+    observed, progress = decision.observed, decision.progress
+    if progress.is_open or not progress.number:
+        return
+    lagging = [member for member in observed.statuses if not observed.is_done(member)]
+    waiting = [member for member in lagging if _waits_to_catch_up(decision, member)]
+    living_hosts = set(map(observed.host_of, observed.statuses))
+    decision.progress = replace(
+        _with_failed_hosts(decision, lagging),
+        waiting=observed.some_hosts(waiting),
+        dead=tuple(host for host in progress.dead if host not in living_hosts),
+    )
+
+
+def _waits_to_catch_up(decision: Decision, member: str) -> bool:
+    """Whether a lagging member has asked for a grant, and has no failure that keeps it from one."""
+    observed = decision.observed
+    return (
+        observed.statuses[member].state == HostState.READY
+        and observed.host_of(member) not in decision.failures
+    )
+
+
+def _with_failed_hosts(decision: Decision, lagging: Sequence[str]) -> Progress:
+    """Return the record without the failed hosts that have recovered, and with those that refuse by now.
+
+    The first failed host sets the reason, and it goes with the last one.
+    """
+    observed, progress = decision.observed, decision.progress
+    refusing = [member for member in lagging if _refuses(observed.statuses[member])]
+    still_failed = set(progress.failed) & {*map(observed.host_of, lagging), *decision.failures}
+    failed = tuple(sorted(still_failed.union(observed.some_hosts(refusing)))[:MOST_NAMES])
+    if refusing and not progress.failed:
+        text = f"not all hosts have the keys: {observed.statuses[min(refusing)].error}"
+        return replace(progress, failed=failed, reason=text, reason_code=Reason.HOSTS_LEFT_OUT)
+    if progress.failed and not failed:
+        return replace(progress, failed=(), reason="", reason_code=Reason.NONE)
+    return replace(progress, failed=failed)
+
+
+def _refuses(status: HostStatus) -> bool:
+    """Whether a member refuses the keys, or has not accepted a restored store."""
+    return status.state == HostState.REFUSED or status.is_ahead_of_store
+
+
+def delete_outdated_records(decision: Decision) -> None:
+    """Delete the requests that are used or outdated, and what absent members have left behind.
+
+    A request for a promotion lasts for one decision, whether that has carried it out or not.
+    """
+    stored, paths, resource = decision.stored, decision.paths, decision.resource
+    if stored.promotion is not None:
+        decision.delete(paths.promotion(resource), is_guarded=True)
+    is_undo_requested_anew = paths.undo(resource) in decision.writes
+    if stored.undo is not None and not decision.progress.is_undo_in_force and not is_undo_requested_anew:
+        decision.delete(paths.undo(resource), is_guarded=True)
+    for member in stored.attempts.keys() - decision.observed.old_members:
+        decision.delete(paths.key(legacy.ATTEMPT, resource, member), is_guarded=True)
+    if not decision.progress.is_open:
+        decision.clear_exposures(stored.exposures.keys() - stored.statuses.keys())

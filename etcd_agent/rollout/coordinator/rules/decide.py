@@ -1,0 +1,46 @@
+"""Decides how the rollout of one resource goes on.
+
+Each decision follows from the group's records and the grants that are out, so any host can take over at any
+moment. It is made again after each change of those records, and each second while a rollout is open.
+"""
+
+from __future__ import annotations
+
+from etcd_agent.rollout.coordinator.rules import changes, cleanup, failures, grants, silent_changes, undo
+from etcd_agent.rollout.coordinator.rules.advance import advance
+from etcd_agent.rollout.coordinator.rules.decision import Decision, DecisionContext
+from etcd_agent.rollout.coordinator.rules.waves import size_of, stages_of
+from etcd_client._fleet import legacy
+from etcd_client._fleet.state.group import Group
+
+
+def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
+    """Apply all rules to one resource, and return the writes and grants that follow from them."""
+    decision = Decision(group, resource, context)
+    _complete_records(decision)
+    # Both change the last good state or the exposed hosts, which the other rules must first see in the store.
+    has_undo_changed = undo.begin_if_requested(decision) or undo.end_if_over(decision)
+    if not has_undo_changed:
+        changes.follow(decision)
+        failures.review(decision)
+        if decision.progress.is_open:
+            advance(decision)
+        if not decision.has_ended_rollout:
+            silent_changes.accept_without_rollout(decision)
+        grants.answer_members(decision)
+        cleanup.list_lagging_hosts(decision)
+    cleanup.delete_outdated_records(decision)
+    if decision.progress != decision.stored.progress:
+        decision.put(decision.paths.progress(resource), decision.progress)
+    return decision
+
+
+def _complete_records(decision: Decision) -> None:
+    """Record what could only be inferred: about older agents, and after the resource was renamed."""
+    progress, observed = decision.progress, decision.observed
+    if legacy.needs_takeover(progress) and observed.statuses:
+        stages = stages_of(decision.policy)
+        wave = stages[min(progress.stage, len(stages) - 1)]
+        decision.progress = legacy.take_over(progress, size_of(wave, progress.followers))
+    for member, exposure in observed.exposures.items() - decision.stored.exposures.items():
+        decision.put_exposure(member, exposure)

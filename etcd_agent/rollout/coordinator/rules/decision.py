@@ -1,0 +1,150 @@
+"""What the rules get to see of one resource, and where they put what they decide."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass
+
+from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
+from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_agent.rollout.coordinator.rules.waves import slots_of
+from etcd_client._fleet.protocol.codec import dump
+from etcd_client._fleet.protocol.codes import Phase, Reason, Result, WaitNotice
+from etcd_client._fleet.protocol.records import Exposure, Failure, Grant, LastGood, Version
+from etcd_client._fleet.protocol.subtrees import root_of
+from etcd_client._fleet.state.group import Group
+
+_HISTORY = 50
+"""So many ended rollouts of a resource are kept."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordWrite:
+    """A put or a deletion that the coordinator is to make."""
+
+    value: str | None
+    """The new value; None deletes the key."""
+    is_guarded: bool = False
+    """Others write this key too, so the write is skipped if the key has changed since it was read."""
+
+
+@dataclass(frozen=True, slots=True)
+class DecisionContext:
+    """What the coordinator knows besides the group's records. ``Coordinator._decide`` fills it in."""
+
+    now: float
+    """The coordinator's clock, in seconds since the epoch. It can jump, so no duration is taken from it."""
+    stalled_s: float
+    """For how long this coordinator has seen no progress of the stored rollout."""
+    granted: Mapping[str, Grant]
+    """The resource's grants with a slot that are in the store, by member."""
+    preferred: Set[str]
+    """The members that are exposed or admitted for any resource. Stages choose them first, so that a change
+    of several resources exposes the same hosts in each."""
+    absent_canaries: Mapping[str, AbsentCanary]
+    """What is known of the hosts that earlier decisions have put into ``canaries_to_look_up``."""
+    find_author: Callable[[str, int], tuple[str, str]]
+    """Returns the user and the note of the write below a root at a revision."""
+
+
+class Decision:
+    """One decision about one resource. Each rule reads the inputs, and adds to the results."""
+
+    def __init__(self, group: Group, resource: str, context: DecisionContext) -> None:
+        # Inputs. No rule changes them; a write shows in them only in the next decision.
+        self.group = group
+        self.paths = group.paths
+        self.resource = resource
+        self.context = context
+        self.stored = group.resources[resource]
+        self.observed = ObservedState(group, resource)
+        self.policy = self.observed.policy
+
+        # What later rules take from earlier ones.
+        self.progress = self.stored.progress
+        """The rollout as it will be written."""
+        self.halt = group.halt
+        """The group's halt, or the one that this decision sets."""
+        self.failures: dict[str, Failure] = {}
+        """The rollbacks that still count, by host."""
+        self.admitted: list[str] = []
+        """The members that may take the change as soon as a slot is free."""
+        self.wait_notice: WaitNotice | None = None
+        """What the other members that ask for the change are told."""
+        self.sent_back: set[str] = set()
+        """The members that must return to the last good state, even if they are exposed."""
+
+        # Results for the coordinator.
+        self.writes: dict[str, RecordWrite] = {}
+        self.grants: dict[str, Grant] = {}
+        """The grant for each member. ``slots.py`` gives them slots in this order, and defers the rest."""
+        self.max_slots = slots_of(self.policy, self.observed.living_count)
+        self.canaries_to_look_up: tuple[str, ...] = ()
+        """The named canaries that are no members, and whose reports the next decision needs."""
+
+    @property
+    def has_ended_rollout(self) -> bool:
+        """Whether a rollout was open before this decision, and none is after it."""
+        return self.stored.progress.is_open and not self.progress.is_open
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long the rollout has made no progress; 0 if this decision has begun it."""
+        return self.context.stalled_s if self.progress.number == self.stored.progress.number else 0.0
+
+    @property
+    def is_halted_by_operator(self) -> bool:
+        """Whether a person has halted the group."""
+        return self.halt is not None and self.halt.is_by_operator
+
+    @property
+    def is_halted_by_own_failures(self) -> bool:
+        """Whether the failures of this resource have halted the group."""
+        return self.halt is not None and not self.halt.is_by_operator and self.halt.resource == self.resource
+
+    def put(self, key: str, record: object, *, is_guarded: bool = False) -> None:
+        """Plan to write a record. A later write of the same key replaces this one."""
+        self.writes[key] = RecordWrite(dump(record), is_guarded)
+
+    def delete(self, key: str, *, is_guarded: bool = False) -> None:
+        """Plan to delete a key."""
+        self.writes[key] = RecordWrite(None, is_guarded)
+
+    def put_exposure(self, member: str, exposure: Exposure) -> None:
+        """Plan to write a member's exposure, which as a rule the member does itself."""
+        self.put(self.paths.exposure(self.resource, member), exposure)
+
+    def clear_exposures(self, members: Iterable[str]) -> None:
+        """Plan to delete the exposures of these members."""
+        for member in members:
+            self.delete(self.paths.exposure(self.resource, member))
+
+    def put_last_good(self, versions: Sequence[Version]) -> None:
+        """Plan to replace the versions of one root. The first becomes the last good one."""
+        subtree_id = versions[0].subtree
+        self.put(self.paths.last_good(self.resource, subtree_id), LastGood.of(versions))
+        former = self.stored.good_version(root_of(subtree_id))
+        if former.name and former.subtree != subtree_id:  # The record moves to another key.
+            self.delete(self.paths.last_good(self.resource, former.subtree))
+
+    def command(self, verb: str) -> str:
+        """Return the command line with which an operator promotes or undoes this rollout."""
+        return f"etcd-py-agent rollout {verb} {self.paths.group} --resource {self.resource}"
+
+    def set_phase(
+        self, phase: Phase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()
+    ) -> None:
+        """Set what operators see of the open rollout. That stops no host: only ``admitted`` lets one go."""
+        self.progress = self.progress.in_phase(
+            phase, reason, text, advice=advice, waiting=waiting, now=self.context.now
+        )
+
+    def end_rollout(self, result: Result, reason: Reason = Reason.NONE, text: str = "") -> None:
+        """End the rollout, add it to the history, and drop the oldest one from there."""
+        self.progress = self.progress.ended_with(
+            result, reason, text, revision=self.group.revision, now=self.context.now
+        )
+        number = self.progress.number
+        self.put(self.paths.history(self.resource, number), self.progress.for_history())
+        if number > _HISTORY:
+            self.delete(self.paths.history(self.resource, number - _HISTORY))

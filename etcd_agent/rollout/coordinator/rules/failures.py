@@ -1,0 +1,122 @@
+"""Decides which rollbacks still count, and what they stop.
+
+More than ``max_failures`` halt the whole *group*, by its key ``halt``. Fewer can already stop the *rollout*
+of their resource, which shows only in its phase.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
+from etcd_agent.rollout.coordinator.rules.tally import Tally
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codes import HaltedBy, Phase, Reason, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.records import Failure, Halt, HostStatus, Request, describe_rollback
+from etcd_client._fleet.protocol.template_names import text_hash
+
+
+def review(decision: Decision) -> None:
+    """Set ``decision.failures``, delete the outdated ones, and set or end the group's halt by the rest."""
+    if not decision.observed.statuses:  # No member can show that a failure is outdated.
+        decision.failures = dict(decision.stored.failures)
+        return
+    if decision.stored.failures:
+        _sort_out_failures(decision)
+    are_too_many = len(decision.failures) > decision.policy.max_failures
+    if are_too_many and decision.halt is None:
+        _halt_group(decision)
+    elif not are_too_many and decision.is_halted_by_own_failures:
+        # ``decision.halt`` stays: the halt holds until its deletion is seen.
+        decision.delete(decision.paths.halt, is_guarded=True)
+
+
+def _sort_out_failures(decision: Decision) -> None:
+    """Keep the failures of the present version, and delete those of earlier ones."""
+    observed = decision.observed
+    statuses = {observed.host_of(member): observed.statuses[member] for member in observed.up_to_date}
+    for host, failure in decision.stored.failures.items():
+        if host in statuses:
+            counts = is_of_present_version(failure, statuses[host])
+        else:
+            counts = _counts_without_its_host(decision, failure, statuses.values())
+        if counts:
+            decision.failures[host] = failure
+        else:
+            decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
+
+
+def _counts_without_its_host(decision: Decision, failure: Failure, others: Iterable[HostStatus]) -> bool:
+    """Whether the failure of a dead or lagging host is of the latest rollout, or of another's version."""
+    progress = decision.progress
+    if failure.rollout and failure.rollout == progress.number and progress.is_open_or_completed:
+        return True
+    for status in others:
+        template = legacy.tried_template(failure, status)
+        if failure.change == status.change and text_hash(template) == text_hash(status.template):
+            return True
+    newest_revision = max((version.revision for version in decision.observed.latest.values()), default=0)
+    return legacy.is_failure_of_newer_keys(failure, newest_revision)
+
+
+def _halt_group(decision: Decision) -> None:
+    """Halt the whole group in the name of the latest failure."""
+    observed, failure = decision.observed, _latest_failure(decision)
+    members = [member for member in observed.statuses if observed.host_of(member) == failure.host]
+    if not members:  # The host is gone; any other member shows which keys the resource has.
+        members = [next(iter(observed.statuses))]
+    decision.halt = Halt(
+        by=HaltedBy.AGENT,
+        host=failure.host,
+        resource=decision.resource,
+        revision=failure.revision,
+        change=failure.change,
+        ranges=tuple(sorted(observed.roots(members))),
+        error=failure.error,
+        at=failure.at,
+    )
+    decision.put(decision.paths.halt, decision.halt, is_guarded=True)
+
+
+def _latest_failure(decision: Decision) -> Failure:
+    """Return the newest of the failures that count. There must be one."""
+    return max(decision.failures.values(), key=lambda failure: failure.at)
+
+
+def has_rollout_failed(decision: Decision, tally: Tally) -> bool:
+    """Whether rollbacks stop the open rollout. Until the change has proved itself, one is enough."""
+    progress = decision.progress
+    if decision.is_halted_by_operator:
+        return False  # That halt goes first, so that nothing is undone behind the operator's back.
+    if decision.is_halted_by_own_failures:
+        return True
+    if not decision.failures:
+        return False
+    if progress.stage < progress.last_stage:
+        return progress.stage == 0 or not tally.tested
+    return not tally.tested and not tally.unfinished
+
+
+def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
+    """Show the rollout as halted by a rollback, and request its undo if ``on_failure`` says so."""
+    cause = _latest_failure(decision) if decision.failures else decision.halt
+    assert cause is not None
+    if decision.policy.on_failure == "undo" and decision.stored.last_good:
+        request = Request(rollout=decision.progress.number, by="on_failure")
+        decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
+    # A host that has restarted during this change would otherwise stay with its untested files.
+    idle = [*tally.ready, *tally.pending, *tally.refusing]
+    decision.sent_back = set(filter(decision.observed.has_unfinished_bake, idle))
+    text = describe_rollback(cause)
+    decision.wait_notice = WaitNotice(WaitReason.HALTED, text)
+    decision.set_phase(
+        Phase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
+    )
+
+
+def obey_halt(decision: Decision, halt: Halt) -> None:
+    """Show the rollout as halted by an operator, or by the failures of another resource."""
+    decision.wait_notice = WaitNotice(WaitReason.HALTED, halt.reason)
+    advice = f"etcd-py-agent rollout resume {decision.paths.group}"
+    decision.set_phase(Phase.HALTED, Reason.GROUP_HALTED, halt.reason, advice=advice)

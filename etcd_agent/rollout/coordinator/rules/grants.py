@@ -1,0 +1,97 @@
+"""Turns what the other rules have decided into a grant for each member that needs one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.waves import stages_of
+from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.records import Failure, Grant, describe_rollback
+
+
+def answer_members(decision: Decision) -> None:
+    """Fill ``decision.grants``. The admitted members come first, so they get the slots in their order."""
+    admitted = set(decision.admitted)
+    for member in dict.fromkeys([*decision.admitted, *decision.observed.statuses]):
+        if grant := _grant_for(decision, member, is_admitted=member in admitted):
+            decision.grants[member] = grant
+
+
+def _grant_for(decision: Decision, member: str, *, is_admitted: bool) -> Grant | None:
+    """Return the grant of a member that asks, or must return to the last good state; otherwise None."""
+    observed, status = decision.observed, decision.observed.statuses[member]
+    is_sent_back = member in decision.sent_back
+    is_behind = member not in observed.exposures and decision.stored.is_off_last_good(member)
+    must_return = is_sent_back or is_behind
+    is_asking = status.state == HostState.READY and not observed.is_changing(member)
+    if not must_return and not is_asking:
+        return None
+    grant = Grant(
+        ticket=status.ticket,
+        last_good=decision.stored.last_good_revision if must_return else 0,
+        is_undo=is_sent_back,
+    )
+    if _may_go_back_at_once(decision, member, is_asking=is_asking):
+        return replace(grant, verdict=GrantVerdict.BACK, rollout=decision.progress.number)
+    if is_asking:
+        return _go_or_wait(decision, member, grant, is_admitted=is_admitted)
+    return grant  # It wakes the host, which then asks.
+
+
+def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) -> bool:
+    """Whether the member is ready to return to the last good state while a rollout is open."""
+    status = decision.observed.statuses[member]
+    if not decision.progress.is_open or status.state == HostState.STARTING:
+        return False
+    if member in decision.observed.old_members:  # They never ask for that.
+        return member in decision.sent_back
+    return is_asking and status.request == ApplyKind.RESTORE
+
+
+def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: bool) -> Grant:
+    """Complete the grant of a member that asks: let it go, or say why it must wait."""
+    observed = decision.observed
+    request = observed.statuses[member].request
+    failure = decision.failures.get(observed.host_of(member))
+    if member not in observed.up_to_date:
+        return grant.deferred(WaitNotice(WaitReason.KEYS, "newer keys have not arrived yet"))
+    if failure is not None and not decision.is_halted_by_operator:
+        if _may_retry(decision, member, failure):
+            return _go(decision, grant, request, in_spite_of_halt=True)
+        return grant.deferred(WaitNotice(WaitReason.HALTED, describe_rollback(failure)))
+    if request == ApplyKind.CHANGE:
+        return _go(decision, grant, request) if is_admitted else grant.deferred(decision.wait_notice)
+    # A repair, or catching up with the last good state: that needs no stage, but waits during a halt.
+    if decision.halt is None:
+        return _go(decision, grant, request)
+    if request == ApplyKind.RESTORE and _is_halt_unrelated(decision):
+        return _go(decision, grant, request, in_spite_of_halt=True)
+    return grant.deferred(WaitNotice(WaitReason.HALTED, decision.halt.reason))
+
+
+def _may_retry(decision: Decision, member: str, failure: Failure) -> bool:
+    """Whether a member that has rolled back may try again. Only that can clear the change of the blame."""
+    if not failure.retries or decision.progress.is_undo_in_force:
+        return False
+    asks_for_change = decision.observed.statuses[member].request == ApplyKind.CHANGE
+    if asks_for_change and member not in decision.observed.exposures:
+        return False  # It would be exposed without a place in the stage.
+    return decision.halt is None or decision.is_halted_by_own_failures
+
+
+def _is_halt_unrelated(decision: Decision) -> bool:
+    """Whether only another resource has failed, which says nothing against this one's last good state."""
+    return not (decision.is_halted_by_operator or decision.is_halted_by_own_failures or decision.failures)
+
+
+def _go(decision: Decision, grant: Grant, request: str, *, in_spite_of_halt: bool = False) -> Grant:
+    """Return the grant as a GO. For a change it names the rollout, and has the stage's bake time."""
+    rollout, bake_s = 0, decision.policy.bake_s
+    if request == ApplyKind.CHANGE and decision.progress.is_open:
+        rollout = decision.progress.number
+        wave = stages_of(decision.policy)[decision.progress.stage]
+        if wave.bake_s is not None:
+            bake_s = wave.bake_s
+    halt = decision.group.revision_of(decision.paths.halt) if in_spite_of_halt else 0
+    return replace(grant, verdict=GrantVerdict.GO, rollout=rollout, bake_s=bake_s, halt=halt)

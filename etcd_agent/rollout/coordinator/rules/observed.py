@@ -1,0 +1,184 @@
+"""What the members of a resource want and run, as far as their records show."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import replace
+
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codes import ApplyKind, HostState
+from etcd_client._fleet.protocol.policy import Rollout
+from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Failure, HostStatus, Version
+from etcd_client._fleet.protocol.subtrees import root_of
+from etcd_client._fleet.protocol.template_names import may_render_differently, text_hash
+from etcd_client._fleet.state.group import Group
+
+
+class ObservedState:
+    """Facts that several rules derive from the records of one resource. It never changes."""
+
+    def __init__(self, group: Group, resource: str) -> None:
+        self._group = group
+        self._stored = group.resources[resource]
+
+        self.statuses = group.living(resource)
+        """The status of each living member that has the resource."""
+        self.old_members = {member for member in self.statuses if legacy.is_old(group.members[member])}
+        for member in self.old_members:
+            self.statuses[member] = legacy.with_request(self.statuses[member], self._stored.good_name)
+
+        self.policy = self._most_common_policy()
+        self.latest = group.latest_versions(resource)
+        """The newest version of each subtree, by subtree id."""
+        self.up_to_date = {
+            member for member, status in self.statuses.items() if self._has_read_latest(status)
+        }
+        """The members that have read those versions. They need not have applied them."""
+        self.targets = self._changed_versions()
+        """The newest versions that are not the last good ones: what there is to roll out."""
+        self.new_templates = self._changed_templates()
+        """The name of a member's deployed templates, if they are not its last good ones."""
+        self.exposures = {
+            **self._exposures_before_renaming(),
+            **self._stored.exposures,
+            **self._exposures_of_old_members(),
+        }
+        """The exposure of each member, living or dead, whether it is recorded or inferred."""
+
+    def _most_common_policy(self) -> Rollout:
+        """Return the settings that most members have. They disagree while new ones are being deployed."""
+        policies = Counter(status.policy for status in self.statuses.values())
+        return policies.most_common(1)[0][0] if policies else Rollout()
+
+    def _has_read_latest(self, status: HostStatus) -> bool:
+        """Whether a member has the newest staged keys of all its subtrees."""
+        for subtree_id, version in status.subtrees.items():
+            if not version.name or version.name != self.latest[subtree_id].name:
+                return False
+        return status.state != HostState.STARTING
+
+    def _changed_versions(self) -> dict[str, Version]:
+        """Return the newest versions whose staged keys are not those of the last good state."""
+        return {
+            subtree_id: version
+            for subtree_id, version in self.latest.items()
+            if version.name != self._stored.good_name(root_of(subtree_id))
+        }
+
+    def _changed_templates(self) -> dict[str, str]:
+        """Return the deployed templates of each member that has other ones in the last good state."""
+        return {
+            member: status.template
+            for member, status in self.statuses.items()
+            if status.template and self._stored.good_template(member) not in ("", status.template)
+        }
+
+    def _exposures_before_renaming(self) -> dict[str, Exposure]:
+        """Return, for a new resource, the exposures of each resource that its members no longer have.
+
+        The resource file may have been renamed during a rollout, which must not release the change.
+        """
+        is_new = not self._stored.progress.number and not self._stored.last_good
+        if not is_new:
+            return {}
+        exposures = {}
+        for other in self._group.resources.values():
+            without_other = self.statuses.keys() - other.statuses.keys()
+            have_had_it = any(
+                member in other.exposures or other.good_template(member) for member in without_other
+            )
+            if have_had_it:
+                exposures.update(other.exposures)
+        return {member: replace(exposure, ticket=0, rollout=0) for member, exposure in exposures.items()}
+
+    def _exposures_of_old_members(self) -> dict[str, Exposure]:
+        """Return the exposures of the members whose agents do not record their own."""
+        exposures = {}
+        for member in self.old_members:
+            exposure = legacy.exposure_of(
+                self.host_of(member),
+                self.statuses[member],
+                self._stored.progress,
+                attempt=self._stored.attempts.get(member),
+                recorded=self._stored.exposures.get(member),
+            )
+            if exposure is not None:
+                exposures[member] = exposure
+        return exposures
+
+    # --- about several members ---
+
+    @property
+    def living_count(self) -> int:
+        """How many living members have the resource."""
+        return len(self.statuses)
+
+    @property
+    def exposed_living(self) -> set[str]:
+        """The exposed members that are alive and have the resource."""
+        return self.exposures.keys() & self.statuses.keys()
+
+    @property
+    def exposed_dead(self) -> set[str]:
+        """The exposed members that are not alive, or no longer have the resource."""
+        return self.exposures.keys() - self.statuses.keys()
+
+    @property
+    def new_template_texts(self) -> set[str]:
+        """The text hashes of ``new_templates``. One deployment gives one."""
+        return set(map(text_hash, self.new_templates.values()))
+
+    def some_hosts(self, members: Iterable[str]) -> tuple[str, ...]:
+        """Return the hosts of these members for a record: sorted, and at most ``MOST_NAMES``."""
+        return tuple(sorted(map(self.host_of, members))[:MOST_NAMES])
+
+    def subtree_ids(self, members: Iterable[str]) -> set[str]:
+        """Return the ids of the subtrees that any of these living members follows."""
+        return {subtree_id for member in members for subtree_id in self.statuses[member].subtrees}
+
+    def roots(self, members: Iterable[str]) -> set[str]:
+        """Return the roots of the subtrees that any of these living members follows."""
+        return set(map(root_of, self.subtree_ids(members)))
+
+    # --- about one member ---
+
+    def host_of(self, member: str) -> str:
+        """Return the host of a member; "" if it is neither alive nor exposed."""
+        record = self._group.members.get(member) or self.exposures.get(member)
+        return record.host if record else ""
+
+    def is_done(self, member: str) -> bool:
+        """Whether the member's files are those of the newest keys."""
+        return member in self.up_to_date and self.statuses[member].state == HostState.DONE
+
+    def wants_change(self, member: str) -> bool:
+        """Whether the newest version needs a stage on the member: it changes files there, or is refused."""
+        status = self.statuses[member]
+        has_rendered = status.state in (HostState.READY, HostState.REFUSED)
+        return member in self.up_to_date and has_rendered and status.request == ApplyKind.CHANGE
+
+    def has_untested_inputs(self, member: str) -> bool:
+        """Whether the member follows a changed subtree, or has new templates."""
+        return member in self.new_templates or not self.targets.keys().isdisjoint(
+            self.statuses[member].subtrees
+        )
+
+    def is_changing(self, member: str) -> bool:
+        """Whether the member is using its grant for the change. After a restart it has another ticket."""
+        exposure = self.exposures.get(member)
+        return exposure is not None and exposure.is_baking and exposure.ticket == self.statuses[member].ticket
+
+    def has_unfinished_bake(self, member: str) -> bool:
+        """Whether the member's latest attempt has no result: it still runs, or was cut short."""
+        return member in self.exposures and self.exposures[member].is_baking
+
+    def has_tried_present(self, member: str) -> bool:
+        """Whether the latest attempt of a living, exposed member was with its present version."""
+        return is_of_present_version(self.exposures[member], self.statuses[member])
+
+
+def is_of_present_version(attempt: Exposure | Failure, status: HostStatus) -> bool:
+    """Whether an attempt was made with the staged keys and the templates that the member has now."""
+    template = legacy.tried_template(attempt, status)
+    return attempt.change == status.change and not may_render_differently(template, status.template)

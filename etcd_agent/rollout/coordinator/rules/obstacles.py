@@ -1,0 +1,122 @@
+"""What blocks a rollout in its present stage, until the cause is gone or an operator acts.
+
+Each check is a function of the stage, and is listed in ``find_obstacle``. An obstacle stops a stage half way;
+a rule that only keeps the next stage from beginning belongs into ``advance.py``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from etcd_agent.rollout.coordinator.rules.canaries import CanaryState
+from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_agent.rollout.coordinator.rules.stage import Stage
+from etcd_client._fleet.protocol.codes import Reason
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Why a rollout is blocked, and the hosts at fault."""
+
+    reason: Reason
+    text: str
+    hosts: tuple[str, ...] = ()
+
+
+def find_obstacle(stage: Stage) -> Obstacle | None:
+    """Return the first obstacle that a check finds, or None."""
+    checks = (
+        _hosts_died,
+        _canary_refuses,
+        _absent_canary_fails,
+        _most_hosts_gone,
+        _hosts_refuse,
+        _nobody_can_test,
+        _nobody_alive,
+    )
+    for check in checks:
+        if obstacle := check(stage):
+            return obstacle
+    return None
+
+
+def _hosts_died(stage: Stage) -> Obstacle | None:
+    """Block if hosts died while they baked, because the change may be the cause.
+
+    Once a host has passed, a later wave tolerates ``max_failures`` of them. The last stage tolerates any
+    number, unless no other host has passed or still can.
+    """
+    tally = stage.tally
+    if stage.is_last and (tally.tested or tally.unfinished):
+        return None
+    tolerated = stage.policy.max_failures if tally.tested and not stage.is_first else 0
+    if len(tally.lost) <= tolerated:
+        return None
+    hosts = stage.observed.some_hosts(tally.lost)
+    return Obstacle(Reason.HOST_DIED, f"{hosts[0]} died while it took the change", hosts)
+
+
+def _canary_refuses(stage: Stage) -> Obstacle | None:
+    """Block the stage of the named canaries if one of them refuses the change."""
+    if stage.has_named_canaries and (refusing := stage.canaries_among(stage.tally.refusing)):
+        return _refusal(stage.observed, refusing, label="canary ")
+    return None
+
+
+def _absent_canary_fails(stage: Stage) -> Obstacle | None:
+    """Block if a canary that is no member reports a failure, or is dead while no other canary can test."""
+    for host, state in stage.absent_canaries.items():
+        if state is CanaryState.REFUSES:
+            return Obstacle(Reason.HOST_REFUSES, f"canary {host} refuses it", (host,))
+        can_other_test = stage.has_canary_passed or stage.canaries_among(stage.tally.unfinished)
+        if state is CanaryState.DEAD and not can_other_test:
+            return Obstacle(Reason.CANARY_DEAD, f"canary {host} is not alive", (host,))
+    return None
+
+
+def _most_hosts_gone(stage: Stage) -> Obstacle | None:
+    """Block a rollout with several stages if more than half of its hosts have gone."""
+    living, most = stage.tally.followers, stage.progress.followers
+    if stage.progress.stages > 1 and 2 * living < most:
+        return Obstacle(Reason.TOO_FEW_HOSTS, f"only {living} of {most} hosts are alive")
+    return None
+
+
+def _hosts_refuse(stage: Stage) -> Obstacle | None:
+    """Block if no host can go on and some refuse the change: more than ``max_failures`` once one passed."""
+    tally = stage.tally
+    can_go_on = tally.unfinished and not _is_stuck(stage)
+    tolerated = stage.policy.max_failures if tally.tested else 0
+    if not can_go_on and len(tally.refusing) > tolerated:
+        return _refusal(stage.observed, tally.refusing)
+    return None
+
+
+def _nobody_can_test(stage: Stage) -> Obstacle | None:
+    """Block if all places belong to exposed hosts that cannot test the change, such as dead ones."""
+    if not _is_stuck(stage):
+        return None
+    hosts = stage.observed.some_hosts(stage.observed.exposures)
+    names = ", ".join(hosts) or "none is alive"
+    text = f"the stage is full, and no exposed host can test the change: {names}"
+    return Obstacle(Reason.STAGE_FULL, text, hosts)
+
+
+def _nobody_alive(stage: Stage) -> Obstacle | None:
+    """Block if no living member has the resource."""
+    if stage.observed.statuses:
+        return None
+    return Obstacle(Reason.TOO_FEW_HOSTS, "no living host follows these keys")
+
+
+def _is_stuck(stage: Stage) -> bool:
+    """Whether members wait for a place in a full stage in which no host has passed."""
+    return bool(stage.tally.ready) and not stage.tally.has_passed and not stage.goes_by_name and stage.is_full
+
+
+def _refusal(observed: ObservedState, refusing: Sequence[str], label: str = "") -> Obstacle:
+    """Return the obstacle of members that refuse the change, with the error of the first by id."""
+    first = min(refusing)
+    text = f"{label}{observed.host_of(first)} refuses it: {observed.statuses[first].error}"
+    return Obstacle(Reason.HOST_REFUSES, text, observed.some_hosts(refusing))

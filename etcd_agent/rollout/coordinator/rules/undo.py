@@ -1,0 +1,252 @@
+"""The coordinator's side of an undo: it moves the last good state back, and keeps all hosts there.
+
+The store still has the undone keys, so the rollout stays open. The undo is over when the keys and templates
+are *put back*, or are *revised* to something new, or when an operator resumes the group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import replace
+
+from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_agent.rollout.coordinator.rules.observed import ObservedState
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codes import Phase, Reason, Result, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.progress import Progress
+from etcd_client._fleet.protocol.records import MOST_NAMES, Version
+from etcd_client._fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
+
+# --- its beginning ---
+
+
+def begin_if_requested(decision: Decision) -> bool:
+    """Put a new request for an undo in force. Returns whether there was one with something to undo."""
+    request, progress = decision.stored.undo, decision.progress
+    request_revision = decision.group.revision_of(decision.paths.undo(decision.resource))
+    if request is None or request_revision == progress.undo_revision:
+        return False
+    if request.to is not None:
+        to = request.to
+    elif request.rollout == progress.number and progress.is_open_or_completed:
+        to = progress.number - 1
+    else:
+        return False  # The rollout that it names has been replaced or dropped.
+    dropped = _move_last_good_back(decision, to)
+    if not dropped and not progress.is_open:
+        return False
+    decision.progress = _reopened(decision, dropped, request_revision)
+    if request.keys:
+        decision.progress = replace(decision.progress, keys=request.keys, has_all_keys=True)
+    decision.set_phase(Phase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
+    return True
+
+
+def _move_last_good_back(decision: Decision, to: int) -> dict[str, Sequence[Version]]:
+    """Drop the versions of the rollouts after ``to``. Returns them by root, newest first."""
+    dropped: dict[str, Sequence[Version]] = {}
+    for root, versions in decision.stored.last_good.items():
+        kept = decision.stored.versions_after_undo(root, to)
+        if len(kept) < len(versions):
+            decision.put_last_good(kept)
+            dropped[root] = versions[: -len(kept)]
+    return dropped
+
+
+def _reopened(
+    decision: Decision, dropped: Mapping[str, Sequence[Version]], request_revision: int
+) -> Progress:
+    """Return the record of the undo, which carries the dropped versions and those of an open rollout."""
+    progress = decision.progress
+    if not progress.is_open_or_completed:  # That rollout keeps its result, and the undo gets a number.
+        progress = Progress(
+            decision.resource, progress.number + 1, started=decision.context.now, copies=progress.copies
+        )
+    targets, templates = {}, set(progress.templates)
+    for root, versions in dropped.items():
+        newest, oldest = versions[0], versions[-1]
+        if oldest.rollout != progress.number:  # The record lacks the keys of earlier rollouts.
+            progress = replace(progress, has_all_keys=False)
+        if is_templates_root(root):
+            templates.add(text_hash(newest.name))
+        else:
+            targets[newest.subtree] = newest
+    if progress.is_open:
+        targets.update(progress.targets)
+    return progress.reopened_for_undo(request_revision, targets, templates)
+
+
+# --- while it is in force ---
+
+
+def send_members_back(decision: Decision) -> None:
+    """Send all members to the last good state, admit none, and show how far they are."""
+    observed, request = decision.observed, decision.stored.undo
+    assert request is not None, "end_if_over lifts an undo whose request is gone"
+    _absorb_writes_without_effect(decision)
+    away = _members_not_back(decision)
+    decision.sent_back = away
+    decision.wait_notice = WaitNotice(WaitReason.HALTED, f"halted: undone by {request.by}")
+    decision.progress = replace(
+        decision.progress,
+        done=len(away),
+        hosts=max(decision.progress.hosts, len(away)),
+        failed=(),
+        dead=observed.some_hosts(observed.exposed_dead),
+    )
+    cause = f"undone by {request.by}"
+    if failure := next(iter(decision.failures.values()), None):
+        cause += f", because {failure.host} rolled it back: {failure.error}"
+    stuck = {member for member, status in observed.statuses.items() if status.restore_error}
+    if returning := away - stuck:
+        _show_returning(decision, cause, returning)
+    else:
+        _show_halted(decision, cause, stuck)
+
+
+def _absorb_writes_without_effect(decision: Decision) -> None:
+    """Count later writes as part of the undone change, once all members show that they revise nothing."""
+    observed, progress = decision.observed, decision.progress
+    have_all_looked = all(
+        observed.is_done(member) or observed.wants_change(member) for member in observed.statuses
+    )
+    if have_all_looked and not _is_revised(decision):
+        targets = {subtree_id: observed.latest[subtree_id] for subtree_id in progress.targets}
+        decision.progress = replace(progress, targets=targets)
+
+
+def _show_returning(decision: Decision, cause: str, returning: Set[str]) -> None:
+    """Show the undo as in progress, or as blocked if no member has come back within the deadline."""
+    has_progressed = decision.progress.done != decision.stored.progress.done
+    is_late = decision.stalled_s > decision.policy.deadline_s and not has_progressed
+    decision.set_phase(
+        Phase.BLOCKED if is_late else Phase.IN_PROGRESS,
+        Reason.UNDOING,
+        f"{cause}; hosts on their way back: {len(returning)}",
+        waiting=decision.observed.some_hosts(returning),
+    )
+
+
+def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
+    """Show that each member is back or cannot go back, and advise to restore the keys or the templates."""
+    observed = decision.observed
+    if stuck:
+        first = min(stuck)
+        reason = Reason.CANNOT_GO_BACK
+        text = f"{cause}; {observed.host_of(first)} cannot go back: {observed.statuses[first].restore_error}"
+    else:
+        reason = Reason.UNDONE
+        text = f"{cause}; all hosts are in the last good state"
+    do_keys_differ = any(status.keys for status in observed.statuses.values())
+    if decision.progress.templates and not do_keys_differ:
+        advice = "deploy the old or corrected templates"
+    else:
+        advice = f"{decision.command('undo')} --keys"
+    decision.set_phase(Phase.HALTED, reason, text, advice=advice, waiting=observed.some_hosts(stuck))
+
+
+def _members_not_back(decision: Decision) -> set[str]:
+    """Return the living members that have a last good state, and are not in it yet."""
+    return {
+        member
+        for member, status in decision.observed.statuses.items()
+        if decision.stored.has_last_good_for(member)
+        and _may_run_other_version(decision, member)
+        and not legacy.has_returned(status, decision.progress)
+    }
+
+
+def _may_run_other_version(decision: Decision, member: str) -> bool:
+    """Whether a member's status or its attempt shows files that are not the last good ones."""
+    if decision.stored.is_off_last_good(member) or member in decision.stored.attempts:
+        return True
+    exposure = decision.observed.exposures.get(member)
+    if exposure is None or member in decision.observed.old_members:  # Those do not update their exposure.
+        return False
+    return exposure.is_baking or exposure.has_baked
+
+
+# --- its end ---
+
+
+def end_if_over(decision: Decision) -> bool:
+    """Lift an undo that an operator has resumed, or end one that is over. Returns whether it did either."""
+    observed, request = decision.observed, decision.stored.undo
+    if not decision.progress.is_undo_in_force:
+        return False
+    away = _members_not_back(decision)
+    if request is None:  # ``rollout resume`` has deleted it.
+        decision.clear_exposures(observed.exposures.keys() - away)
+        decision.progress = decision.progress.resumed()
+        return True
+    is_anyone_returning = any(not observed.statuses[member].restore_error for member in away)
+    if is_anyone_returning or not observed.statuses:
+        return False
+    is_put_back = all(_is_put_back(decision, member) for member in observed.statuses)
+    if not is_put_back and not _is_revised(decision):
+        return False
+    decision.clear_exposures(observed.exposures)
+    decision.progress = replace(
+        decision.progress, done=len(away), dead=observed.some_hosts(observed.exposed_dead)
+    )
+    decision.end_rollout(Result.UNDONE, Reason.UNDONE, f"undone by {request.by}")
+    return True
+
+
+def _is_put_back(decision: Decision, member: str) -> bool:
+    """Whether nothing of what was undone is left in the member's present version."""
+    observed, progress = decision.observed, decision.progress
+    status = observed.statuses[member]
+    wants_only_keys = observed.wants_change(member) and member not in observed.new_templates
+    if wants_only_keys and progress.has_all_keys:  # They may be other keys than the undone ones.
+        lists_all_keys = len(status.keys) < MOST_NAMES
+        return lists_all_keys and set(status.keys).isdisjoint(progress.keys)
+    return observed.is_done(member) or (member in observed.up_to_date and not status.is_change)
+
+
+def _is_revised(decision: Decision) -> bool:
+    """Whether the undone keys or templates have been changed to something new since the undo."""
+    return any(
+        _has_revised_keys(decision, member) or _has_revised_templates(decision, member)
+        for member in decision.observed.up_to_date
+    )
+
+
+def _has_revised_keys(decision: Decision, member: str) -> bool:
+    """Whether a write to an undone subtree, after the undo, gives the member other untested files."""
+    observed, progress = decision.observed, decision.progress
+    status = observed.statuses[member]
+    untested_keys = set(status.keys)
+    if member in observed.new_templates:
+        # Keys that are put back must not release the templates that were undone with them.
+        untested_keys &= set(progress.keys)
+    if not untested_keys:
+        return False
+    for subtree_id, version in status.subtrees.items():
+        undone = progress.targets.get(subtree_id)
+        if undone is None or undone.name == version.name or version.since <= progress.undo_revision:
+            continue
+        # An agent that started after the write only assumes that it changed a file. Others may know better.
+        has_seen_effect = version.since > status.first_revision
+        if has_seen_effect or not _has_witness(observed, subtree_id, version.since):
+            return True
+    return False
+
+
+def _has_witness(observed: ObservedState, subtree_id: str, revision: int) -> bool:
+    """Whether an affected member ran before this write, and so can tell whether it changed a file."""
+    return any(
+        status.keys and subtree_id in status.subtrees and 0 < status.first_revision < revision
+        for status in observed.statuses.values()
+    )
+
+
+def _has_revised_templates(decision: Decision, member: str) -> bool:
+    """Whether templates were undone, and the member now has neither those nor its last good ones."""
+    deployed, good = decision.observed.statuses[member].template, decision.stored.good_template(member)
+    if not decision.progress.templates or not good or not may_render_differently(good, deployed):
+        return False
+    exposure = decision.observed.exposures.get(member)
+    if exposure is not None and may_render_differently(exposure.template, deployed):
+        return True  # Unlike the rollout's text hashes, this also shows an edit of the resource file.
+    return not decision.progress.carries_template(deployed)

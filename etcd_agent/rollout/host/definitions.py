@@ -1,0 +1,82 @@
+"""What a resource's files come from besides keys: its templates, and some settings of its resource file.
+
+A host saves the definitions that it has run, because a deployment overwrites them: with those it can apply
+urgent keys while it waits, and go back. Checks, reload and health test are always the present ones. Pure.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import asdict, replace
+from glob import escape
+from typing import Any
+
+from etcd_agent.model.settings import Resource, Template
+from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_at
+
+Definition = dict[str, Any]
+_SETTINGS = ("prefix", "keys", "trigger", "is_confd", "outside_keys", "layers", "layer_patterns")
+
+
+def definition_of(resource: Resource) -> Definition:
+    """Return the parts of a resource that shape its files, in a form that can be saved as JSON."""
+    return {
+        **{name: getattr(resource, name) for name in _SETTINGS},
+        "templates": [asdict(template) for template in resource.templates],
+        "sources": resource.sources,
+        "plugins": resource.plugins,
+        "urgent": resource.rollout.urgent,
+    }
+
+
+def with_definition(resource: Resource, saved: Definition) -> Resource:
+    """Return the resource with a saved definition in place of its own."""
+    templates = []
+    for settings in saved["templates"]:
+        templates.append(Template(**{name: _with_tuples(value) for name, value in settings.items()}))
+    return replace(
+        resource,
+        **{name: _with_tuples(saved[name]) for name in (*_SETTINGS, "sources")},
+        templates=tuple(templates),
+        plugins=saved["plugins"],
+        rollout=replace(resource.rollout, urgent=tuple(saved["urgent"])),
+    )
+
+
+def template_name(resource: Resource) -> str:
+    """Return the name ``TEXT.SETTINGS.URGENT`` of the resource's definition; see ``template_names.py``."""
+    texts = [resource.sources, [template.contents for template in resource.templates]]
+    settings = definition_of(resource)
+    urgent = settings.pop("urgent")
+    return f"{_digest(texts)}.{_digest(settings)}.{_digest(urgent)}"
+
+
+def trigger_key(resource: Resource) -> str:
+    """Return the resource's trigger as an absolute key, or ""."""
+    return resource.prefix + resource.trigger if resource.trigger else ""
+
+
+def urgent_patterns(resource: Resource) -> tuple[str, ...]:
+    """Return the patterns of ``rollout.urgent`` as absolute ones, for each layer."""
+    return tuple(
+        sorted(
+            escape(prefix) + pattern for prefix in resource.prefixes for pattern in resource.rollout.urgent
+        )
+    )
+
+
+def subtrees_of(resource: Resource) -> list[KeySubtree]:
+    """Return the subtrees of keys that the resource follows."""
+    patterns, trigger = urgent_patterns(resource), trigger_key(resource)
+    return [subtree_at(root, patterns, trigger) for root in resource.ranges]
+
+
+def _digest(value: object) -> str:
+    """Return a short hash of a value's JSON."""
+    return hashlib.sha256(json.dumps(value, sort_keys=True, default=str).encode()).hexdigest()[:8]
+
+
+def _with_tuples(value: Any) -> Any:
+    """Turn the lists of a JSON value back into the tuples that settings have."""
+    return tuple(map(_with_tuples, value)) if isinstance(value, list) else value

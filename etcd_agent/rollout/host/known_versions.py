@@ -1,0 +1,293 @@
+"""The three versions of a resource that matter to a host: the present, the running and the last good one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import product
+
+from etcd_agent.errors import StoreError
+from etcd_agent.model.gate import HostFiles
+from etcd_agent.model.results import Snapshot
+from etcd_agent.model.settings import Resource, minimal_ranges
+from etcd_agent.rollout.host.definitions import subtrees_of, template_name, trigger_key, urgent_patterns
+from etcd_agent.rollout.host.version import HostVersion
+from etcd_agent.rollout.host.version_file import VersionFile
+from etcd_agent.store.apis import is_of_v2, is_same_cluster
+from etcd_client._fleet.protocol.codes import ApplyKind
+from etcd_client._fleet.protocol.entries import Entries, Entry, in_subtree, revisions_of
+from etcd_client._fleet.protocol.progress import Progress
+from etcd_client._fleet.protocol.subtrees import root_of, split_urgent, within
+from etcd_client._fleet.protocol.template_names import templates_root
+from etcd_client._fleet.state.group import ResourceState
+from etcd_client._fleet.state.last_good import LastGoodStore
+from etcd_client._fleet.state.urgent import KeysAt, with_urgent_changes
+
+
+class KnownVersions:
+    """Finds those versions, and keeps their urgent keys up to date. Methods that read raise EtcdError."""
+
+    # ``begin_pass`` sets these.
+    present: HostVersion
+    """The newest keys with the deployed templates."""
+    saved: VersionFile
+    _snapshot: Snapshot
+
+    def __init__(self, store: LastGoodStore, open_file: Callable[[Resource], VersionFile]) -> None:
+        self.store = store
+        self.files = HostFiles()
+        self.good: HostVersion | None = None
+        """The last good version with the present urgent keys; None if there is none, or if it is gone."""
+        self.is_good_gone = False
+        """The group has a last good state, but its values can be found nowhere."""
+        self._good_names: dict[str, str] = {}
+        """The names that the group's records give to the parts of ``good``, by root."""
+        self._open_file = open_file
+        self._is_file_open = False
+
+    # --- the present version and the running one ---
+
+    def begin_pass(self, resource: Resource, snapshot: Snapshot, files: HostFiles) -> None:
+        """Take in the templates, keys and files that a pass begins with. Raises FilesError."""
+        # The file is not read earlier, because a pass of the former configuration may still write it.
+        if not self._is_file_open:
+            self.saved = self._open_file(resource)
+            self._is_file_open = True
+        self.see_files(files)
+        entries = snapshot.entries
+        if resource.trigger and trigger_key(resource) not in entries and self.saved.current:
+            entries = self.saved.current.entries  # Without its trigger the resource stays as it is.
+        self._snapshot = snapshot
+        self.present = HostVersion(
+            resource, template_name(resource), entries, snapshot.revision, seen=snapshot.revisions()
+        )
+
+    def see_files(self, files: HostFiles) -> None:
+        """Note what is on the disk, and which version that is if the files have changed."""
+        self.files = files
+        saved = self.saved
+        if files.hash == saved.files_hash:
+            return
+        saved.files_hash = files.hash
+        if files.hash and saved.target and revisions_of(saved.target.entries) == files.keys:
+            saved.current = saved.target
+        else:
+            saved.current = None  # For example, after a rollback by hand.
+
+    def running(self) -> HostVersion | None:
+        """Return the version that the host runs, with the present urgent keys; None if it is not known."""
+        current = self.saved.current
+        if current is None:
+            return None
+        updated = self.with_present_urgent_keys(current)
+        if updated.entries == current.entries:
+            self.saved.current = updated  # The history up to here need not be read again.
+        return updated
+
+    @property
+    def _on_disk(self) -> HostVersion | None:
+        """The version of the files as they are now, even if their step has no result yet."""
+        return self.saved.target if self.files.is_unfinished else self.saved.current
+
+    def _reconstruct_running(self, resource: Resource, template: str) -> HostVersion | None:
+        """Return the version of files without a record, by their keys' revisions; None if those are gone.
+
+        Their templates are not known, and are assumed to be the given ones.
+        """
+        files = self.files
+        entries: Entries = {
+            key: entry
+            for key, entry in self.present.entries.items()
+            if files.keys.get(key) == entry.mod_revision
+        }
+        if len(entries) < len(files.keys):
+            entries = self.store.history(resource.ranges, files.revision) or {}
+        if revisions_of(entries) != files.keys:
+            return None
+        return HostVersion(resource, template, entries, files.revision, seen=files.keys)
+
+    # --- the last good version ---
+
+    def is_good(self, version: HostVersion | None) -> bool:
+        """Whether the version has the templates and values of the last good one."""
+        return version is not None and self.good is not None and self.good.equals(version)
+
+    def read_last_good(self, member: str) -> ResourceState:
+        """Read the group's records that concern this member, set ``good`` by them, and return them.
+
+        If the version of the host's files is not known, it is reconstructed on the way.
+        """
+        current = self.saved.current or self.present
+        roots = {*self.present.resource.ranges, *current.resource.ranges, templates_root(member)}
+        state = self.store.read_records(roots, member)
+        self._check_cluster()
+        running = self.running()
+        resource, template = self._good_definition(
+            state.good_template(member), fallback=running or self.present
+        )
+        if other_roots := set(resource.ranges) - roots:
+            state.last_good.update(self.store.read_records(other_roots).last_good)
+        if running is None and self.files.hash:
+            running = self.saved.current = self._reconstruct_running(resource, template)
+
+        names = {root: state.good_name(root) for root in resource.ranges if root in state.last_good}
+        has_last_good = bool(names) or not resource.ranges
+        names[templates_root(member)] = template
+        if self._is_good_unchanged(names):
+            self.update_urgent_keys_of_good()
+        elif has_last_good:
+            self.good = self._assemble_good(resource, template, state, running)
+        else:
+            self.good = None
+        self._good_names = names
+        self.is_good_gone = has_last_good and self.good is None
+        return state
+
+    def _check_cluster(self) -> None:
+        """Raise StoreError if the records came from another cluster than the present keys.
+
+        The guard against a replaced store looks only at those keys, and would let its last good state pass.
+        """
+        expected, answering = self._snapshot.cluster_id, self.store.cluster_id
+        if expected and answering and not is_same_cluster(expected, answering):
+            raise StoreError(
+                f"rollout: another cluster answers ({answering:x}), and its keys are not read yet"
+            )
+
+    def _good_definition(self, template: str, fallback: HostVersion) -> tuple[Resource, str]:
+        """Return the definition of this name, and the name; those of ``fallback`` if the host lacks it."""
+        if template == self.present.template:
+            return self.present.resource, template
+        if resource := self.saved.resource_with(template, self.present.resource):
+            return resource, template
+        return fallback.resource, fallback.template
+
+    def _is_good_unchanged(self, names: Mapping[str, str]) -> bool:
+        """Whether ``good`` is still what these names stand for, and is not from before a restore."""
+        return (
+            self.good is not None
+            and names == self._good_names
+            and self.good.revision <= self.present.revision
+        )
+
+    def _assemble_good(
+        self, resource: Resource, template: str, state: ResourceState, running: HostVersion | None
+    ) -> HostVersion | None:
+        """Return the last good version with the present urgent keys; None if its values are gone."""
+        keys = self._read_good_keys(resource, state, running)
+        if keys is None:
+            return None
+        good = HostVersion(resource, template, keys.entries, keys.revision, seen=revisions_of(keys.entries))
+        if (
+            running
+            and running.template == template
+            and running.staged == good.staged
+            and running.revision >= good.revision
+        ):
+            good = running  # It has followed the urgent keys, and needs no history for that.
+        return self.with_present_urgent_keys(good, state.progress if state.progress.is_open else None)
+
+    def _read_good_keys(
+        self, resource: Resource, state: ResourceState, running: HostVersion | None
+    ) -> KeysAt | None:
+        """Return the last good keys of all subtrees, as of the oldest changed one; None if any is gone.
+
+        A subtree without a record stays as the host has it; on a new host it has the present keys.
+        """
+        present = self.present
+        entries: dict[str, Entry] = {}
+        revision = present.revision
+        for subtree in subtrees_of(resource):
+            if subtree.root not in state.last_good:
+                source = running if running and subtree.root in running.resource.ranges else present
+                entries.update(subtree.select(source.entries))
+                continue
+            version = state.good_version(subtree.root)
+            values = self.store.values(version, present.entries, running.entries if running else None)
+            if values is None:
+                return None
+            entries.update(values)
+            if values != subtree.select(present.entries):
+                revision = min(revision, version.revision)
+        return KeysAt(revision, entries)
+
+    # --- urgent keys ---
+
+    def update_urgent_keys_of_good(self) -> None:
+        """Give ``good`` the present urgent keys, without reading the group's records."""
+        if self.good is not None:
+            self.good = self.with_present_urgent_keys(self.good)
+
+    def with_present_urgent_keys(self, version: HostVersion, rollout: Progress | None = None) -> HostVersion:
+        """Return the version after the urgent changes since its revision; see ``with_urgent_changes``."""
+        present, patterns = self.present, urgent_patterns(version.resource)
+        if not patterns or version.seen == present.seen:
+            return version
+        roots = _common_roots(version.resource, present.resource)  # The agent follows no other keys.
+        seen, now = within(version.seen, roots), within(present.entries, roots)
+        if is_of_v2(self._snapshot):
+            # It has neither transactions nor a history, so all urgent changes count: hide the staged ones.
+            seen = {**split_urgent(seen, patterns).urgent, **revisions_of(split_urgent(now, patterns).staged)}
+        old, new = KeysAt(version.revision, version.entries), KeysAt(present.revision, now)
+        entries = with_urgent_changes(old, seen, new, patterns, partial(self.store.history, roots), rollout)
+        return replace(version, entries=entries, revision=present.revision, seen=present.seen)
+
+    def lacks_urgent_keys(self) -> bool:
+        """Whether urgent keys have changed since the files on the disk were rendered."""
+        on_disk = self._on_disk
+        return on_disk is not None and self.with_present_urgent_keys(on_disk).entries != on_disk.entries
+
+    # --- for steps and records ---
+
+    def kind_of_step_to(self, version: HostVersion) -> ApplyKind:
+        """Return the kind of the step that leads to a version which the host may run without a stage."""
+        files, current, on_disk = self.files, self.saved.current, self._on_disk
+        if not files.hash or files.is_missing:
+            return ApplyKind.FIRST_FILES
+        if current is None or on_disk is None:
+            return ApplyKind.RESTORE
+        if not (version.equals_except_urgent(current) and version.equals_except_urgent(on_disk)):
+            return ApplyKind.RESTORE
+        has_work = files.is_unfinished or not current.equals(version)
+        return ApplyKind.URGENT if has_work and version.resource.rollout.urgent else ApplyKind.REPAIR
+
+    def applied_names(self, member: str) -> dict[str, str]:
+        """Return the names of the versions that the host runs, by root, for ``HostStatus.applied``."""
+        current = self.saved.current
+        if current is None:
+            return dict.fromkeys(self._good_names, "unknown") if self.files.hash else {}
+        names = {root_of(subtree_id): version.name for subtree_id, version in current.subtrees.items()}
+        names[templates_root(member)] = current.template
+        if self.good and self.good.equals_except_urgent(current) and not self.files.is_unfinished:
+            names.update(self._good_names)  # The same values of other revisions would have other names.
+        return names
+
+    def inputs_for(self, version: HostVersion) -> tuple[Resource, Snapshot]:
+        """Return the resource and the keys with which a step applies the version.
+
+        Checks, reload and health test are the present ones. Schemas may have changed since an earlier
+        version, so only those of its urgent keys apply.
+        """
+        resource, snapshot = self.present.resource, self._snapshot
+        if version is self.present:
+            return resource, snapshot
+        if version.template != self.present.template:
+            resource = self.saved.resource_with(version.template, resource) or version.resource
+        urgent_keys = version.entries.keys() - version.staged.keys()
+        schemas = {
+            root: schema
+            for root, schema in snapshot.schemas.items()
+            if any(in_subtree(key, root) for key in urgent_keys)
+        }
+        return resource, replace(snapshot, entries=version.entries, schemas=schemas)
+
+
+def _common_roots(one: Resource, other: Resource) -> tuple[str, ...]:
+    """Return the roots of the keys that both resources follow."""
+    roots = []
+    for pair in product(one.ranges, other.ranges):
+        outer, inner = sorted(pair, key=len)
+        if in_subtree(inner, outer):
+            roots.append(inner)
+    return minimal_ranges(roots)

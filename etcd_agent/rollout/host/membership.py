@@ -1,0 +1,354 @@
+"""This host as a member of its group: it writes its records, follows its assignment, and claims its grants.
+
+A slot is taken in a transaction that succeeds only if it is free, the assignment is still the one that was
+seen, and the group has not been halted since. The same transaction records the host as exposed. So no delay
+of a coordinator lets too many hosts change. A failure is recorded before the slot is released, so that the
+next grant is given with knowledge of it.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import zlib
+from collections.abc import Callable
+from functools import partial
+
+from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.leases import RenewedLease, revoke_or_let_expire
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.reconciler import Reconciler
+from etcd_agent.rollout.host.slot import SlotHolder
+from etcd_agent.rollout.host.tracked import TrackedResource
+from etcd_agent.rollout.host.version_file import StateFile, VersionFile
+from etcd_agent.store.follower import with_remedy
+from etcd_client import Client, EtcdError, KeyValue, NotFound, PermissionDenied, compare, ops
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codec import dump, load
+from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.protocol.records import PROTOCOL, Assignment, Exposure, Grant, Member, Slot
+from etcd_client._fleet.state.batches import batches
+from etcd_client._fleet.state.last_good import LastGoodStore
+
+logger = logging.getLogger(__name__)
+
+NO_ANSWER = WaitNotice(WaitReason.NO_ANSWER, "the coordinator of the group has not answered yet")
+
+
+def member_id(config: AgentConfig) -> str:
+    """Return the agent's id, ``HOST~HASH``. Agents of one host differ in their state directory."""
+    return f"{config.host_id}~{zlib.crc32(config.state_dir.encode()):08x}"
+
+
+class Membership:
+    """All that one agent does in its group, except coordinating. For one thread at a time."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        client: Client,
+        wake: Callable[[str], None],
+        state_file: Callable[[str], StateFile],
+        *,
+        session: int,
+        clock: Callable[[], float],
+        wall: Callable[[], float],
+    ) -> None:
+        """Prepare the records; the first ``flush`` joins the group.
+
+        ``wake`` and ``state_file`` take a resource's name. ``clock`` is monotonic, and ``wall`` gives seconds
+        since the epoch.
+        """
+        self.id = member_id(config)
+        self.paths = Paths(config.rollout.prefix, config.rollout.group)
+        self.slot = SlotHolder(client, self.paths, clock)
+        self.assignment: Assignment | None = None
+        """None while no coordinator knows this member."""
+        self.written_revision = 0
+        """The revision of the last write of its records."""
+        self.is_closed = False
+        self._config = config
+        self._client = client
+        self._state_file = state_file
+        self._clock = clock
+        self._wall = wall
+        zone = config.labels.get(config.rollout.spread, "")
+        self._record = Member(host=config.host_id, zone=zone, session=session, protocol=PROTOCOL)
+        self._assignment_revision = 0
+        self._lease: RenewedLease | None = None
+        self._must_write_all = True
+        """The store may lack the member's record or a status, even though they have not changed."""
+        self._may_copy = True
+        self.tracked = {
+            resource.name: self._track(resource, wake)
+            for resource in config.resources
+            if resource.rollout.group
+        }
+
+    def _track(self, resource: Resource, wake: Callable[[str], None]) -> TrackedResource:
+        """Assemble the parts for one resource."""
+        # Tickets begin at the random session, so that no grant of an earlier start fits.
+        records = OwnRecords(
+            resource, self.id, self._record.host, first_ticket=self._record.session, wall=self._wall
+        )
+        store = LastGoodStore(self._client, self.paths, resource.name, self._config.rollout.last_good_prefix)
+        versions = KnownVersions(store, self._open_version_file)
+        return TrackedResource(
+            resource, records, versions, self.paths, wake=partial(wake, resource.name), clock=self._clock
+        )
+
+    def _open_version_file(self, resource: Resource) -> VersionFile:
+        """Read the host's record of the version that the resource runs. Raises FilesError."""
+        return VersionFile(
+            self._state_file(resource.name), resource, keeps_values=self._may_keep_values(resource)
+        )
+
+    def _may_keep_values(self, resource: Resource) -> bool:
+        """Whether the settings allow copies of the resource's keys, on the disk and in the store."""
+        return self._config.safety.sensitive_backups or not resource.sensitive
+
+    # --- news from the store ---
+
+    def take_assignment(self, kv: KeyValue | None) -> None:
+        """Pass the grants of a new assignment to the resources. None means that it was deleted."""
+        assignment = load(Assignment, kv.value) if kv else None
+        if assignment is not None and legacy.is_old(assignment):
+            assignment = None  # This host then stands for election, and replaces that coordinator.
+        self.assignment = assignment
+        self._assignment_revision = kv.mod_revision if kv else 0
+        for name, tracked in self.tracked.items():
+            tracked.take_grant(assignment.grants.get(name) if assignment else None)
+
+    def distrust_store(self) -> None:
+        """Write and read all records again at the next occasion, because the store may have lost them."""
+        self._must_write_all = True
+        for tracked in self.tracked.values():
+            tracked.publisher.forget_copies()
+            tracked.reconciler.base_finder.invalidate()
+
+    def notice(self, name: str) -> None:
+        """Note that a key of the resource has changed. From any thread."""
+        if tracked := self.tracked.get(name):
+            tracked.notice_changed_key()
+
+    # --- what a pass calls, in this order ---
+
+    def begin_pass(self, resource: Resource, *, has_keys: bool) -> Reconciler:
+        """Prepare a pass, and return the reconciler whose ``run_pass`` yields its steps."""
+        tracked = self.tracked[resource.name]
+        tracked.begin_pass(resource, has_keys=has_keys)
+        tracked.reconciler.unmet_requirements = self._unmet_requirements(resource)
+        return tracked.reconciler
+
+    def ask(self, name: str) -> None:
+        """Request a grant for the running step, unless that holds the slot already. Raises EtcdError."""
+        tracked = self.tracked[name]
+        if tracked.records.attempt is None:
+            tracked.records.ask(tracked.reconciler.runner.kind)
+            self.flush()
+
+    def claim(self, name: str, revision: int) -> WaitNotice | None:
+        """Take the slot if the resource has a grant. Returns None, or why it must wait. Raises EtcdError."""
+        tracked = self.tracked[name]
+        records, runner = tracked.records, tracked.reconciler.runner
+        if records.attempt is not None:
+            return None
+        grant = records.current_grant
+        if grant is None or not grant.has_slot:
+            return _notice_of(grant)
+        exposure = None
+        if runner.kind is ApplyKind.CHANGE:
+            has_baked = records.exposure is not None and records.exposure.has_baked
+            exposure = Exposure.begin_bake(records.host, grant, records.status, has_baked=has_baked)
+        tracked.stop_claim_timer()
+        try:
+            is_taken = self._take_slot(tracked.resource, grant, revision, exposure)
+        except EtcdError:  # The exposure may have been written all the same.
+            tracked.reconciler.base_finder.invalidate()
+            records.withdraw_request(new_ticket=True)
+            raise
+        if not is_taken:
+            records.ask_again()
+            self.flush()
+            return WaitNotice(WaitReason.SLOT, "slot: another host was faster")
+        records.exposure = exposure or records.exposure
+        tracked.publisher.mark_exposure_written()
+        records.begin_attempt(grant, runner.kind, revision)
+        runner.save_target()
+        return None
+
+    def _take_slot(self, resource: Resource, grant: Grant, revision: int, exposure: Exposure | None) -> bool:
+        """Take the slot and write the exposure, if the grant still stands and no new halt forbids it."""
+        assert self.assignment is not None
+        paths = self.paths
+        conditions = [compare.mod_revision(paths.assignment(self.id)) == self._assignment_revision]
+        if grant.verdict == GrantVerdict.GO:
+            conditions.append(compare.mod_revision(paths.halt) == grant.halt)
+        writes = [ops.put(paths.exposure(resource.name, self.id), dump(exposure))] if exposure else []
+        record = Slot(
+            host=self._record.host,
+            resource=resource.name,
+            revision=revision,
+            since=round(self._wall(), 3),
+            session=self._record.session,
+        )
+        return self.slot.take(self.assignment.slot, record, resource.rollout.lease_ttl_s, conditions, writes)
+
+    def bake(self, name: str, baked_s: float) -> float | None:
+        """Count ``baked_s`` off the bake time, and return the rest; None if a new pass must interrupt it."""
+        tracked = self.tracked[name]
+        reconciler, attempt = tracked.reconciler, tracked.records.attempt
+        if attempt is None:
+            return 0.0
+        attempt.bake_left_s -= baked_s
+        if attempt.bake_left_s <= 0:
+            reconciler.awaits_group = False
+            attempt.bake_left_s = attempt.grant.bake_s  # In case the same step writes newer files.
+            return 0.0
+        if not reconciler.awaits_group:
+            reconciler.awaits_group = True
+            self._wake_urgent_dependants(name)
+        return None if reconciler.is_bake_interrupted else attempt.bake_left_s
+
+    def end_pass(self, name: str, *, has_keys: bool) -> None:
+        """Wake the resources that waited for this one, and flush. Raises EtcdError; ``tick`` retries."""
+        self.tracked[name].end_pass(has_keys=has_keys)
+        for dependant in self.tracked.values():
+            unmet = dependant.reconciler.unmet_requirements
+            if name in unmet and unmet != self._unmet_requirements(dependant.resource):
+                dependant.wake()
+        self.flush()
+
+    # --- resources that require others ---
+
+    def awaits_group(self, name: str) -> bool:
+        """Whether the resource has files, and only waits for its group or its bake time. From any thread."""
+        return name in self.tracked and self.tracked[name].reconciler.awaits_group
+
+    def _unmet_requirements(self, resource: Resource) -> dict[str, bool]:
+        """Return the required resources that lack their present version, and whether each is at its base."""
+        unmet = {}
+        for name in resource.requires:
+            required = self.tracked.get(name)
+            if required is not None and required.records.status.state != HostState.DONE:
+                unmet[name] = required.reconciler.is_at_base
+        return unmet
+
+    def _wake_urgent_dependants(self, name: str) -> None:
+        """Start passes of the resources that require this one, so that their urgent keys need not wait."""
+        for dependant in self.tracked.values():
+            if name in dependant.resource.requires and dependant.resource.rollout.urgent:
+                dependant.wake()
+
+    # --- writing ---
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether any resource is using the slot."""
+        return any(tracked.records.attempt for tracked in self.tracked.values())
+
+    def flush(self) -> None:
+        """Bring the store up to date, and only then release a slot that is not used. Raises EtcdError."""
+        self._copy_applied_keys()
+        try:
+            self._write_records()
+        except NotFound:  # The lease has expired.
+            self._lease = None
+            self._write_records()
+        if not self.is_changing:
+            self.slot.release()
+
+    def _copy_applied_keys(self) -> None:
+        """Save the copies for the last good state. If that is not permitted, warn once and make no more."""
+        try:
+            for tracked in self.tracked.values():
+                if self._may_copy and self._may_keep_values(tracked.resource):
+                    tracked.publisher.copy_applied_keys(tracked.versions)
+        except PermissionDenied as error:
+            self._may_copy = False
+            logger.warning("rollout: the last good keys end with a compaction: %s", with_remedy(error))
+
+    def _write_records(self) -> None:
+        """Write what has changed, and join first if needed. After ``leave``, only results are written."""
+        if self._lease is None and not self.is_closed:
+            self._join()
+        lease_id = self._lease.id if self._lease else 0
+        writes: list[ops.Operation] = []
+        for tracked in self.tracked.values():
+            writes += tracked.publisher.pending_writes(lease_id, repeats_status=self._must_write_all)
+        if lease_id and self._must_write_all:
+            # Last, because a member without a status counts as one that lacks the resource.
+            writes.append(ops.put(self.paths.member(self.id), dump(self._record), lease=lease_id))
+        for batch in batches(writes):
+            self.written_revision = self._client.txn(success=batch).revision
+        for tracked in self.tracked.values():
+            if self._must_write_all or tracked.publisher.has_new_status:
+                tracked.restart_repeat_timer()
+            tracked.publisher.mark_written()
+        self._must_write_all = False
+
+    def _join(self) -> None:
+        """Get a lease for the member's records, and settle it if another agent has the same id.
+
+        As a rule that is the agent before a restart, or one in a restored store, and its lease is revoked.
+        But one that has joined since this agent's last write is running: it is a clone of this host.
+        """
+        kv = self._client.get(self.paths.member(self.id))
+        if kv is not None and kv.lease and load(Member, kv.value).session != self._record.session:
+            if 0 < self.written_revision < kv.mod_revision:
+                self._take_other_id()
+            else:
+                revoke_or_let_expire(self._client.existing_lease(kv.lease))
+        ttl_s = min(self._config.rollout.lease_ttl_s, self._config.report.ttl_s)
+        self._lease = RenewedLease(self._client, ttl_s, self._clock)
+        self._must_write_all = True
+
+    def _take_other_id(self) -> None:
+        """Leave the id to a clone, and go on as a new member, so that the two never share a grant."""
+        logger.error(
+            "another agent of the group has the id %s; give each its own [host] id", self._record.host
+        )
+        self.id = f"{member_id(self._config)}~{self._record.session:x}"
+        self.take_assignment(None)
+        for tracked in self.tracked.values():
+            tracked.records.member = self.id
+            tracked.reconciler.base_finder.invalidate()
+            tracked.wake()
+
+    # --- time ---
+
+    def tick(self) -> float:
+        """Renew the leases, run the timers, and flush. Returns when to call it again. Raises EtcdError."""
+        self.slot.renew_if_due()
+        if self._lease is not None and not self._lease.renew_if_due():
+            self._lease = None
+        now = self._clock()
+        due_times = []
+        for tracked in self.tracked.values():
+            is_unanswered = tracked.run_timers(now)
+            if is_unanswered:  # Someone may have deleted or overwritten the request.
+                self._must_write_all = True
+            due_times.append(tracked.next_timer(now))
+        self.flush()
+        due_times += [lease.renew_at for lease in (self.slot.lease, self._lease) if lease]
+        return min(due_times, default=math.inf)
+
+    def leave(self) -> None:
+        """End the membership. Passes that still run keep their slot, and record their results."""
+        self.is_closed = True
+        if self._lease is not None:
+            revoke_or_let_expire(self._lease.lease)
+            self._lease = None
+
+
+def _notice_of(grant: Grant | None) -> WaitNotice:
+    """Return why a host waits that has this WAIT, or no answer at all."""
+    if grant is None or not grant.reason:
+        return NO_ANSWER
+    try:
+        reason = WaitReason(grant.reason_code)
+    except ValueError:  # The coordinator is of another release.
+        reason = legacy.wait_reason_of(grant.reason)
+    return WaitNotice(reason, grant.reason)

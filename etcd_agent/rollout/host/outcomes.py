@@ -1,0 +1,65 @@
+"""What the result of a step means for the group. A result is an outcome or an error. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from etcd_agent.errors import AgentError, HealthError, ReloadError, ReplacedStoreError
+from etcd_agent.model.gate import PassResult
+from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, OutcomeKind, PassOutcome
+from etcd_agent.model.settings import Resource
+from etcd_agent.store.public_errors import public_error
+
+
+def has_kind(result: PassResult, *kinds: OutcomeKind) -> bool:
+    """Whether the result is an outcome of one of these kinds."""
+    return isinstance(result, PassOutcome) and result.kind in kinds
+
+
+def is_postponed(result: PassResult) -> bool:
+    """Whether a later pass must go on with the step: it waits, or its reload or bake is still to come."""
+    return has_kind(result, WAITING, WRITTEN)
+
+
+def is_healthy(result: PassResult) -> bool:
+    """Whether a finished step has left the service running with the step's files."""
+    if not isinstance(result, PassOutcome) or result.kind in (ROLLED_BACK, HELD):
+        return False
+    return not result.findings.service and not result.findings.held
+
+
+def is_change_blamed(result: PassResult) -> bool:
+    """Whether the service has failed with the new files in a way that counts against them."""
+    if isinstance(result, PassOutcome):
+        return result.kind == ROLLED_BACK and not result.blameless
+    # Not their subclasses: after a busy service or a reload without effect, the old files are still in force.
+    return type(result) in (ReloadError, HealthError)
+
+
+def failure_text(result: PassResult, resource: Resource) -> str:
+    """Return why the step's version was not applied, as others may read it; "" if nothing has failed."""
+    if isinstance(result, AgentError):
+        error = str(result) or "failed"
+    elif result.kind in (ROLLED_BACK, HELD):
+        error = result.error or "rolled back"
+    else:
+        error = result.findings.held
+    return public_error(
+        error, sensitive=resource.sensitive, is_store_replaced=isinstance(result, ReplacedStoreError)
+    )
+
+
+def result_of_pass(earlier: Sequence[PassResult], last: PassResult) -> PassResult:
+    """Combine the results of a pass's steps. ``last`` is that of the present version, and usually stands.
+
+    If that version waits or is held, the first failure of an earlier step is the result; without one, the
+    result gets their reloads and their files.
+    """
+    if not isinstance(last, PassOutcome) or last.kind not in (WAITING, HELD):
+        return last
+    for result in earlier:
+        if not isinstance(result, PassOutcome) or result.kind in (ROLLED_BACK, HELD):
+            return result
+        last = replace(last, reloaded=last.reloaded or result.reloaded, hash=result.hash or last.hash)
+    return last

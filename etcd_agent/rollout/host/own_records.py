@@ -1,0 +1,274 @@
+"""What a host tells its group about one resource, and the grant that it has got. Pure.
+
+Each change of the host's status is a method here. ``publisher.py`` writes the records to the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import combinations
+
+from etcd_agent.errors import StoreError
+from etcd_agent.model.gate import PassResult
+from etcd_agent.model.results import ROLLED_BACK, WAITING, PassOutcome
+from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.definitions import subtrees_of
+from etcd_agent.rollout.host.outcomes import failure_text, is_change_blamed, is_healthy
+from etcd_agent.rollout.host.version import HostVersion
+from etcd_client._fleet import legacy
+from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState
+from etcd_client._fleet.protocol.entries import (
+    in_subtree,
+    keys_with_other_values,
+    newest_put,
+    revisions_of,
+    values_of,
+)
+from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Failure, Grant, HostStatus, Version
+from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
+
+
+@dataclass(slots=True)
+class GrantInUse:
+    """An attempt: a step that has claimed its grant and holds the slot. It can last for several passes."""
+
+    grant: Grant
+    kind: ApplyKind
+    status: HostStatus
+    """The host's status when it began, which names the version that is being tried."""
+    revision: int
+    bake_left_s: float
+
+
+class OwnRecords:
+    """The records that the store should have of one resource on this host."""
+
+    def __init__(
+        self, resource: Resource, member: str, host: str, first_ticket: int, wall: Callable[[], float]
+    ) -> None:
+        self.member = member
+        self.host = host
+        subtrees = {subtree.id: Version() for subtree in subtrees_of(resource)}
+        self.status = HostStatus(ticket=first_ticket, subtrees=subtrees, policy=resource.rollout)
+        self.exposure: Exposure | None = None
+        self.unwritten_failure: Failure | None = None
+        self.unwritten_exposure: Exposure | None = None
+        """The exposure from before an upgrade, until it is written. Any other is created with the slot."""
+        self.grant: Grant | None = None
+        """The coordinator's latest grant, even if it answers an earlier ticket."""
+        self.attempt: GrantInUse | None = None
+        self._wall = wall
+        self._last_rendered: HostVersion | None = None
+        self._last_rendered_hash = ""
+
+    # --- requests and grants ---
+
+    @property
+    def current_grant(self) -> Grant | None:
+        """The coordinator's reply to this host's latest request, or None."""
+        return self.grant if self.grant and self.grant.ticket == self.status.ticket else None
+
+    @property
+    def may_take_slot(self) -> bool:
+        """Whether the reply to the latest request lets the host go."""
+        return self.current_grant is not None and self.current_grant.has_slot
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the host has asked for a grant, and is not using one."""
+        return self.status.state == HostState.READY and self.attempt is None
+
+    @property
+    def has_unfinished_bake(self) -> bool:
+        """Whether the host is exposed, and its latest attempt has no result."""
+        return self.exposure is not None and self.exposure.is_baking
+
+    def ask(self, kind: ApplyKind) -> None:
+        """Request a grant for a step of this kind. The same request again keeps its ticket."""
+        self.status = replace(self.status, error="")
+        self._move(HostState.READY, kind)
+
+    def ask_again(self) -> None:
+        """Repeat the request with a new ticket, because its grant could not be used."""
+        self._move(HostState.READY, self.status.request, new_ticket=True)
+
+    def withdraw_request(self, *, new_ticket: bool = False) -> None:
+        """Become PENDING, which gives an unused grant back. ``new_ticket`` voids any other grant too."""
+        self._move(HostState.PENDING, new_ticket=new_ticket)
+
+    def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
+        """Set state and request. A request that begins, changes or ends takes a new ticket, and so voids all
+        earlier grants; but the ticket stays while its grant is in use.
+        """
+        status = self.status
+        has_changed = state != status.state or request != status.request
+        is_other_request = has_changed and HostState.READY in (state, status.state)
+        ticket = status.ticket
+        if new_ticket or (is_other_request and self.attempt is None):
+            ticket += 1
+        self.status = replace(status, state=state, request=request, ticket=ticket)
+
+    # --- attempts ---
+
+    def begin_attempt(self, grant: Grant, kind: ApplyKind, revision: int) -> None:
+        """Note that a step has taken the slot with this grant."""
+        self.attempt = GrantInUse(grant, kind, self.status, revision, bake_left_s=grant.bake_s)
+
+    def drop_attempt(self) -> None:
+        """End the attempt, if there is one, without a verdict on its version."""
+        if self.attempt is not None:
+            self.attempt = None
+            self.withdraw_request(new_ticket=True)
+
+    def end_attempt(self, result: PassResult, resource: Resource) -> None:
+        """End the attempt, if there is one, and record its failure or the result of its bake."""
+        attempt = self.attempt
+        self.drop_attempt()
+        if attempt is None or attempt.grant.verdict != GrantVerdict.GO:
+            return
+        if is_change_blamed(result):
+            self.unwritten_failure = self._failure_of(attempt, result, resource)
+        if self.exposure is None or attempt.kind is not ApplyKind.CHANGE:
+            return
+        if is_healthy(result):
+            self.exposure = replace(self.exposure, is_baking=False, has_baked=True)
+        elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
+            self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
+
+    def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> Failure:
+        """Return the record of a failed attempt."""
+        return Failure(
+            host=self.host,
+            resource=resource.name,
+            revision=attempt.revision,
+            change=attempt.status.change,
+            error=failure_text(result, resource),
+            at=round(self._wall(), 3),
+            retries=result.retry if isinstance(result, PassOutcome) else True,
+            rollout=attempt.grant.rollout,
+            template=attempt.status.template,
+        )
+
+    def note_back_at_last_good(self) -> None:
+        """Show that an exposed host runs the last good state again. The coordinator ends the exposure."""
+        if self.exposure is not None:
+            self.exposure = replace(self.exposure, is_baking=False, has_baked=False)
+
+    # --- the present version ---
+
+    def begin_pass(self, present: HostVersion, *, is_v2: bool) -> None:
+        """Become PENDING for the present version if its staged keys, templates or subtrees are new.
+
+        A change of urgent keys alone is named only when the pass ends, so the host keeps state and ticket.
+        """
+        status = self.status = replace(self.status, is_v2=is_v2, policy=present.resource.rollout)
+        change = version_name(revisions_of(present.staged))
+        is_same = (
+            change == status.change
+            and present.template == status.template
+            and present.subtrees.keys() == status.subtrees.keys()
+        )
+        is_store_restored = any(version.revision > present.revision for version in status.subtrees.values())
+        if is_same and not is_store_restored:
+            return
+        self._name_subtrees(present)
+        self.status = replace(self.status, change=change, template=present.template, error="", is_change=True)
+        self.withdraw_request(new_ticket=self.attempt is None)
+
+    def _name_subtrees(self, present: HostVersion) -> None:
+        """Put the present versions into the status. An unchanged one keeps its revision, to spare a write."""
+        subtrees = {}
+        for subtree_id, new in present.subtrees.items():
+            old = self.status.subtrees.get(subtree_id, Version())
+            if old.has_same_keys(new) and old.revision <= new.revision:
+                subtrees[subtree_id] = old
+            else:
+                subtrees[subtree_id] = replace(new, since=min(old.since, new.revision), applied=old.applied)
+        self.status = replace(self.status, subtrees=subtrees)
+
+    def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
+        """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""
+        keys = keys_with_other_values(baseline.entries if baseline else {}, present.entries)
+        shadowed = _shadowed_roots(present, keys) if baseline else ()
+        self.status = replace(self.status, keys=tuple(keys[:MOST_NAMES]), shadowed=shadowed)
+
+    def note_rendered(self, present: HostVersion, files_hash: str) -> None:
+        """Update ``Version.since`` if the present version gives other files than the one rendered before.
+
+        An empty hash means that it cannot be rendered, which counts as other files.
+        """
+        previous, previous_hash = self._last_rendered, self._last_rendered_hash
+        self._last_rendered, self._last_rendered_hash = present, files_hash
+        if previous is None:
+            self.status = replace(self.status, first_revision=present.revision)
+        if files_hash and files_hash == previous_hash:
+            return
+        subtrees = {}
+        for subtree_id, version in self.status.subtrees.items():
+            since = _last_effective_write(subtree_of(subtree_id), previous, present, known=version.since)
+            subtrees[subtree_id] = replace(version, since=since)
+        self.status = replace(self.status, subtrees=subtrees)
+
+    def conclude(self, present: HostVersion, kind: ApplyKind, result: PassResult) -> None:
+        """Set the state in which a pass leaves the present version. While that waits, the state stays."""
+        self._name_subtrees(present)
+        error = failure_text(result, present.resource)
+        if isinstance(result, StoreError):  # That says nothing about the version.
+            self.withdraw_request()
+        elif error:
+            self._move(HostState.REFUSED, kind)
+        elif isinstance(result, PassOutcome) and result.kind != WAITING:
+            error = result.findings.service
+            self._move(HostState.DONE)
+            self.status = replace(self.status, is_down=bool(error))
+        self.status = legacy.with_applied_in_subtrees(replace(self.status, error=error))
+
+    # --- single facts ---
+
+    def note_needs_stage(self, needs_stage: bool) -> None:
+        """Say whether the host may run the present version only with a place in a stage."""
+        self.status = replace(self.status, is_change=needs_stage)
+
+    def note_applied(self, names: Mapping[str, str], current: HostVersion | None) -> None:
+        """Say what the host runs: the names of its parts by root, and the revision of its newest key."""
+        revision = newest_put(current.staged) if current else 0
+        self.status = replace(self.status, applied=names, applied_revision=revision)
+
+    def note_restore_error(self, error: str) -> None:
+        """Say why the host cannot return to the last good state; "" if nothing keeps it from that."""
+        self.status = replace(self.status, restore_error=error)
+
+    def note_stale(self, is_stale: bool) -> None:
+        """Say whether a key has changed that no pass has looked at."""
+        self.status = replace(self.status, is_stale=is_stale)
+
+
+def _shadowed_roots(present: HostVersion, changed_keys: Sequence[str]) -> tuple[str, ...]:
+    """Return the roots with a changed key that a later layer overrides on this host."""
+    hidden = [key for key in changed_keys if _is_overridden(key, present)]
+    return tuple(root for root in present.resource.ranges if any(in_subtree(key, root) for key in hidden))
+
+
+def _is_overridden(key: str, present: HostVersion) -> bool:
+    """Whether the key is in a layer, and a later layer has a key of the same relative name."""
+    for layer, later_layer in combinations(present.resource.layers, 2):
+        if in_subtree(key, layer) and later_layer + key.removeprefix(layer) in present.entries:
+            return True
+    return False
+
+
+def _last_effective_write(
+    subtree: KeySubtree, previous: HostVersion | None, present: HostVersion, *, known: int
+) -> int:
+    """Return the revision of the subtree's last write that changed a file, given that the files differ.
+
+    That is still the ``known`` one if the subtree's values are not the cause.
+    """
+    old = subtree.select(previous.staged) if previous else {}
+    new = subtree.select(present.staged)
+    if known and values_of(old) == values_of(new) and not present.resource.trigger:
+        return known
+    has_only_deletions = previous and old.keys() - new.keys() and newest_put(new) <= previous.revision
+    # A deleted key leaves no revision; that of the read is the nearest one.
+    return present.revision if has_only_deletions else newest_put(new)

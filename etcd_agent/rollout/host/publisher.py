@@ -1,0 +1,81 @@
+"""Works out the writes that bring the store up to date with a host's records of one resource."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_client import compare, ops
+from etcd_client._fleet.protocol.codec import dump
+from etcd_client._fleet.protocol.codes import HostState
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.protocol.records import Exposure, HostStatus, Version
+
+
+class RecordPublisher:
+    """Remembers what the store has of an ``OwnRecords``, so that only changes are written."""
+
+    def __init__(self, records: OwnRecords, paths: Paths, resource: str) -> None:
+        self._records = records
+        self._paths = paths
+        self._resource = resource
+        self._status: HostStatus | None = None
+        self._exposure: Exposure | None = None
+        self._may_have_failure = True  # An earlier agent on this host may have left one.
+        self._copied: Mapping[str, Version] = {}
+
+    @property
+    def has_new_status(self) -> bool:
+        """Whether the status differs from the one that was last written."""
+        return self._records.status != self._status
+
+    def pending_writes(self, lease_id: int, *, repeats_status: bool) -> Iterator[ops.Operation]:
+        """Yield the writes of the failure, the exposure and the status. The last needs the member's lease."""
+        records, paths = self._records, self._paths
+        if records.unwritten_failure is not None:
+            yield ops.put(paths.failure(self._resource, records.host), dump(records.unwritten_failure))
+        elif self._may_have_failure and records.status.state == HostState.DONE:
+            yield ops.delete(paths.failure(self._resource, records.host))
+        if records.exposure is not None and records.exposure != self._exposure:
+            key = paths.exposure(self._resource, records.member)
+            # An update must not bring back an exposure that the coordinator has cleared meanwhile.
+            conditions = [] if records.unwritten_exposure else [compare.mod_revision(key) > 0]
+            yield ops.txn(conditions, [ops.put(key, dump(records.exposure))])
+        if lease_id and (repeats_status or self.has_new_status):
+            yield ops.put(paths.status(self._resource, records.member), dump(records.status), lease=lease_id)
+
+    def mark_written(self) -> None:
+        """Note that all pending writes are in the store."""
+        records = self._records
+        if records.unwritten_failure is not None:
+            self._may_have_failure = True
+        elif records.status.state == HostState.DONE:
+            self._may_have_failure = False
+        records.unwritten_failure = records.unwritten_exposure = None
+        self._status = records.status
+        self.mark_exposure_written()
+
+    def mark_exposure_written(self) -> None:
+        """Note that the store has the exposure, as after the transaction that takes a slot."""
+        self._exposure = self._records.exposure
+
+    def copy_applied_keys(self, versions: KnownVersions) -> None:
+        """Copy the present keys if a status is about to say that the host has applied them. Raises EtcdError.
+
+        That status can make them the last good ones, so the copies must be there first.
+        """
+        if self._records.status.state != HostState.DONE or not self.has_new_status:
+            return
+        present = versions.present
+        uncopied = {
+            subtree_id: version
+            for subtree_id, version in sorted(present.subtrees.items())
+            if not version.has_same_keys(self._copied.get(subtree_id, Version()))
+        }
+        versions.store.save_copies(uncopied, present.entries)
+        self._copied = present.subtrees
+
+    def forget_copies(self) -> None:
+        """Stop assuming that the store has the copies."""
+        self._copied = {}

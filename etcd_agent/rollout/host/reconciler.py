@@ -1,0 +1,247 @@
+"""Chooses the steps of a pass on a host of a group, from what the host runs and what the store holds.
+
+A pass first brings the files to the host's base (``base.py``) with the present urgent keys, and then tries
+the present version. New hosts, lost files, urgent keys and undo are all that first part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+
+from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
+from etcd_agent.model.results import HELD, ROLLED_BACK, WAITING, WRITTEN, PassOutcome, Snapshot
+from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.base import BaseFinder, BaseVersion
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.outcomes import failure_text, has_kind, is_healthy, is_postponed, result_of_pass
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.steps import StepRunner, Steps
+from etcd_agent.rollout.host.version import HostVersion
+from etcd_agent.store.apis import is_of_v2
+from etcd_agent.store.follower import with_remedy
+from etcd_client import EtcdError
+from etcd_client._fleet.protocol.codes import ApplyKind, HostState
+
+_Plan = Iterator[tuple[ApplyKind, HostVersion]]
+"""Versions to apply. It is lazy: each is chosen when the one before has its result."""
+
+
+class Reconciler:
+    """The passes of one resource on this host."""
+
+    def __init__(self, records: OwnRecords, versions: KnownVersions, clock: Callable[[], float]) -> None:
+        self._records = records
+        self._versions = versions
+        self.runner = StepRunner(records, versions, clock)
+        self.base_finder = BaseFinder(records, versions)
+        self.unmet_requirements: dict[str, bool] = {}
+        """The required resources that lack their present version, each with its ``is_at_base``."""
+        self.is_at_base = False
+        """The last pass has done all but the change, which waits or is refused."""
+        self.awaits_group = False
+        """The resource has files, and is at its base, waits for a slot, or bakes. Its dependants may run."""
+        self.is_bake_interrupted = False
+        """Urgent keys or an undo need a new pass, so the running one must stop baking."""
+
+    def run_pass(
+        self, resource: Resource, snapshot: Snapshot | None, observe: Callable[[], HostFiles], force: bool
+    ) -> Steps:
+        """Yield the steps of one pass. Without keys, or if the store fails, it only ends pending work."""
+        self.is_bake_interrupted = self.is_at_base = self.awaits_group = False
+        self.runner.observe = observe
+        if snapshot is None:
+            return (yield from self.runner.finish_pending_work(resource))
+        try:
+            self._versions.begin_pass(resource, snapshot, observe())
+            self._records.begin_pass(self._versions.present, is_v2=is_of_v2(snapshot))
+            result = yield from self._reconcile(force)
+        except EtcdError as error:
+            result = StoreError(f"rollout: {with_remedy(error)}")
+        except AgentError as error:
+            result = error
+        else:
+            has_files = bool(self._versions.files.hash)
+            self.awaits_group = has_files and (self.is_at_base or has_kind(result, WAITING))
+            return result
+        yield from self.runner.finish_pending_work(resource)
+        return result
+
+    def _reconcile(self, force: bool) -> Steps:
+        """Finish an interrupted attempt, go to the base, and try the present version.
+
+        A postponed step ends the pass; the next pass begins again from the top.
+        """
+        records, versions = self._records, self._versions
+        is_sent_back = records.grant is not None and records.grant.is_undo
+        if is_sent_back:
+            records.drop_attempt()
+        earlier = yield from self._apply_plan(self._plan_interrupted_attempt())
+        if _ends_postponed(earlier):
+            return earlier[-1]
+
+        base = self.base_finder.find(is_sent_back=is_sent_back)
+        needs_stage = base.version is None or not base.version.equals(versions.present)
+        records.note_needs_stage(needs_stage or self._must_repeat_bake)
+
+        self._update_manual_hold(is_overruled=force or is_sent_back)
+        if versions.saved.held and not versions.files.is_held_by_hand:
+            return (yield from self._keep_manual_hold(needs_stage))
+
+        self._withdraw_premature_request()
+        had_grant = self._has_grant_for_present
+        if not (force or had_grant or versions.files.is_held_by_hand):
+            earlier += yield from self._apply_plan(self._plan_base(base, needs_stage))
+            if _ends_postponed(earlier):
+                return earlier[-1]
+
+        result = yield from self._try_present(needs_stage=needs_stage, had_grant=had_grant, force=force)
+        return result_of_pass(earlier, result)
+
+    def _apply_plan(self, plan: _Plan) -> Generator[ApplyStep, PassResult, list[PassResult]]:
+        """Apply the planned versions until one is postponed, and return their results."""
+        results = []
+        for kind, version in plan:
+            result = yield from self.runner.apply(kind, version)
+            results.append(result)
+            if is_postponed(result):
+                break
+        return results
+
+    # --- before the present version ---
+
+    def _plan_interrupted_attempt(self) -> _Plan:
+        """Plan the version that holds the slot, with newer urgent keys, unless it is the present one."""
+        attempt, target = self._records.attempt, self._versions.saved.target
+        if attempt is None or target is None:
+            return
+        target = self._versions.with_present_urgent_keys(target)
+        if not target.equals(self._versions.present):
+            yield attempt.kind, target
+
+    def _plan_base(self, base: BaseVersion, needs_stage: bool) -> _Plan:
+        """Plan what must not wait for the host's stage: urgent keys, and the way to its base."""
+        kind = self._versions.kind_of_step_to(base.version) if base.version else ApplyKind.RESTORE
+        if kind is ApplyKind.RESTORE and not self._records.may_take_slot:
+            yield from self._plan_urgent_keys()  # They must not wait for the slot of the restore either.
+        if base.version is None or not needs_stage:
+            return  # There is no base, or it is the present version, which comes next anyway.
+        if kind is not ApplyKind.RESTORE or self._may_restore(base):
+            yield kind, base.version
+
+    def _may_restore(self, base: BaseVersion) -> bool:
+        """Whether the base is the last good state, and neither a requirement nor a failed try delays it."""
+        return (
+            base.is_from_group
+            and self.runner.may_try_restore
+            and not self._awaits_required(ApplyKind.RESTORE)
+        )
+
+    def _plan_urgent_keys(self) -> _Plan:
+        """Plan the running version with newer urgent keys, if any. That gives up an unfinished change."""
+        if self._versions.lacks_urgent_keys() and (running := self._versions.running()):
+            yield ApplyKind.URGENT, running
+
+    # --- the present version ---
+
+    @property
+    def _has_grant_for_present(self) -> bool:
+        """Whether the host holds its slot, or may take it for the change. It then skips its base."""
+        records = self._records
+        return records.attempt is not None or (
+            records.may_take_slot and records.status.request == ApplyKind.CHANGE
+        )
+
+    @property
+    def _must_repeat_bake(self) -> bool:
+        """Whether a bake had no result, as after a restart, and the present version is still untested."""
+        return self._records.has_unfinished_bake and not self._versions.is_good(self._versions.present)
+
+    def _try_present(self, *, needs_stage: bool, had_grant: bool, force: bool) -> Steps:
+        """Apply the present version or ask for its grant, and put the result into the status."""
+        records, present = self._records, self._versions.present
+        kind = self._kind_for_present(needs_stage=needs_stage, force=force)
+        result = yield from self._apply_after_required(kind, force=force)
+        if self._must_repeat_bake and not is_postponed(result) and is_healthy(result):
+            # The files were in place already. Only a forced step asks for a slot and bakes them.
+            kind = ApplyKind.CHANGE
+            result = yield from self.runner.apply(kind, present, force=True)
+        # The urgent keys were to come with this step, so the files that stay may lack them.
+        if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, present.resource)):
+            yield from self._apply_plan(self._plan_urgent_keys())
+        if not has_kind(result, WRITTEN) and records.attempt is None:
+            records.conclude(present, kind, result)
+            self.is_at_base = kind is ApplyKind.CHANGE and records.status.state != HostState.DONE
+        return result
+
+    def _kind_for_present(self, *, needs_stage: bool, force: bool) -> ApplyKind:
+        """Return the kind of the step to the present version, which decides what that has to wait for."""
+        if self._records.attempt is not None:
+            return self._records.attempt.kind  # Finish the step that holds the slot.
+        if needs_stage:
+            return ApplyKind.CHANGE
+        kind = self._versions.kind_of_step_to(self._versions.present)
+        if force and kind is ApplyKind.URGENT:
+            return ApplyKind.REPAIR  # A forced reload needs a slot.
+        return kind
+
+    # --- required resources ---
+
+    def _apply_after_required(self, kind: ApplyKind, *, force: bool) -> Steps:
+        """Apply the present version, or wait without a request if required resources must go first."""
+        present = self._versions.present
+        if self._awaits_required(kind):
+            self._records.withdraw_request()
+            return PassOutcome(
+                WAITING, present.revision, detail=f"requires {', '.join(self.unmet_requirements)}"
+            )
+        return (yield from self.runner.apply(kind, present, force=force))
+
+    def _withdraw_premature_request(self) -> None:
+        """Give a grant back if a required resource must go first, so that it keeps no slot from others."""
+        if self._records.may_take_slot and self._awaits_required(self._records.status.request):
+            self._records.withdraw_request()
+
+    def _awaits_required(self, kind: str) -> bool:
+        """Whether a step of this kind must wait for required resources.
+
+        A change waits until they have their present versions, and a restore until they are at their bases.
+        """
+        if self._records.attempt is not None:
+            return False
+        if kind == ApplyKind.CHANGE:
+            return bool(self.unmet_requirements)
+        if kind == ApplyKind.RESTORE:
+            return not all(self.unmet_requirements.values())
+        return False
+
+    # --- after ``etcd-py-agent rollback`` ---
+
+    def _update_manual_hold(self, *, is_overruled: bool) -> None:
+        """Set or clear ``VersionFile.held``, by which a rollback by hand outlasts changes of urgent keys.
+
+        The manifest's own hold ends with any key. This one ends with a staged key or a template.
+        """
+        saved, status = self._versions.saved, self._records.status
+        present_name = f"{status.change} {status.template}"
+        if self._versions.files.is_held_by_hand:
+            saved.held = present_name
+        elif is_overruled or saved.held != present_name or saved.current is None:
+            saved.held = ""
+
+    def _keep_manual_hold(self, needs_stage: bool) -> Steps:
+        """Apply only urgent keys, and report the present version as rolled back by hand."""
+        earlier = yield from self._apply_plan(self._plan_urgent_keys())
+        if earlier and has_kind(earlier[-1], WRITTEN):
+            return earlier[-1]
+        present = self._versions.present
+        held = PassOutcome(
+            HELD, present.revision, error="rolled back by hand", hash=self._versions.files.hash
+        )
+        self._records.conclude(present, ApplyKind.CHANGE if needs_stage else ApplyKind.RESTORE, held)
+        return result_of_pass(earlier, held)
+
+
+def _ends_postponed(results: Sequence[PassResult]) -> bool:
+    """Whether the last of these steps is postponed."""
+    return bool(results) and is_postponed(results[-1])

@@ -1,0 +1,139 @@
+"""Runs one step of a pass, which applies one version, and records what the host runs afterwards.
+
+The code here touches no configuration file. It yields an ``ApplyStep``, and is sent the result. So the gate
+can release its lock while a step runs, and the simulation can run many hosts in one thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import replace
+
+from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.model.gate import ApplyStep, HostFiles, PassResult
+from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.outcomes import failure_text, is_postponed
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.version import HostVersion
+from etcd_client._fleet.protocol.codes import ApplyKind, HostState
+from etcd_client._fleet.protocol.entries import revisions_of
+
+_RESTORE_RETRY_S = 30.0
+"""A host that could not return to the last good state tries again after this time."""
+
+Steps = Generator[ApplyStep, PassResult, PassResult]
+"""Yields steps, is sent the result of each, and returns one result for them all."""
+
+
+class StepRunner:
+    """The steps of one resource on this host, one at a time."""
+
+    def __init__(self, records: OwnRecords, versions: KnownVersions, clock: Callable[[], float]) -> None:
+        self.kind = ApplyKind.REPAIR
+        """The kind of the step that runs, or that ran last."""
+        self.retry_restore_at = 0.0
+        """After a failed return to the last good state, the time of the next try; otherwise 0."""
+        self.observe: Callable[[], HostFiles] = HostFiles
+        """Looks at the files on the disk. Each pass sets it."""
+        self._records = records
+        self._versions = versions
+        self._clock = clock
+        self._version: HostVersion | None = None
+
+    @property
+    def may_try_restore(self) -> bool:
+        """Whether no return to the last good state has failed lately."""
+        return self._clock() >= self.retry_restore_at
+
+    def apply(self, kind: ApplyKind, version: HostVersion, *, force: bool = False) -> Steps:
+        """Yield the step that applies a version, and record its result unless it is postponed."""
+        self.kind = kind
+        self._version = version
+        if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
+            self.save_target()  # Any other step does so when it takes its slot.
+        resource, snapshot = self._versions.inputs_for(version)
+        result = yield ApplyStep(
+            resource,
+            snapshot,
+            kind,
+            is_present=version is self._versions.present,
+            skips_guards=self._skips_guards(kind, version),
+            force=force,
+        )
+        self._versions.see_files(self.observe())
+        if not is_postponed(result):
+            self._record_result(kind, version, result)
+        return result
+
+    def finish_pending_work(self, resource: Resource) -> Steps:
+        """Yield a step without keys, which only completes what an earlier one has left, such as a reload."""
+        self._version = None
+        result = yield ApplyStep(resource, None, self.kind)
+        if not is_postponed(result):
+            self._records.end_attempt(result, resource)
+        return result
+
+    def save_target(self) -> None:
+        """Record the step's version on the disk, before its files are written. Raises FilesError."""
+        if self._version is not None:
+            self._versions.saved.target = self._version
+            self._versions.saved.save()
+
+    def note_rendered(self, files_hash: str) -> None:
+        """Tell the records which files the step would write, if it is one of the present version."""
+        if self._version is not None and self._version is self._versions.present:
+            self._records.note_rendered(self._version, files_hash)
+
+    def _skips_guards(self, kind: ApplyKind, version: HostVersion) -> bool:
+        """Whether the guards about content, such as against vanished keys, would misjudge the step."""
+        if kind in (ApplyKind.FIRST_FILES, ApplyKind.RESTORE):
+            return True
+        # A change that altered no file has left its new keys in the manifest; older versions lack them.
+        keys_in_manifest = self._versions.files.keys.keys() & self._versions.present.staged.keys()
+        return not keys_in_manifest <= version.entries.keys()
+
+    def _record_result(self, kind: ApplyKind, version: HostVersion, result: PassResult) -> None:
+        """End the step's attempt, and update the version file and the status."""
+        records, versions, saved = self._records, self._versions, self._versions.saved
+        error = failure_text(result, version.resource)
+        if isinstance(result, AgentError) and records.status.state == HostState.PENDING:
+            self.note_rendered("")  # It has failed before it could ask for a grant.
+        if not error and self._becomes_current(kind):
+            saved.current = self._as_applied(version)
+        records.end_attempt(result, version.resource)
+        if not error and versions.is_good(saved.current):
+            records.note_back_at_last_good()
+        self._record_restore_error(kind, "" if isinstance(result, StoreError) else error)
+        if not versions.files.is_unfinished:
+            saved.target = None
+        saved.save()
+        records.note_applied(versions.applied_names(records.member), saved.current)
+
+    def _becomes_current(self, kind: ApplyKind) -> bool:
+        """Whether a successful step makes its version the one that the host runs.
+
+        A change that needed no grant has changed no file, and is still untested. It does not count until the
+        group accepts it, unless the host runs an untested version anyway.
+        """
+        current = self._versions.saved.current
+        if kind is not ApplyKind.CHANGE or self._records.attempt or current is None:
+            return True
+        return self._records.exposure is not None and not self._versions.is_good(current)
+
+    def _as_applied(self, version: HostVersion) -> HostVersion:
+        """Return the version with the keys of its files: the former ones while new keys await a trigger."""
+        current = self._versions.saved.current
+        awaits_trigger = (
+            version.resource.trigger and revisions_of(version.entries) != self._versions.files.keys
+        )
+        return replace(version, entries=current.entries) if awaits_trigger and current else version
+
+    def _record_restore_error(self, kind: ApplyKind, error: str) -> None:
+        """Publish a failed return to the last good state and plan its retry, or clear both on success."""
+        if kind is ApplyKind.RESTORE and error:
+            self._records.note_restore_error(error)
+            self.retry_restore_at = self._clock() + _RESTORE_RETRY_S
+        elif kind is ApplyKind.RESTORE or self._versions.is_good(self._versions.saved.current):
+            self._records.note_restore_error("")
+            self.retry_restore_at = 0.0

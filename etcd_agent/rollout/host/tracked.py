@@ -1,0 +1,133 @@
+"""One resource of a member: its parts, and the events and timers that start a pass of it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.known_versions import KnownVersions
+from etcd_agent.rollout.host.own_records import OwnRecords
+from etcd_agent.rollout.host.publisher import RecordPublisher
+from etcd_agent.rollout.host.reconciler import Reconciler
+from etcd_client._fleet.protocol.codes import ApplyKind
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.protocol.records import Grant
+
+CLAIM_S = 15.0
+"""A grant that no pass claims in this time is given back, so that it cannot keep a slot from other hosts."""
+_REPEAT_S = 30.0
+"""A request without any answer is written again after this time."""
+_STALE_S = 0.2
+"""A change of a key is reported by itself if no pass has looked at it in this time."""
+_NEVER = math.inf
+
+
+class TrackedResource:
+    """A resource that this host has in the group. ``clock`` is monotonic; ``wake`` starts a pass."""
+
+    def __init__(
+        self,
+        resource: Resource,
+        records: OwnRecords,
+        versions: KnownVersions,
+        paths: Paths,
+        *,
+        wake: Callable[[], None],
+        clock: Callable[[], float],
+    ) -> None:
+        self.resource = resource
+        self.records = records
+        self.versions = versions
+        self.reconciler = Reconciler(records, versions, clock)
+        self.publisher = RecordPublisher(records, paths, resource.name)
+        self.wake = wake
+        self.is_pass_waiting = False
+        """A running pass waits for its grant, and will see it without being woken."""
+        self._clock = clock
+        self._claim_by = _NEVER
+        self._repeat_at = _NEVER
+        self._stale_at = _NEVER
+
+    # --- events ---
+
+    def take_grant(self, grant: Grant | None) -> None:
+        """Take the resource's grant from a new assignment, and start a pass if there is something to do."""
+        records = self.records
+        previous = records.grant or Grant()
+        records.grant = grant
+        if grant is None or grant == previous:
+            return
+        if records.attempt is not None:
+            if grant.is_undo and records.attempt.kind is not ApplyKind.RESTORE:
+                self.reconciler.is_bake_interrupted = True
+        elif records.may_take_slot and not self.is_pass_waiting:
+            self._claim_by = self._clock() + CLAIM_S
+        if _announces_other_base(grant, previous) or self._has_unseen_answer:
+            self.wake()
+
+    @property
+    def _has_unseen_answer(self) -> bool:
+        """Whether the request is answered, and no pass is there to see that."""
+        return self.records.is_waiting and self.records.current_grant is not None and not self.is_pass_waiting
+
+    def notice_changed_key(self) -> None:
+        """Start the timer for ``is_stale``, and interrupt a bake if the key can be urgent. Thread-safe."""
+        self._stale_at = min(self._stale_at, self._clock() + _STALE_S)
+        if self.resource.rollout.urgent:
+            self.reconciler.is_bake_interrupted = True
+
+    def begin_pass(self, resource: Resource, *, has_keys: bool) -> None:
+        """Take the newest settings, and give the pass time for its checks before it must claim a grant."""
+        self.resource = resource
+        if self._claim_by < _NEVER:
+            self._claim_by = self._clock() + CLAIM_S + resource.check.timeout_s
+        if has_keys:
+            self._stale_at = _NEVER
+
+    def end_pass(self, *, has_keys: bool) -> None:
+        """Clear ``is_stale`` unless a key has changed during the pass, and stop the timer of a void grant."""
+        if has_keys and self._stale_at == _NEVER:
+            self.records.note_stale(False)
+        if self.records.current_grant is None:
+            self.stop_claim_timer()
+
+    # --- timers ---
+
+    def stop_claim_timer(self) -> None:
+        """Stop waiting for a pass to claim the grant."""
+        self._claim_by = _NEVER
+
+    def restart_repeat_timer(self) -> None:
+        """Count the time without an answer from now."""
+        self._repeat_at = self._clock() + _REPEAT_S
+
+    def run_timers(self, now: float) -> bool:
+        """Act on the timers that have run out. Returns whether an unanswered request is to be repeated."""
+        records, runner = self.records, self.reconciler.runner
+        if now >= self._stale_at:
+            records.note_stale(True)
+        if now >= self._claim_by:
+            self.stop_claim_timer()
+            if records.may_take_slot and records.attempt is None:
+                records.withdraw_request()
+            self.wake()
+        if 0 < runner.retry_restore_at <= now:
+            runner.retry_restore_at = 0.0
+            self.wake()
+        if now < self._repeat_at:
+            return False
+        self.restart_repeat_timer()
+        return records.is_waiting and records.current_grant is None
+
+    def next_timer(self, now: float) -> float:
+        """Return when the next timer runs out; infinity if none runs."""
+        times = [self._claim_by, self._stale_at, self.reconciler.runner.retry_restore_at]
+        if self.records.is_waiting:
+            times.append(self._repeat_at)
+        return min((time for time in times if time > now), default=_NEVER)
+
+
+def _announces_other_base(grant: Grant, previous: Grant) -> bool:
+    """Whether a grant sends the host to the last good state, and the previous one did not say the same."""
+    return grant.last_good != 0 and (grant.last_good, grant.is_undo) != (previous.last_good, previous.is_undo)

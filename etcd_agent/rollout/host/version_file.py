@@ -1,0 +1,123 @@
+"""``version.json``: a host's own record of the version that it runs, which outlasts the agent."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from typing import Any, Protocol
+
+from etcd_agent.disk.files import FileSystem
+from etcd_agent.model.settings import Resource
+from etcd_agent.rollout.host.definitions import Definition, definition_of, with_definition
+from etcd_agent.rollout.host.version import HostVersion
+from etcd_client._fleet.protocol.entries import from_rows, rows_of
+
+logger = logging.getLogger(__name__)
+
+_KEPT_DEFINITIONS = 16
+
+
+class StateFile(Protocol):
+    """Where the record is kept. Both methods raise FilesError."""
+
+    def read(self) -> bytes:
+        """Return the content; nothing if there is no file."""
+
+    def write(self, content: bytes) -> None:
+        """Replace the content durably."""
+
+
+class StateFileOnDisk:
+    """Implements ``StateFile`` in the agent's state directory."""
+
+    def __init__(self, state_dir: str, resource: str) -> None:
+        self._files = FileSystem()
+        self._path = f"{state_dir}/resources/{resource}/version.json"
+
+    def read(self) -> bytes:
+        """Return the content; nothing if there is no file."""
+        found = self._files.read(self._path)
+        return found.content if found else b""
+
+    def write(self, content: bytes) -> None:
+        """Replace the file with one that only the agent's user can read, because it has values of keys."""
+        self._files.make_directory(os.path.dirname(self._path))
+        self._files.write_private(self._path, content)
+
+
+class VersionFile:
+    """The content of the record. Callers set the attributes, and then call ``save``."""
+
+    def __init__(self, file: StateFile, resource: Resource, *, keeps_values: bool) -> None:
+        """Read the file. Without ``keeps_values``, ``current`` and ``target`` are kept only in memory."""
+        self.current: HostVersion | None = None
+        """The version of the applied files; None if it is not known."""
+        self.files_hash = ""
+        """The hash of those files."""
+        self.target: HostVersion | None = None
+        """The version of a step that has begun and is not finished."""
+        self.held = ""
+        """Names the version that an operator has rolled back on this host."""
+        self._definitions: dict[str, Definition] = {}
+        """The definitions that the host has run, by name; the one that was last used comes last."""
+        self._file = file
+        self._keeps_values = keeps_values
+        self._written = file.read()
+        self.is_new = not self._written
+        """The agent has found no file."""
+        try:
+            self._parse(json.loads(self._written or b"{}"), resource)
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            logger.warning(
+                "%s: the record of its version is damaged, and begins anew: %r", resource.name, error
+            )
+            self.current = self.target = None
+            self._definitions = {}
+
+    def _parse(self, document: Any, present: Resource) -> None:
+        """Set the attributes from the file's JSON."""
+        self.held = document.get("held", "")
+        self.files_hash = document.get("hash", "")
+        self._definitions = document.get("definitions", {})
+        self.current = self._parse_version(document.get("current"), present)
+        self.target = self._parse_version(document.get("target"), present)
+
+    def _parse_version(self, saved: Any, present: Resource) -> HostVersion | None:
+        """Return a saved version, with the other settings of the present resource."""
+        if not saved:
+            return None
+        return HostVersion(
+            resource=with_definition(present, self._definitions[saved["template"]]),
+            template=saved["template"],
+            entries=from_rows(saved["keys"]),
+            revision=saved["revision"],
+            seen=saved["seen"],
+        )
+
+    def resource_with(self, template: str, present: Resource) -> Resource | None:
+        """Return the present resource with the saved definition of this name; None if there is none."""
+        definition = self._definitions.get(template)
+        return with_definition(present, definition) if definition else None
+
+    def save(self) -> None:
+        """Write the file if its content has changed. Raises FilesError."""
+        document: dict[str, Any] = {"hash": self.files_hash, "held": self.held}
+        for name, version in (("current", self.current), ("target", self.target)):
+            if version is None:
+                continue
+            known = self._definitions.pop(version.template, {})  # It moves to the end.
+            self._definitions[version.template] = known or definition_of(version.resource)
+            if self._keeps_values:
+                document[name] = {
+                    "template": version.template,
+                    "keys": rows_of(version.entries),
+                    "revision": version.revision,
+                    "seen": version.seen,
+                }
+        self._definitions = dict(list(self._definitions.items())[-_KEPT_DEFINITIONS:])
+        document["definitions"] = self._definitions
+        content = json.dumps(document, default=str).encode()
+        if content != self._written:
+            self._file.write(content)
+            self._written = content

@@ -1,0 +1,101 @@
+"""The operator's side of an undo: choosing the rollouts, and asking the coordinator to take them back.
+
+That moves only the hosts; ``restore_keys.py`` puts the keys back. Functions with a client raise EtcdError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_client import Client, ops
+from etcd_client._fleet.operator.errors import NotApplicable
+from etcd_client._fleet.operator.queries import read_history
+from etcd_client._fleet.protocol.codec import dump
+from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.progress import Progress
+from etcd_client._fleet.protocol.records import Request
+from etcd_client._fleet.state.batches import batches
+from etcd_client._fleet.state.group import Group
+from etcd_client._fleet.state.undo_scope import (
+    UndoTargets,
+    can_return_to,
+    is_undoable,
+    keys_changed_by,
+    rollouts_after,
+    undo_targets,
+)
+
+
+def plan_undo(
+    client: Client, group: Group, to: int | None = None, resource: str | None = None
+) -> UndoTargets:
+    """Work out how far each resource goes back. Raises NotApplicable if there is nothing to undo.
+
+    An undo covers the open rollouts, or else the latest completed one, or those after ``to``; and the
+    rollouts of other resources that had one of their changes. Without ``to``, ``resource`` excludes those.
+    """
+    resources = [name for name, state in group.resources.items() if state.last_good]
+    history = [rollout for rollout in read_history(client, group.paths) if rollout.resource in resources]
+    selected = [rollout for rollout in history if resource in (None, rollout.resource)]
+    if to is None:
+        targets = undo_targets(_choose_latest(group, selected), _undoable(group, selected))
+    elif resource is None and len(resources) > 1:
+        raise NotApplicable(
+            f"--to needs --resource, because each counts its own rollouts: {', '.join(resources)}"
+        )
+    else:
+        targets = undo_targets(_choose_after(group, selected, to), _undoable(group, history))
+    if not targets:
+        name = group.paths.group
+        raise NotApplicable(
+            f"group {name} has no rollout with a last good state before it, so there is nothing to undo; "
+            f"see etcd-py-agent rollout history {name}"
+        )
+    return targets
+
+
+def _undoable(group: Group, history: Sequence[Progress]) -> list[Progress]:
+    """Return the rollouts that can still be taken back."""
+    return [rollout for rollout in history if is_undoable(group, rollout)]
+
+
+def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:
+    """Return the open rollouts, or else the latest completed one.
+
+    Raises NotApplicable if an undo came after that one: a repeated command must not go further back.
+    """
+    if open_rollouts := [rollout for rollout in history if rollout.is_open]:
+        return open_rollouts
+    completed = sorted(_undoable(group, history), key=lambda rollout: rollout.revision)
+    if not completed:
+        return []
+    latest = completed[-1]
+    if any(
+        rollout.result == Result.UNDONE and rollout.undo_revision > latest.revision for rollout in history
+    ):
+        raise NotApplicable(
+            f"the latest rollout of group {group.paths.group} is undone already; "
+            "undo --to N goes further back"
+        )
+    return [latest]
+
+
+def _choose_after(group: Group, history: Sequence[Progress], to: int) -> list[Progress]:
+    """Return the rollouts after number ``to``. Raises NotApplicable if hosts cannot return to that one."""
+    numbers = [rollout.number for rollout in history if can_return_to(group, rollout)]
+    if to not in numbers:
+        possible = ", ".join(map(str, numbers)) or "(none)"
+        raise NotApplicable(f"--to {to}: expected one of the completed rollouts {possible}")
+    return [rollout for rollout in _undoable(group, history) if rollout.number > to]
+
+
+def request_undo(client: Client, group: Group, targets: UndoTargets, *, by: str) -> None:
+    """Write the requests for an undo, together, so that the coordinator sees them at once."""
+    puts = []
+    for resource, to in targets.items():
+        undone = rollouts_after(read_history(client, group.paths), resource, to)
+        latest = group.resources[resource].progress
+        request = Request(rollout=latest.number, by=by, to=to, keys=keys_changed_by(undone) or ())
+        puts.append(ops.put(group.paths.undo(resource), dump(request)))
+    for batch in batches(puts):
+        client.txn(success=batch)

@@ -1,0 +1,124 @@
+"""The names of the keys that agents write: those of reports, of a rollout group, and of its copies. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from urllib.parse import quote
+
+
+@lru_cache(maxsize=1 << 14)
+def key_part(name: str) -> str:
+    """Return a name as one part of a key: "/" and what is not printable is percent-encoded."""
+    return quote(name, safe="@:+=,")
+
+
+def host_key(prefix: str, host: str) -> str:
+    """Return the key of a host's report about itself, which exists while its agent lives."""
+    return f"{prefix}/{key_part(host)}"
+
+
+def resource_key(prefix: str, host: str, resource: str) -> str:
+    """Return the key of a host's report about one resource."""
+    return f"{prefix}/{key_part(host)}/{key_part(resource)}"
+
+
+def copies_folder(prefix: str, group: str, resource: str, root: str) -> str:
+    """Return the prefix of the copies of one subtree's values. ``prefix`` is ``last_good_prefix``."""
+    return f"{prefix}/{key_part(group)}/{key_part(resource)}/{key_part(root)}/"
+
+
+@dataclass(frozen=True, slots=True)
+class Paths:
+    """The keys of one rollout group. ``Group.take`` parses them."""
+
+    prefix: str
+    group: str
+
+    @property
+    def top(self) -> str:
+        """The prefix of all keys of the group."""
+        return f"{self.prefix}/{key_part(self.group)}/"
+
+    @property
+    def shared(self) -> tuple[str, str]:
+        """The range of all keys but the assignments, which sort last."""
+        return self.top, self.folder("work")
+
+    def key(self, kind: str, *names: object) -> str:
+        """Return the key ``KIND/NAME/...`` of the group, with the names escaped."""
+        return "/".join([f"{self.top}{kind}", *map(key_part, map(str, names))])
+
+    def folder(self, kind: str) -> str:
+        """Return the prefix of all keys of one kind."""
+        return f"{self.top}{kind}/"
+
+    # --- written by hosts ---
+
+    def member(self, member: str) -> str:
+        """Return the key of a ``Member``."""
+        return self.key("member", member)
+
+    def status(self, resource: str, member: str) -> str:
+        """Return the key of a ``HostStatus``."""
+        return self.key("position", resource, member)
+
+    def exposure(self, resource: str, member: str) -> str:
+        """Return the key of an ``Exposure``."""
+        return self.key("exposed", resource, member)
+
+    def slot(self, index: int) -> str:
+        """Return the key of a ``Slot``."""
+        return f"{self.slots}{index}"
+
+    @property
+    def slots(self) -> str:
+        """The prefix of all slots."""
+        return self.folder("slot")
+
+    def failure(self, resource: str, host: str) -> str:
+        """Return the key of a ``Failure``."""
+        return self.key("failed", resource, host)
+
+    @property
+    def failures(self) -> str:
+        """The prefix of all failures."""
+        return self.folder("failed")
+
+    # --- written by the coordinator ---
+
+    @property
+    def coordinator(self) -> str:
+        """The key of the election. It holds the winner's ``Member``."""
+        return f"{self.top}coordinator"
+
+    def assignment(self, member: str) -> str:
+        """Return the key of an ``Assignment``."""
+        return self.key("work", member)
+
+    def progress(self, resource: str) -> str:
+        """Return the key of the ``Progress`` of the resource's latest rollout."""
+        return self.key("state", resource)
+
+    def history(self, resource: str, number: int) -> str:
+        """Return the key of the ``Progress`` of an ended rollout."""
+        return self.key("history", resource, f"{number:010}")
+
+    def last_good(self, resource: str, subtree_id: str) -> str:
+        """Return the key of a ``LastGood``."""
+        return self.key("good", resource, subtree_id)
+
+    # --- written by operators; after failures, the first two also by the coordinator ---
+
+    @property
+    def halt(self) -> str:
+        """The key of the ``Halt``."""
+        return f"{self.top}halt"
+
+    def undo(self, resource: str) -> str:
+        """Return the key of the ``Request`` for an undo. The undo is in force while it exists."""
+        return self.key("undo", resource)
+
+    def promotion(self, resource: str) -> str:
+        """Return the key of the ``Request`` for a promotion."""
+        return self.key("promote", resource)

@@ -1,0 +1,58 @@
+"""The settings of rollouts. Each host publishes them in its status, where the coordinator reads them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_client.internal_keys import AGENTS, LAST_GOOD
+
+
+@dataclass(frozen=True, slots=True)
+class Wave:
+    """A stage of a rollout: by its end ``hosts`` have the change, or that many per cent of them."""
+
+    hosts: int = 1
+    is_percent: bool = False
+    bake_s: float | None = None
+    """The bake time in this stage; None for that of the rollout."""
+    pause: bool = False
+    """The next stage waits for ``rollout promote``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """The table ``[rollout]``: how a change moves through the hosts of a group."""
+
+    group: str = ""
+    """The name of the group; "" means no coordination."""
+    max_concurrent: int = 1
+    """The number of slots: of hosts that may change at the same time."""
+    canary: tuple[str, ...] = ()
+    """The ids of the hosts that change first."""
+    bake_s: float = 0.0
+    """How long a host must stay healthy before it releases its slot."""
+    max_failures: int = 1
+    """More rollbacks than this halt the group."""
+    lease_ttl_s: float = 120.0
+    """The time after which the slot of a dead host is free."""
+    prefix: str = f"{AGENTS}/rollout"
+    concurrent_percent: int = 0
+    """If set, it replaces ``max_concurrent``."""
+    canaries: int = 0
+    """How many hosts change first, if ``canary`` names none."""
+    waves: tuple[Wave, ...] = ()
+    spread: str = ""
+    """The label that gives a host's zone. The hosts of a zone never all change at once."""
+    deadline_s: float = 600.0
+    """A rollout without progress for this time, besides the bake time, is shown as blocked."""
+    on_failure: str = "halt"
+    urgent: tuple[str, ...] = ()
+    """Patterns of keys, relative to the resource's prefix, whose changes need no stage."""
+    last_good_prefix: str = LAST_GOOD
+    pause_templates: bool = False
+    """A pause also holds a rollout that changes no key."""
+
+    @property
+    def longest_bake_s(self) -> float:
+        """The longest bake time of any stage."""
+        return max([self.bake_s, *(wave.bake_s or 0.0 for wave in self.waves)])

@@ -1,0 +1,44 @@
+"""Sends many operations in transactions of a size that etcd accepts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TypeVar
+
+from etcd_client import Client, KeyValue, RangeResult, ops
+
+T = TypeVar("T")
+MOST_OPERATIONS = 100
+"""The most operations in one transaction; etcd allows 128."""
+
+
+def batches(operations: Sequence[T]) -> list[Sequence[T]]:
+    """Cut a list of operations into parts that each fit into a transaction."""
+    return [
+        operations[start : start + MOST_OPERATIONS] for start in range(0, len(operations), MOST_OPERATIONS)
+    ]
+
+
+def read_all(client: Client, reads: Sequence[ops.Operation]) -> list[Sequence[KeyValue]]:
+    """Run the reads, and return the keys that each has found. Raises EtcdError."""
+    answers: list[Sequence[KeyValue]] = []
+    for batch in batches(reads):
+        responses = client.txn(success=batch).responses
+        answers += [response.kvs for response in responses if isinstance(response, RangeResult)]
+    return answers
+
+
+def subtree_reads(
+    roots: Iterable[str], *, with_roots: bool, revision: int = 0, keys_only: bool = False
+) -> list[ops.Operation]:
+    """Return the reads of the keys below each root, and with ``with_roots`` of the root keys themselves.
+
+    A permission for the prefix ``/app/`` leaves out the key ``/app``, which seldom exists. So a caller that
+    is refused tries again without the roots.
+    """
+    reads = []
+    for root in roots:
+        if with_roots:
+            reads.append(ops.get(root, revision=revision, keys_only=keys_only))
+        reads.append(ops.get_prefix(f"{root}/", revision=revision, keys_only=keys_only))
+    return reads
