@@ -36,6 +36,7 @@ _FORWARDED = (*_STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.
 # A terminal sends these to its whole foreground process group.
 _OF_TERMINAL = (signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH)
 _LONGEST_WAIT_S = 1.0
+_SHELLS = frozenset({"sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"})
 
 
 class StartError(AgentError):
@@ -94,6 +95,13 @@ class Child:
                 code = os.waitstatus_to_exitcode(status)
                 return code if code >= 0 else 128 - code
 
+    def is_shell(self) -> bool:
+        """Whether it is a shell, such as a start script that has not replaced itself with the program."""
+        try:
+            return os.path.basename(os.readlink(f"/proc/{self.pid}/exe")) in _SHELLS
+        except OSError:
+            return False
+
     def group_lives(self) -> bool:
         """After its end: whether processes that it has started are left in its group."""
         with contextlib.suppress(ChildProcessError):
@@ -128,7 +136,9 @@ class Supervisor:
         self._child: Child | None = None
         self._accepted: Snapshot | None = None
         self._values: dict[bytes, bytes] = {}
-        self._kill_at: float | None = None  # set while the child is being ended because of a change
+        self._kill_at: float | None = None  # set while the child's group is being ended
+        self._forwarded: set[signal.Signals] = set()  # to the present child
+        self._repeat_at: dict[signal.Signals, float] = {}  # stop signals that a shell may be holding back
         self._ended: int | None = None
         self._stopping = False
         self._refusal = ""
@@ -175,6 +185,8 @@ class Supervisor:
         self._groups.check_troubles(now)
         if self._child is not None and self._ended is None:
             self._ended = self._child.status()
+        if self._child is not None and self._kill_at is None and not self._child.has_terminal:
+            self._stop_rest_of_group(self._child, now)
         if self._kill_at is not None:
             return self._replace_child(now)
         if self._ended is None and self._pacer.due_at() <= now:
@@ -187,6 +199,25 @@ class Supervisor:
         has_it = child.has_terminal and number in _OF_TERMINAL
         if number is not signal.SIGCHLD and not has_it and self._ended is None:
             child.send(number)
+            self._forwarded.add(number)
+            if number in _STOPPING:
+                self._repeat_at.setdefault(number, time.monotonic() + self._options.kill_timeout_s)
+
+    def _stop_rest_of_group(self, child: Child, now: float) -> None:
+        """Make a forwarded signal also end the program that a start script has started.
+
+        Signals go to the child alone at first, because a server stops its workers in its own way.
+        """
+        if self._ended is None:
+            # A shell runs a trap, and bash acts on SIGINT, only after the present command has ended.
+            for number, repeat_at in list(self._repeat_at.items()):
+                if now >= repeat_at:
+                    del self._repeat_at[number]
+                    if child.is_shell():
+                        child.send(number, to_group=True)
+        elif any(number in _STOPPING or self._ended == 128 + number for number in self._forwarded):
+            child.send(self._options.kill_signal, to_group=True)
+            self._stopping, self._kill_at = True, now + self._options.kill_timeout_s
 
     def _pass(self, now: float) -> None:
         """Read the keys, and act if the variables differ."""
@@ -259,4 +290,5 @@ class Supervisor:
         inherited = {} if self._options.pristine else dict(os.environb)
         self._child = Child(self._options.command, inherited | self._values)
         self._kill_at = self._ended = None
+        self._forwarded, self._repeat_at = set(), {}
         logger.debug("started the child %d with %d variables from keys", self._child.pid, len(self._values))

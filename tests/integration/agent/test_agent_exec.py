@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import select
 import signal
 import subprocess
 import sys
@@ -19,7 +21,7 @@ from etcd_agent.model.results import Entry
 from etcd_client import Client
 from tests.servers import start_server
 from tests.unit.agent.command import run
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import SCENARIO_S, WAIT_S, wait_until
 
 AGENT = str(Path(sys.executable).parent / "etcd-py-agent")
 LOOP = "while :; do sleep 0.1; done"
@@ -100,6 +102,26 @@ def test_stop_ends_the_whole_group_and_then_the_agent(tmp_path: Path, client: Cl
         client.put("/stop/a", "1")
         assert process.wait(WAIT_S) == 9
         shows(tmp_path / "out", "ended")
+
+
+@pytest.mark.parametrize(
+    ("script_trap", "program_trap", "number", "status"),
+    [
+        (":", ":", signal.SIGTERM, 128 + signal.SIGTERM),
+        (":", 'trap "" TERM', signal.SIGUSR1, 128 + signal.SIGUSR1),
+        ('trap "exit 5" TERM', ":", signal.SIGTERM, 5),
+    ],
+)
+def test_a_signal_ends_the_program_of_a_start_script(
+    tmp_path, client, script_trap, program_trap, number, status
+):
+    script = f"{script_trap}; sh -c '{program_trap}; echo $$; exec sleep {SCENARIO_S}'; echo ended"
+    with running(tmp_path, client, "--prefix /script --kill-timeout 100ms", script) as process:
+        shows(tmp_path / "out", "\n")
+        with open(os.pidfd_open(int((tmp_path / "out").read_text()))) as program:
+            process.send_signal(number)
+            assert process.wait(WAIT_S) == status
+            assert select.select([program], [], [], WAIT_S)[0], "the program has ended"
 
 
 def test_a_child_that_ends_at_once_or_cannot_start(tmp_path: Path, client: Client) -> None:
