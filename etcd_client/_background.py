@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from weakref import WeakSet
 
-from etcd_client._fork import ForkAware, ProcessLock, call_in_children
+from etcd_client._fork import ForkAware, ProcessLock, call_in_children, is_before_uwsgi_fork
 from etcd_client.connection.runtime import THREADS, Condition, Runtime, Task
 
 _RESUME_DELAY_S = 1.0
@@ -95,9 +95,13 @@ class Background(ForkAware):
         """Calls the program's callback from the work, which no failure of it ends: `Runtime.call_back`."""
         await self._runtime.call_back(callback, f"{self._name}: {name}", to_end=to_end)
 
+    def leave_to_children(self) -> None:
+        """In place of `start`: the work begins only in forked children, as if they had inherited it."""
+        self._is_inherited = True
+
     def resume_if_inherited(self) -> None:
         """Starts the work of the parent again in this process, if that is possible now."""
-        if not self.is_inherited or self._resume is None:
+        if not self.is_inherited or self._resume is None or is_before_uwsgi_fork():
             return
         with self._lock:
             if self._is_inherited and _may_resume and self._runtime.can_start():

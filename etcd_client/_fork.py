@@ -7,6 +7,7 @@ Python's fork handlers.
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -34,6 +35,17 @@ call_in_children(_count_fork)
 def _this_process() -> tuple[int, int]:
     """Identifies this process, also if it has got the ID of an ancestor that has ended."""
     return os.getpid(), _generation
+
+
+def is_before_uwsgi_fork() -> bool:
+    """Whether uWSGI will fork its workers from this process.
+
+    It does not repair the interpreter lock in them, so they hang if another thread was waiting for it.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid"):
+        return False
+    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
 
 
 class ProcessLock:

@@ -17,6 +17,7 @@ server can be reached, the last values stay in force.
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -27,6 +28,7 @@ from types import MappingProxyType
 from typing import Any
 
 from etcd_client._background import Background
+from etcd_client._fork import is_before_uwsgi_fork
 from etcd_client._local_copy import LocalCopy
 from etcd_client._versioned_mapping import VersionedMapping
 from etcd_client.arguments import all_of, check, check_given
@@ -120,6 +122,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
         self._state = Snapshot(0, MappingProxyType({}))
         self._reported: Mapping[str, str] | None = None  # what the next Changes are relative to
         self._catch_up_until_s = 0.0
+        self._thread_in_callback: int | None = None
         self._constructed()
 
     def _constructed(self) -> None:
@@ -159,12 +162,18 @@ class BaseLiveConfig(Scope, VersionedMapping):
         return follow
 
     def _start(self, follow: BaseFollow | LayeredFollow) -> None:
-        if self._background.start(partial(self._run, follow), follow.cancel):
+        if self._runtime is THREADS and is_before_uwsgi_fork():
+            finish(_end(follow))
+            self._background.leave_to_children()
+        elif self._background.start(partial(self._run, follow), follow.cancel):
             self._follow, self._is_new = follow, False
         else:  # Another thread or task was faster.
             follow.cancel()
 
     def _resume_in_child(self) -> None:
+        # The thread that has forked is the child's main thread.
+        if self._runtime is THREADS and self._thread_in_callback == threading.main_thread().ident:
+            self._on_change = None  # It starts processes, whose number would double with each change.
         self._replacements = _NOT_LOADED
         self._catch_up_until_s = monotonic() + _CATCH_UP_S
         self._follow = self._new_follow()
@@ -193,7 +202,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
     def last_error(self) -> EtcdError | None:
         """What keeps it from following now; None when nothing does."""
         self._before_use()
-        if self._background.is_inherited:
+        if self._background.is_inherited and not is_before_uwsgi_fork():
             return Unavailable("it has not resumed since the fork; with asyncio, use it in an event loop")
         return self._follow.last_error
 
@@ -237,10 +246,8 @@ class BaseLiveConfig(Scope, VersionedMapping):
         """Stops following; the last values stay readable. May be called from `on_change`."""
         follow = self._follow
         self._is_new = False
-        follow.cancel()  # It may still be loading.
         await self._background.stop()
-        if isinstance(follow, LayeredFollow):
-            await follow.stop()
+        await _end(follow)
 
     @property
     def _ended(self) -> bool:
@@ -305,7 +312,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
         if changed or removed:
             changes = Changes(state.revision, MappingProxyType(changed), removed)
             name = f"revision {state.revision}: on_change"
+            self._thread_in_callback = threading.get_ident()
             await self._background.call_back(partial(self._on_change, changes), name)
+            self._thread_in_callback = None
 
 
 class LiveConfig(BaseLiveConfig, With):
@@ -316,6 +325,13 @@ class LiveConfig(BaseLiveConfig, With):
 
     wait_for = blocking(BaseLiveConfig._wait_for)
     close = blocking(BaseLiveConfig._close)
+
+
+async def _end(follow: BaseFollow | LayeredFollow) -> None:
+    """Cancels `follow`, and waits for its threads or tasks."""
+    follow.cancel()
+    if isinstance(follow, LayeredFollow):
+        await follow.stop()
 
 
 def _text(stored: bytes) -> str:

@@ -76,7 +76,7 @@ class _Event(threading.Event, ForkAware):
     """An event whose inner lock and waiters are not inherited by a forked child."""
 
     def __init__(self, set_in_child: Callable[[], bool] | None) -> None:
-        threading.Event.__init__(self)
+        super().__init__()  # Not by name: gevent replaces `threading.Event`.
         ForkAware.__init__(self)
         self._set_in_child = set_in_child
 
@@ -98,7 +98,7 @@ class _Event(threading.Event, ForkAware):
 
     def _reset_in_child(self) -> None:
         was_set = super().is_set()
-        threading.Event.__init__(self)
+        super().__init__()
         if was_set or (self._set_in_child and self._set_in_child()):
             super().set()
 

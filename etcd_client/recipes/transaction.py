@@ -12,11 +12,10 @@ Invariant: transactions that commit are serializable.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from math import inf
 from typing import Any, TypeVar
 
 from etcd_client import compare, ops
-from etcd_client.arguments import all_of, check, check_given
+from etcd_client.arguments import all_of, check
 from etcd_client.calls import BaseClient, runtime_of
 from etcd_client.compare import Compare
 from etcd_client.connection.runtime import Scope, With, blocking
@@ -25,6 +24,7 @@ from etcd_client.errors import Compacted, Conflict, FailedPrecondition, TimedOut
 from etcd_client.lease import BaseLease
 from etcd_client.ops import Operation
 from etcd_client.recipes.retries import at_most_once
+from etcd_client.recipes.waiting import Waiting
 from etcd_client.types import BytesLike, KeyValue, TxnResult, to_bytes
 
 T = TypeVar("T")
@@ -42,6 +42,7 @@ class BaseTransaction(Scope):
         runtime_of(client, self)
         self.revision = 0
         self._client = client
+        self._waiting = Waiting(client, "transaction", None)
         self._is_open = False
         self._read: dict[bytes, KeyValue | None] = {}
         self._prefixes: set[bytes] = set()
@@ -97,7 +98,9 @@ class BaseTransaction(Scope):
     async def _range(self, key: bytes, range_end: bytes | None) -> tuple[KeyValue, ...]:
         at = self.revision
         try:
-            found = await self._client._range(key, range_end, revision=at)
+            # The commit is not cut short, which would leave its outcome unknown.
+            with self._waiting.limited():
+                found = await self._client._range(key, range_end, revision=at)
         except Compacted as error:
             raise Conflict(f"transaction: its revision {at} was compacted") from error
         if not at and self.revision not in (0, found.revision):
@@ -144,13 +147,12 @@ async def repeat(
     client: BaseClient[Any], kind: type[X], function: Callable[[X], Awaitable[T]], timeout_s: float | None
 ) -> T:
     """Calls `function` in transactions of the class `kind` until one has no conflict."""
-    check_given(timeout_s=timeout_s)
-    session = client._session
-    ends_at_s = inf if timeout_s is None else session.clock() + timeout_s
+    waiting = Waiting(client, "transaction", timeout_s)
     backoff = Backoff(client.random, base_s=0.005, max_s=0.5)
     repeated = (Conflict,) if timeout_s is None else (Conflict, Unavailable, Unreachable)
     while True:
         transaction = kind(client)
+        transaction._waiting = waiting
         try:
             await transaction._enter()
             try:
@@ -162,8 +164,8 @@ async def repeat(
         except TimedOut:
             raise  # of a lock or a queue in the function
         except repeated:
-            if (pause_s := backoff.next_s()) >= ends_at_s - session.clock():
+            if (pause_s := backoff.next_s()) >= waiting._left_s():
                 raise
-            await session.pause(pause_s)
+            await client._session.pause(pause_s)
         else:
             return result

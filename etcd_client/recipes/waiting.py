@@ -64,14 +64,14 @@ class Waiting:
         """Makes a call that is safe to repeat, until the store answers or the time is over."""
         while True:
             try:
-                with self._limited():
+                with self.limited():
                     return await call()
             except NoSpace:
                 raise
             except (NotNow, OutcomeUnknown) as error:
                 await self.pause(error)
 
-    def _limited(self) -> AbstractContextManager[None]:
+    def limited(self) -> AbstractContextManager[None]:
         """Limits calls to the rest of the wait. A `timeout_s` of 0 is one attempt of the usual length."""
         return self._client._session.limited(max(self._left_s(), LEAST_CALL_S) if self._timeout_s else inf)
 
@@ -95,7 +95,7 @@ class Waiting:
         )
         stop_timer = None if left_s == inf else self._client._runtime.call_later(left_s, watch.cancel)
         try:
-            with self._limited():
+            with self.limited():
                 while self._interruption is None and (batch := await watch._next()):
                     if batch.revision > revision:
                         break

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import io
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from random import Random
 from typing import Any
 
@@ -51,6 +51,18 @@ def test_one_token_serves_many_calls() -> None:
     client.put("k", "2")
     assert carried(transport) == ["", "t1", "t1"]
     assert transport.requests[0][1:] == (AUTHENTICATE, {"name": "app", "password": "secret"})
+
+
+@pytest.mark.parametrize("saved", ["se cret \n", "se cret \r\n", "\ufeffse cret \n\n"])
+def test_a_password_from_a_file_is_cleaned_and_then_tried_as_given(saved):
+    wrong = refused(3, "etcdserver: authentication failed, invalid user ID or password")
+    transport = FakeTransport(a=[wrong, token("t1"), ok(), refused(110, "no", 401), ok()])
+    client = Client(A, transport=transport, user="app", password=lambda: saved)
+    client.put("k")
+    assert [body["password"] for _, _, body in transport.requests[:2]] == ["se cret ", saved]
+    assert client.pages().open("GET", "/v2/members")[1].status == 200
+    logins = [b64decode(header.removeprefix("Basic ")).decode() for header in carried(transport)[3:]]
+    assert logins == ["app:se cret ", f"app:{saved}"]
 
 
 def test_a_voter_issues_the_token_if_the_first_endpoint_is_a_learner(caplog: Any) -> None:
