@@ -4,14 +4,16 @@ import asyncio
 import inspect
 import multiprocessing
 import sys
+from dataclasses import replace
 from itertools import count
 
 import pytest
 
 import etcd_client
-from etcd_client import aio
+from etcd_client import _registered_key, aio
+from etcd_client.lease import BaseLease
 from tests.servers import start_server
-from tests.waiting import WAIT_S, wait_until
+from tests.waiting import FOREVER_S, WAIT_S, wait_until
 
 _numbers = count()
 
@@ -276,12 +278,22 @@ async def test_a_watch_delivers_from_its_block_on_in_both_processes(subject):
 
 
 def test_workers_share_a_registration_without_a_gap(url, monkeypatch):
-    monkeypatch.setattr("etcd_client._registered_key._HANDOVER_WAIT_S", 2.0)
+    time_to_live, dying = BaseLease._time_to_live, set()
+
+    async def aged(lease):
+        info = await time_to_live(lease)
+        return replace(info, ttl_s=1) if lease.lease_id in dying else info
+
+    monkeypatch.setattr(BaseLease, "_time_to_live", aged)
+    monkeypatch.setattr(_registered_key, "_STANDBY_CHECKS_PER_TTL", 5 * FOREVER_S)
+    monkeypatch.setattr(_registered_key, "_HANDOVER_TTL_S", int(WAIT_S))
     key = "/shared/a"
     clients = [etcd_client.Client(url, timeout_s=WAIT_S) for _ in range(4)]
     client, workers = clients[0], []
     for number, own in enumerate(clients):
-        workers.append(etcd_client.registry.Registration(own, key, "host:1", {"worker": number}, ttl_s=6))
+        workers.append(
+            etcd_client.registry.Registration(own, key, "host:1", {"worker": number}, ttl_s=int(FOREVER_S))
+        )
         workers[-1].start()
         assert workers[-1].wait(WAIT_S)
     first = client.get(key)
@@ -290,8 +302,10 @@ def test_workers_share_a_registration_without_a_gap(url, monkeypatch):
         return workers[etcd_client.registry.find(client, "/shared/")[0].metadata["worker"]]
 
     clients[3].close()  # as if its process was killed
+    dying.add(first.lease)
     wait_until(lambda: holder() is not workers[3], "another worker has the key")
-    for _ in range(3):
+    for wait_s in (WAIT_S, WAIT_S, 0.1):  # Nobody answers the last one.
+        monkeypatch.setattr(_registered_key, "_HANDOVER_WAIT_S", wait_s)
         assert client.get(key).create_revision == first.create_revision, "it was never deleted"
         holder().stop()
     assert client.get(key) is None

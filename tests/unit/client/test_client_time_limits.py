@@ -32,7 +32,7 @@ def client_without_store(clock, *, hangs, **options):
     class Away(FakeTransport):
         def send(self, request):
             if request.url.endswith("/authenticate"):
-                clock.wait(20)
+                clock.wait(request.read_timeout_s / 2)
                 return ok(token="t")
             if not hangs:
                 raise ConnectFailed("refused")
