@@ -20,10 +20,11 @@ from etcd_agent.model.omissions import warn
 from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Resource
-from etcd_agent.process import commands, procfs, units
+from etcd_agent.process import commands, procfs
 from etcd_agent.process.workers import idle
 from etcd_agent.selinux.domain import labelling_new_files
 from etcd_agent.store.keyspace import View
+from etcd_agent.systemd import units
 
 __all__ = [
     "HOOK_API",

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 # They need neither root nor a service but nginx. Each other test is in `rest`, but for that of fifty agents.
 quick='tests/unit tests/golden tests/properties tests/sim/test_sim.py tests/test_demo.py tests/test_docs.py tests/test_tidy.py'
 long='tests/sim/test_sim.py tests/sim/test_liveness.py tests/properties/test_raft_cluster.py tests/properties/test_archive_damage.py
-tests/properties/test_agent_simulation.py tests/properties/test_fleet_simulation.py tests/integration/fleet/test_rollout_nginx.py
+tests/properties/test_agent_simulation.py tests/properties/test_unit_simulation.py tests/properties/test_fleet_simulation.py tests/integration/fleet/test_rollout_nginx.py
 tests/faults/test_kill.py tests/faults/test_archive_kill.py tests/faults/test_flips.py tests/integration/fleet/test_fleet_agents.py
 tests/integration/fleet/test_fleet_gate.py tests/integration/plugins/test_plugin_database.py tests/integration/plugins/test_plugin_haproxy.py tests/integration/plugins/test_plugin_nginx.py
 tests/integration/agent/test_agent_nginx.py tests/integration/agent/test_agent_operation.py tests/integration/utl/test_recovery_matrix.py'

@@ -64,7 +64,9 @@ def install(
 def reloads(plugin: str, resource: Resource, folder: Path, action: str = "") -> list[str]:
     """Call the plugin's reload with a systemctl that runs the shell command ``action``; returns its calls."""
     program, log = folder / "systemctl", folder / "systemctl.log"
-    program.write_text(f'#!/bin/sh\necho "$*" >> {log}\n{action}\n')
+    program.write_text(
+        f'#!/bin/sh\n[ "$1" != show ] || exec echo ActiveState=active\necho "$*" >> {log}\n{action}\n'
+    )
     program.chmod(0o755)
     log.write_text("")
     with pytest.MonkeyPatch.context() as patch:

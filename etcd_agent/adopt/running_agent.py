@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Mapping
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 from etcd_agent.daemon.http import order
 from etcd_agent.daemon.passes import limit_s
-from etcd_agent.daemon.status import read_status
 from etcd_agent.disk.locks import is_locked
 from etcd_agent.errors import AgentError
 from etcd_agent.model.settings import AgentConfig, Resource
@@ -37,19 +33,9 @@ def tell(config: AgentConfig, resource: Resource) -> Mapping[str, Any] | None:
     if not is_locked(config.state_dir):
         return None
     try:
-        pid = read_status(config.state_dir).pid
-        # The lock may be that of `once`, or of an agent in a container, where the pid means another process.
-        if not _holds_lock(pid, config.state_dir):
-            raise AgentError("its process is not known")
-        os.kill(pid, signal.SIGHUP)
-        # An order can overtake the signal. The agent's main loop refuses this one at once, and by then
-        # it has seen the signal, so the next order finds the new configuration.
-        order(config.state_dir, "/apply", {"resource": "/"}, limit_s(resource))
+        reloaded = order(config.state_dir, "/reload", {}, limit_s(resource))
+        if "error" in reloaded:
+            return reloaded
         return order(config.state_dir, "/apply", {"resource": resource.name}, limit_s(resource))
     except (AgentError, OSError) as error:
         raise AgentError(f"the running agent could not be told ({error}); restart it") from error
-
-
-def _holds_lock(pid: int, state_dir: str) -> bool:
-    lock = os.path.realpath(f"{state_dir}/agent.lock")
-    return any(os.path.realpath(file) == lock for file in Path(f"/proc/{pid}/fd").iterdir())

@@ -33,7 +33,7 @@ _FAILURES = (_FAILED, ROLLED_BACK)
 
 
 class Announcer:
-    """``manifest`` reads a resource's manifest. One thread at a time calls it for one resource."""
+    """Announces the results of all resources, for one thread per resource. ``manifest`` reads a manifest."""
 
     def __init__(
         self, host_id: str, plugins: PluginSet, audit: Audit | None, manifest: Callable[[Resource], Manifest]
@@ -53,7 +53,7 @@ class Announcer:
         snapshot: Snapshot | None,
         took_s: float,
     ) -> None:
-        """``before``: the manifest at the start of the pass. ``snapshot``: the keys that it has tried."""
+        """Announce a pass that began with the manifest ``before``, and has tried the keys ``snapshot``."""
         if isinstance(result, AgentError):
             revision = snapshot.revision if snapshot else 0
             event = Event(_FAILED, resource.name, revision, detail=str(result), duration_s=took_s)
@@ -98,7 +98,7 @@ class Announcer:
         """Log the warnings that the previous pass did not have."""
         warnings = findings.warnings
         if findings.service:
-            warnings += (f"the files are written, but {findings.service}",)
+            warnings += (findings.service_problem,)
         for warning in warnings:
             if warning not in self._warned.get(resource.name, ()):
                 logger.warning("%s: %s", resource.name, warning)

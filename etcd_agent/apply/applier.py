@@ -79,6 +79,14 @@ class ResourceApplier:
         """
         self._planner.accept(cluster_id)
 
+    def request_retry(self, resource: Resource) -> None:
+        """Allow the resource another attempt after its last one, because a person has asked for it."""
+        self._executor.memory(resource).is_retry_requested = True
+
+    def start_timeout_s(self, resource: Resource) -> float:
+        """How long a pass may wait for the start of the resource's service."""
+        return self._executor.memory(resource).start_timeout_s
+
     def stop(self) -> None:
         """The agent stops: rendering ends, and later calls are refused."""
         self._planner.stop()
@@ -200,7 +208,10 @@ class ResourceApplier:
         """
         started_s = time.monotonic()
         with self._concealed(resource, snapshot):
-            outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)
+            try:
+                outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)
+            finally:
+                self._executor.end(resource)
             outcome = cleaned(outcome)
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
@@ -223,6 +234,7 @@ class ResourceApplier:
             except Exception as error:  # any error must affect this resource only
                 logger.debug("%s: unexpected", resource.name, exc_info=True)
                 result = unexpected(error)
+            self._executor.end(resource)
             result = cleaned(result)
             self._announcer.announce(resource, result, before, each.snapshot, time.monotonic() - started_s)
         return result
@@ -284,6 +296,6 @@ def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iter
 
 
 def exit_status(outcome: PassOutcome) -> int:
-    """The exit status of ``once`` for an outcome: 0, or 5 if the old files were restored."""
+    """The exit status of ``once`` for an outcome: 0, or 5 after a rollback or a failed health check."""
     is_held = outcome.kind is RESUMED and outcome.findings.held
-    return 5 if outcome.kind in (ROLLED_BACK, HELD) or is_held else 0
+    return 5 if outcome.kind in (ROLLED_BACK, HELD) or is_held or outcome.findings.unhealthy else 0

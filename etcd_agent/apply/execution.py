@@ -4,31 +4,41 @@ The order (docs/agent.md, "How a change is applied"): stage, veto hooks, format,
 permission; save the present files as a generation; write the manifest (SWAPPING, reload pending); swap file
 by file; manifest RELOADING (or WRITTEN, if the reload is delayed); reload; health, for the bake time;
 manifest IDLE. A failed reload or health check restores the generation, checks it again and reloads with it;
-``evidence.py`` then decides whether the new content is held or tried again.
+``model/blame.py`` then decides whether the new content is held or tried again.
 ``settle`` completes what the manifest lists as unfinished, after a crash, a failure or a delay, without a
 request to the store.
 """
 
 from __future__ import annotations
 
-import itertools
+import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.checks import Checker
-from etcd_agent.apply.evidence import Evidence, Failure
+from etcd_agent.apply.memory import Memory, Probation
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.redact import masked
+from etcd_agent.apply.reloads import Reloads
+from etcd_agent.apply.retries import Retries
 from etcd_agent.apply.service import BakeInterruptedError, Service
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.apply.swap import Swap
 from etcd_agent.disk.locks import DestinationLocks
 from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, BusyError, CheckError, HealthError, ReloadError
-from etcd_agent.model.blame import Verdict
+from etcd_agent.errors import (
+    AgentError,
+    BusyError,
+    CheckError,
+    FilesError,
+    HealthError,
+    NoEffectError,
+    ReloadError,
+)
+from etcd_agent.model.blame import RollbackFacts, Verdict, judge
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import (
     APPLIED,
@@ -42,14 +52,12 @@ from etcd_agent.model.results import (
     PassOutcome,
     Snapshot,
 )
-from etcd_agent.model.service import Due, due_after, needs_reload
+from etcd_agent.model.service import Due
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import workers
 
 logger = logging.getLogger(__name__)
 
-# A second one is needed if the service restarts just before the first.
-_MOST_RELOADS = 2
 _NOT_RELOADED = "neither checked nor reloaded (sync_only)"
 _INTERRUPTED = "interrupted while files were swapped"
 
@@ -67,7 +75,9 @@ class Execution:
     checker: Checker
     swap: Swap
     service: Service
-    evidence: Evidence
+    retries: Retries
+    reloads: Reloads
+    memory: Memory
     service_watch: ServiceWatch
     gate: Gate | None
     locks: DestinationLocks | None
@@ -79,12 +89,13 @@ class Execution:
     def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
         """Apply a plan made from the present manifest. After an AgentError, nothing has changed."""
         manifest, revision = self.state.manifest(), plan.target.revision
-        has_recovered = self.evidence.take_recovery()
         if override is not Override.ALL:
             if not plan.actions:
                 return self._keep(manifest, plan, snapshot, timing)
             if manifest.bad is not None and manifest.refuses(plan.target):
                 return PassOutcome(HELD, revision, error=manifest.bad.error, hash=manifest.current.hash)
+            if refusal := self.retries.refusal(plan.target, manifest.current):
+                return refusal
         self._admit(plan, snapshot)
         if self.gate is not None and timing is Timing.LATER:
             return PassOutcome(WAITING, revision, detail="min_interval")
@@ -92,19 +103,20 @@ class Execution:
             return refusal
         if manifest.bad is not None and (manifest.bad.is_by_hand or manifest.refuses(plan.target)):
             manifest = replace(manifest, bad=None)
-        with self.evidence.alone_if_suspect():
+        # A second attempt must not share the service with another resource's, or it proves nothing.
+        is_retry = self.retries.attempts_with(plan.target) is not None
+        with self.reloads.in_turn(self.resource) if is_retry else contextlib.nullcontext():
             if manifest.phase is not Phase.WRITTEN and not self.sync_only:
-                self.evidence.note_before(manifest, has_recovered=has_recovered)
+                self.service.record_baseline(manifest)
             if timing is Timing.LATER:
                 self._replace_files(plan, manifest, then=Phase.WRITTEN)
                 return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
-            return self._bring_into_force(self._replace_files(plan, manifest, then=Phase.RELOADING), APPLIED)
+            return self.bring_into_force(self._replace_files(plan, manifest, then=Phase.RELOADING), APPLIED)
 
     def settle(self, timing: Timing = Timing.NOW) -> PassOutcome | None:
         """Finish the work left by a crash, a failure or a delay; None if there is none. Needs no store.
 
-        Raises ReloadError or HealthError if the pending reload fails again (rollback is disabled, or
-        has been done).
+        Raises ReloadError or HealthError if the reload fails and rollback is disabled.
         """
         manifest = self.state.manifest()
         match manifest.phase:
@@ -113,13 +125,10 @@ class Execution:
             case Phase.WRITTEN if timing is Timing.NOW:
                 return self._resume_reload(manifest, APPLIED)
             case Phase.RELOADING:
+                self.retries.admit_pending_reload(manifest.target or manifest.current)
                 return self._resume_reload(manifest, RESUMED)
             case Phase.RESTORING:
-                return self._restore(manifest, None)
-            case Phase.IDLE if manifest.reload_pending and not self.sync_only:
-                outcome = self._reload_current(manifest)
-                self.evidence.note_recovery()
-                return outcome
+                return self._finish_restoring(manifest)
             case Phase.IDLE:
                 self.tidy()
         return None
@@ -134,43 +143,33 @@ class Execution:
         held = replace(manifest, bad=Bad.by_hand(present or manifest.bad or manifest.current, number))
         if plan.actions:
             self._admit(plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
+        if not self.sync_only:
+            self.service.record_baseline(manifest, is_urgent=True)
         if gone := plan.target.keys.keys() - manifest.current.keys.keys():
             self.state.save_leased(self.state.leased() | gone)
-        return self._bring_into_force(self._replace_files(plan, held, then=Phase.RELOADING), APPLIED)
+        return self.bring_into_force(self._replace_files(plan, held, then=Phase.RELOADING), APPLIED)
 
-    def observe(self, outcome: PassOutcome) -> PassOutcome:
-        """The last step of a pass: the outcome with the state of the services.
-
-        A service that runs, but is not known to have loaded the files, is reloaded, which may raise.
-        """
-        manifest = self.state.manifest()
-        if self.sync_only or manifest.phase is not Phase.IDLE or manifest.reload_pending or manifest.changed:
-            return outcome
-        at_rest = self.service.at_rest(manifest.current)
-        for reloads in itertools.count():
-            try:
-                states = self.service.look(at_rest)
-            except CheckError:
-                self.state.note_due(Due.RELOAD)  # it may load a configuration without these files
-                raise
-            due = self.state.due() if states else Due.NOTHING
-            if not needs_reload(states, due):
-                break
-            if reloads == _MOST_RELOADS:
-                raise ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
-            pending = self.state.save(replace(manifest, reload_pending=True, changed=at_rest.files))
-            detail = self._reload_current(pending).detail
-            kind = RESUMED if outcome.kind is UNCHANGED else outcome.kind
-            outcome = replace(outcome, kind=kind, detail=outcome.detail or detail, reloaded=True)
-        self.service_watch.note(self.resource, at_rest, states)
-        if due is not Due.NOTHING and due_after(states) is not Due.RELOAD:
-            if due_after(states) is Due.NOTHING:
-                self.service.await_health(replace(at_rest, changed=at_rest.files))
-            self.state.note_due(due_after(states))
-        absent = dict.fromkeys(str(each) for each in states if not each.is_running)
-        drifted = [each for each in states if each.drift and self.resource.drift != "ignore"]
-        drift = (*outcome.findings.drift, *(f"{each.name}: {each.drift}" for each in drifted))
-        return outcome.with_findings(service="; ".join(absent), drift=drift)
+    def reopen(self, manifest: Manifest) -> Manifest | None:
+        """Return the last apply to the phase RELOADING, if it is on probation and can be rolled back."""
+        probation, self.memory.probation = self.memory.probation, None
+        if probation is None or probation.hash != manifest.current.hash:
+            return None
+        if manifest.generation not in self.state.generations.numbers():
+            return None
+        previous = self.state.generations.read(manifest.generation)
+        if not any(previous.states.values()):
+            return None  # the service may need its first files
+        reopened = replace(
+            manifest,
+            current=previous.content,
+            applied_at=previous.applied_at,
+            target=manifest.current,
+            phase=Phase.RELOADING,
+            reload_pending=True,
+            changed=tuple(previous.states),
+        )
+        self.on_swap(self.resource.name)
+        return self.state.save(reopened)
 
     # Before and during the swap.
 
@@ -181,7 +180,7 @@ class Execution:
             self.locks.take(plan.changed)
 
     def _ask_gate(self, revision: int) -> PassOutcome | None:
-        """None if this host may change now, otherwise the outcome of the pass."""
+        """Ask the rollout group: None if this host may change now, otherwise the outcome of the pass."""
         if self.gate is None:
             return None
         with workers.idle():
@@ -192,29 +191,32 @@ class Execution:
 
     def _replace_files(self, plan: Plan, before: Manifest, *, then: Phase) -> Manifest:
         self.on_swap(self.resource.name)
+        self.state.reloaded.write(b"")
+        self.retries.forget_failed_reload()
+        self.memory.probation = None
         swapped = self.swap.run(plan, before, needs_reload=not self.sync_only)
         return self.state.save(replace(swapped, phase=then))
 
     def _resume_swap(self, manifest: Manifest) -> PassOutcome:
         if not self.swap.resume(manifest):
             logger.warning("%s: %s; restoring the old ones", self.resource.name, _INTERRUPTED)
-            return self._restore(self._save_restoring(manifest), None)
+            return self._finish_restoring(self._save_restoring(manifest))
         logger.info("%s: %s; completing", self.resource.name, _INTERRUPTED)
         return self._resume_reload(self.state.save(replace(manifest, phase=Phase.RELOADING)), RESUMED)
 
     # After the swap.
 
     def _resume_reload(self, manifest: Manifest, kind: OutcomeKind) -> PassOutcome:
-        """The files are in place. Their reload needs the fleet's permission like the first attempt."""
+        """Reload files that are in place, with the fleet's permission as for the first attempt."""
         assert manifest.target is not None
         if refusal := self._ask_gate(manifest.target.revision):
             return refusal
         if manifest.phase is not Phase.RELOADING:
             manifest = self.state.save(replace(manifest, phase=Phase.RELOADING))
-        return self._bring_into_force(manifest, kind)
+        return self.bring_into_force(manifest, kind)
 
-    def _bring_into_force(self, manifest: Manifest, kind: OutcomeKind) -> PassOutcome:
-        """From RELOADING to IDLE with the target, or back."""
+    def bring_into_force(self, manifest: Manifest, kind: OutcomeKind) -> PassOutcome:
+        """Reload and check the manifest's target, and acknowledge it or roll it back."""
         target = manifest.target
         assert target is not None
         try:
@@ -225,66 +227,129 @@ class Execution:
             detail = "the bake time goes on with newer keys"
             return PassOutcome(WRITTEN, target.revision, detail=detail, reloaded=True, hash=target.hash)
         except (ReloadError, HealthError) as error:
-            reloading = self.service.reloading
-            assert reloading is not None
-            if not self.resource.rollback.enabled or isinstance(error, BusyError):
+            self.state.reloaded.write(b"")
+            if isinstance(error, BusyError):
                 raise
-            if reloading.had_failed and self.state.due() is not Due.NOTHING:
-                raise  # the service has never worked with the old files, and could not start with them
-            self.evidence.note_failure()
-            return self._restore(self._save_restoring(manifest), Failure(error, reloading.was_disturbed()))
-        self.evidence.note_success()
-        # An operator's rollback holds the keys; any other apply has ended that before its swap.
-        bad = manifest.bad if manifest.is_held_by_hand and not manifest.refuses(target) else None
-        self._finish(replace(manifest, current=target, bad=bad, applied_at=self.clock()))
+            if self.resource.rollback.enabled:
+                return self.roll_back_failed(manifest, error)
+            if isinstance(error, HealthError):
+                self._accept(manifest, target)  # they are loaded, so only the health check is repeated
+            else:
+                self.retries.note_failed_reload(error)
+            raise
+        bad = self._accept(manifest, target)
         return PassOutcome(
             kind, target.revision, manifest.changed, detail, reloaded=not self.sync_only, hash=target.hash
         ).with_findings(held=bad.error if bad else "")
 
+    def _accept(self, manifest: Manifest, target: Content) -> Bad | None:
+        """Make the target the current content. Returns the hold that goes on, if there is one."""
+        # An operator's rollback holds the keys; any other apply has ended that before its swap.
+        bad = manifest.bad if manifest.is_held_by_hand and not manifest.refuses(target) else None
+        is_unproven = self.service.probation_s or self.state.due() is Due.RELOAD
+        if is_unproven and self.resource.rollback.enabled and bad is None:
+            is_repeated = self.retries.attempts_with(target) is not None
+            self.memory.probation = Probation(
+                target.hash, self.clock() + self.service.probation_s, is_repeated
+            )
+        self.retries.forget_all()
+        self._finish(replace(manifest, current=target, bad=bad, applied_at=self.clock()))
+        return bad
+
+    # Back to the old files.
+
+    def roll_back_failed(
+        self, manifest: Manifest, error: AgentError, probation: Probation | None = None
+    ) -> PassOutcome:
+        """Restore the files from before the manifest's target, and hold that if it is to blame for ``error``.
+
+        ``probation``: the service has crashed in it, after the end of the apply.
+        """
+        target, reloading, baseline = manifest.target, self.service.reloading, self.state.baseline()
+        assert target is not None
+        earlier = self.retries.attempts_with(target)
+        attempt = 1 + (earlier.count if earlier else int(probation is not None and probation.is_repeated))
+        now = reloading.look_now() if reloading else ()
+        has_crashed = probation is not None or (reloading is not None and bool(reloading.crash(now)))
+        self.reloads.note_failure(self.resource)
+        self.retries.note_failed_content(target, str(error), attempt)  # also if the agent is killed now
+        old_files_work, message = self._restore(self._save_restoring(manifest), str(error), attempt)
+        self.retries.note_failed_content(target, message, attempt)
+        have_others_failed = self.reloads.failures_of_others(self.resource) != self.memory.failures_of_others
+        was_stopped = bool(baseline.stopped) and not baseline.running
+        facts = RollbackFacts(
+            failed_before=was_stopped or bool(baseline.failing_checks),
+            broke=(has_crashed or isinstance(error, HealthError)) and not was_stopped,
+            old_files_work=old_files_work,
+            was_interrupted=not have_others_failed
+            and reloading is not None
+            and reloading.was_interrupted(now),
+            ignored_reload=isinstance(error, NoEffectError),
+            may_have_other_cause=have_others_failed or probation is not None,
+            is_repeated=attempt > 1,
+        )
+        return self._end_rollback(manifest, judge(facts), str(error), message)
+
+    def _finish_restoring(self, manifest: Manifest) -> PassOutcome:
+        """Complete a rollback that a kill has interrupted. Nothing is known against the new files."""
+        _, message = self._restore(manifest, _INTERRUPTED, attempt=1)
+        return self._end_rollback(manifest, Verdict.SERVICE, _INTERRUPTED, message)
+
     def _save_restoring(self, manifest: Manifest) -> Manifest:
         return self.state.save(replace(manifest, phase=Phase.RESTORING, reload_pending=True))
 
-    def _restore(self, manifest: Manifest, failure: Failure | None) -> PassOutcome:
-        """From RESTORING to IDLE with the old files. If their reload fails, it stays pending.
+    def _restore(self, manifest: Manifest, error: str, attempt: int) -> tuple[bool | None, str]:
+        """Put the old files back and reload. If that reload fails, it stays pending.
 
-        ``failure``: that of the new files; None after a kill.
+        Returns whether they work (None: they were not tried), and ``error`` with their own.
         """
         self.swap.restore(manifest)
-        target = manifest.target or manifest.current
-        error = str(failure.error) if failure else _INTERRUPTED
-        bad = Bad(target.data_revision, target.hash, masked(error))
-        manifest = self.state.save(replace(manifest.idle(), reload_pending=True))
-        old_files_work: bool | None = None
-        if self.resource.rollback.reload:
-            try:
-                self._reload_current(manifest)
-                reloading = self.service.reloading
-                old_files_work = None if reloading and reloading.was_skipped else True
-            except AgentError as again:
-                old_files_work = False
-                error = f"{error}; with the old files: {'the same' if str(again) == error else again}"
-        else:
-            self.state.save(replace(manifest, reload_pending=False))
+        restored = self.state.save(replace(manifest.idle(), reload_pending=self.resource.rollback.reload))
+        if not self.resource.rollback.reload:
             self.tidy()
+            return None, error
+        try:
+            self.reload_current(restored, attempt)
+        except (ReloadError, HealthError, CheckError, FilesError) as again:
+            return False, f"{error}; with the old files: {'the same' if str(again) == error else again}"
+        reloading = self.service.reloading
+        is_tested = reloading is None or all(state.is_running for state in reloading.after or ())
+        return (True if is_tested else None), error
+
+    def _end_rollback(self, failed: Manifest, verdict: Verdict, cause: str, message: str) -> PassOutcome:
+        """Record the verdict on the target of the manifest ``failed``."""
+        target, manifest = failed.target or failed.current, self.state.manifest()
         if manifest.is_held_by_hand:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
+        elif verdict is Verdict.CONTENT:
+            self.state.save(replace(manifest, bad=Bad(target.data_revision, target.hash, masked(cause))))
         else:
-            verdict = self.evidence.judge(bad, failure, old_files_work)
+            # Each attempt saves the same old files again, which would push out the earlier generations.
+            self.state.save(replace(manifest, generation=manifest.generation - 1))
+            self.state.generations.remove(manifest.generation)
         return PassOutcome(
             ROLLED_BACK,
             target.revision,
-            manifest.changed,
-            error=error,
+            failed.changed,
+            error=message,
             reloaded=True,
             hash=manifest.current.hash,
             verdict=verdict,
         )
 
-    def _reload_current(self, manifest: Manifest) -> PassOutcome:
-        """IDLE with a reload pending: ``current`` is on disk, but the service may not have read it."""
+    def reload_current(self, manifest: Manifest, attempt: int = 1) -> PassOutcome:
+        """Do the pending reload of an idle manifest. Raises CheckError, ReloadError or HealthError."""
         current = manifest.current
         self.checker.check_destinations(self.resource, current, self.state.stage.directory)
-        detail = _NOT_RELOADED if self.sync_only else self.service.load_old_files(manifest)
+        try:
+            detail = _NOT_RELOADED if self.sync_only else self.service.load_old_files(manifest)
+        except HealthError:
+            self._finish(manifest)  # they are loaded, so only the health check is repeated
+            raise
+        except ReloadError as error:
+            self.state.reloaded.write(b"")
+            self.retries.note_failed_reload(error, attempt)
+            raise
         self._finish(manifest)
         return PassOutcome(
             RESUMED, current.revision, manifest.changed, detail, reloaded=True, hash=current.hash
@@ -294,6 +359,7 @@ class Execution:
         idle = manifest.idle()
         if not (self.sync_only and manifest.reload_pending):
             idle = replace(idle, changed=(), reload_pending=False)
+        self.state.reloaded.write(b"")
         self.state.save(idle)
         self.state.acls.note(idle.current.files)
         if not self.sync_only:
@@ -303,12 +369,13 @@ class Execution:
     # Without a swap.
 
     def _keep(self, manifest: Manifest, plan: Plan, snapshot: Snapshot, timing: Timing) -> PassOutcome:
-        """The files are as wanted. Their reload may be pending, and their checks may have changed."""
+        """Keep files that are as wanted. Their reload may be pending, and their checks may have changed."""
         if manifest.phase is Phase.IDLE and manifest.changed and not manifest.reload_pending:
             # The keys have returned to the restored files, which the service has not read.
             manifest = self.state.save(replace(manifest, reload_pending=True))
-        is_pending = manifest.phase is not Phase.IDLE or manifest.reload_pending
-        if is_pending and (settled := self.settle(timing)):
+        if plan.target.keys != (manifest.target or manifest.current).keys:
+            self.retries.forget_all()
+        if manifest.phase is not Phase.IDLE and (settled := self.settle(timing)):
             return settled
         accepted_by = self.state.checks.read()
         if accepted_by and not self.sync_only and accepted_by != (asked := self.checker.asked(self.resource)):

@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from etcd_agent.apply.checks import Checker
-from etcd_agent.apply.evidence import Evidence, Memory
 from etcd_agent.apply.execution import Execution
+from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.observer import Observer
 from etcd_agent.apply.reloads import Reloads
+from etcd_agent.apply.retries import Retries
 from etcd_agent.apply.service import Service
 from etcd_agent.apply.service_watch import ServiceWatch
+from etcd_agent.apply.startup import Startup
 from etcd_agent.apply.swap import Swap
 from etcd_agent.disk import stage
 from etcd_agent.disk.files import FileSystem
@@ -26,12 +28,14 @@ from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.settings import Resource, Safety
+from etcd_agent.model.settings import Resource, Retry, Safety
 from etcd_agent.process import workers
 
 
 class Executor:
-    """``clock`` gives seconds since the epoch, ``sleep`` waits.
+    """Holds the state folders, plugins and locks of all resources.
+
+    ``clock`` gives seconds since the epoch, ``sleep`` waits.
 
     ``sync_only``: only write files, without checks and reloads. A reload that was pending before stays
     pending; files written in this mode need none. ``keep_stage``: keep the last staged files, unless they are
@@ -45,6 +49,8 @@ class Executor:
         plugins: PluginSet,
         *,
         safety: Safety = Safety(),  # noqa: B008 (frozen)
+        retry: Retry = Retry(),  # noqa: B008 (frozen)
+        startup: Startup | None = None,
         files: FileSystem | None = None,
         clock: Callable[[], float] = time.time,
         sleep: Callable[[float], None] = time.sleep,
@@ -59,6 +65,8 @@ class Executor:
         self._state_dir = state_dir
         self._plugins = plugins
         self._safety = safety
+        self._retry = retry
+        self._startup = startup or Startup()
         self._sync_only = sync_only
         self._keep_stage = keep_stage
         self._clock = clock
@@ -84,13 +92,18 @@ class Executor:
     def manifest(self, resource: Resource) -> Manifest:
         return self.state(resource).manifest()
 
+    def memory(self, resource: Resource) -> Memory:
+        return self._memories[resource.name]
+
     def begin(self, resource: Resource) -> Execution:
         """The means for one pass over the resource."""
-        state = self.state(resource)
+        state, memory = self.state(resource), self.memory(resource)
         gate = self._gate if resource.rollout.group and not self._sync_only else None
         service = Service(
             resource,
             state,
+            memory=memory,
+            startup=self._startup,
             plugins=self._plugins,
             observer=self._observer,
             reloads=self._reloads,
@@ -104,7 +117,9 @@ class Executor:
             checker=self.checker,
             swap=Swap(resource, self.files, state),
             service=service,
-            evidence=Evidence(resource, state, service, self._reloads, self._memories[resource.name]),
+            retries=Retries(resource, state, service, memory, self._retry, self._clock),
+            reloads=self._reloads,
+            memory=memory,
             service_watch=self.service_watch,
             gate=gate,
             locks=self._locks,
@@ -113,6 +128,10 @@ class Executor:
             on_swap=self._on_swap,
             tidy=partial(self._tidy, resource),
         )
+
+    def end(self, resource: Resource) -> None:
+        """End a pass, so that other resources no longer wait for the result of its reload."""
+        self._reloads.note_settled(resource)
 
     def _tidy(self, resource: Resource) -> None:
         state = self.state(resource)

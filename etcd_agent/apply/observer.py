@@ -21,12 +21,15 @@ from etcd_agent.model.service import (
     Activity,
     Due,
     ServiceState,
+    are_left_alone,
     due_after,
+    is_left_alone,
     is_loading,
     reload_lacks,
     was_stopped_or_restarted,
 )
 from etcd_agent.model.settings import Resource
+from etcd_agent.systemd.units import Unit
 
 # A reload command may return before the service has begun to reload.
 _IDLE_LIMIT_S = 5.0
@@ -100,7 +103,7 @@ class Reloading:
         self.before, self.after = self.observer.look(self.resource, self.applied), None
 
     def confirm(self) -> None:
-        """Raises ReloadError."""
+        """Wait until the reload shows its effect. Raises ReloadError."""
         self.after = self.observer.await_effect(self.resource, self.applied, self.before)
 
     def explained(self, error: ReloadError) -> ReloadError:
@@ -115,28 +118,54 @@ class Reloading:
         except AgentError:
             return ()
 
-    def due(self, look: Callable[[], States]) -> Due:
-        """After the health test, which says nothing if a service did not run all the time."""
-        due = due_after(self.before)
-        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted(look()) else due
+    @property
+    def is_skipped(self) -> bool:
+        """Whether no service ran, so that neither a success nor a failure says anything about the files."""
+        return are_left_alone(self.before, self.applied.was_running)
+
+    def due(self, now: States) -> Due:
+        """What is left after the health check, which says nothing if a service did not run all the time."""
+        # A unit that hung in its start was restarted, so it has not read older files.
+        missed = [
+            state
+            for state in self.before
+            if is_left_alone(state, self.applied.was_running) or not state.is_unit
+        ]
+        due = due_after(missed)
+        return Due.HEALTH_TEST if due is Due.NOTHING and self._has_stopped_or_restarted(now) else due
+
+    def crash(self, now: States) -> str:
+        """How a service has failed since the reload, with its own message; "" if none has."""
+        if (self.applied.action or self.resource.reload.action).startswith("signal:") or self.is_opaque:
+            return ""  # ending the process may be the way to restart it
+        before = {state.name: state for state in self.before}
+        restarts = {state.name: state.restarts for state in self.after or ()}
+        for state in now:
+            earlier = before.get(state.name)
+            if earlier is None or is_left_alone(earlier, self.applied.was_running):
+                continue
+            if state.activity is Activity.FAILED:
+                return _joined(f"after the reload {state}", earlier.new_errors())
+            if state.restarts > restarts.get(state.name, state.restarts):
+                return _joined(f"after the reload {state.name} has crashed", earlier.new_errors())
+        return ""
+
+    def was_stopped_by_others(self, now: States) -> bool:
+        """Whether someone else has stopped all services since the reload."""
+        is_final = all(state.activity is Activity.STOPPED and not state.is_in_transition for state in now)
+        return is_final and not self.is_opaque and are_left_alone(now, ())
+
+    def was_interrupted(self, now: States) -> bool:
+        """Whether someone else has stopped or restarted a service during a reload that has failed."""
+        # Without its end, the agent's own restart of a unit cannot be told from someone else's.
+        is_own = self.is_opaque or (self.after is None and any(state.is_unit for state in now))
+        return not is_own and self._has_stopped_or_restarted(now)
 
     @property
-    def had_failed(self) -> bool:
-        """Whether a service had failed before the reload."""
-        return any(each.activity is Activity.FAILED for each in self.before)
-
-    @property
-    def was_skipped(self) -> bool:
-        """Whether a service was stopped or starting, so that a success says nothing about the files."""
-        states = (*(self.before if self.resource.reload.cmd is None else ()), *(self.after or ()))
-        return any(each.activity in (Activity.STOPPED, Activity.STARTING) for each in states)
-
-    def was_disturbed(self) -> bool:
-        """After a failure: whether a service did not run all the time, for a reason other than its files."""
-        if not all(each.is_running for each in self.before):
-            return True
-        # A command may itself stop or restart the service.
-        return self.resource.reload.cmd is None and self._has_stopped_or_restarted(self.look_now())
+    def is_opaque(self) -> bool:
+        """Whether the reload is a command that may itself stop or restart the service."""
+        command = self.resource.reload.cmd
+        return command is not None and Unit.of_command(command, self.resource) is None
 
     def _has_stopped_or_restarted(self, states: States) -> bool:
         now = {each.name: each for each in states}

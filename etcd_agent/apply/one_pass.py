@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.execution import Execution
+from etcd_agent.apply.follow_up import follow_up
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.plan import Plan, awaits_trigger
 from etcd_agent.apply.planner import Planner
@@ -29,8 +30,9 @@ from etcd_agent.model.settings import Resource
 
 @dataclass(frozen=True, slots=True)
 class Pass:
-    """``apply``, ``dry_run`` or ``roll_back`` is called once. Without a snapshot, the store is unreachable.
+    """One run over a resource, which decides what is to be done. Call one of its methods, once.
 
+    Without a snapshot, the store is unreachable.
     ``on_rendered`` gets the hash of the planned files.
     """
 
@@ -43,7 +45,7 @@ class Pass:
     on_rendered: Callable[[str], None] = lambda files_hash: None
 
     def apply(self, before: Manifest) -> PassOutcome:
-        """``before``: the present manifest. Raises an AgentError when the resource is FAILED."""
+        """Bring files and service from the manifest ``before`` to the keys. An AgentError means FAILED."""
         snapshot = self.snapshot
         if snapshot is None:
             return self._observed(self._finish_pending())
@@ -59,7 +61,7 @@ class Pass:
         return self._observed(outcome)
 
     def dry_run(self, before: Manifest) -> PassOutcome:
-        """As ``apply``, but it only reports what is to be done."""
+        """Report what ``apply`` would do."""
         snapshot = self.snapshot
         if snapshot is None:
             return unchanged(before)
@@ -78,7 +80,8 @@ class Pass:
 
         Also returns the manifest from before, with the restored content as its target.
         """
-        self.execution.settle()
+        with contextlib.suppress(ReloadError, HealthError):  # the restored files may be the cure
+            self.execution.settle()
         state = self.execution.state
         numbers = state.generations.numbers()
         if not numbers or (number is not None and number not in numbers):
@@ -94,7 +97,7 @@ class Pass:
         if outcome.kind is APPLIED:
             removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
             detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
-            outcome = replace(outcome, detail=detail)
+            outcome = self._observed(replace(outcome, detail=detail))
         return outcome, replace(before, target=plan.target)
 
     def _settle_and_apply(self, snapshot: Snapshot) -> PassOutcome:
@@ -103,13 +106,21 @@ class Pass:
             settled = self.execution.settle()
         except (ReloadError, HealthError, CheckError) as error:
             failure = error  # the old files may be the cause, so continue with the keys
-            timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
         if settled is not None and settled.kind is WAITING:
             return settled
-        plan = self._plan(snapshot)
-        if not plan.actions and failure is not None:
-            raise failure
-        outcome = self.execution.apply(plan, snapshot, timing, self.override)
+        if self.execution.state.manifest().reload_pending and not self.execution.sync_only:
+            timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
+        try:
+            plan = self._plan(snapshot)
+            if not plan.actions and failure is not None and self.override is not Override.ALL:
+                raise failure
+            outcome = self.execution.apply(plan, snapshot, timing, self.override)
+        except AgentError:
+            manifest = self.execution.state.manifest()
+            if manifest.reload_pending or self.execution.memory.probation:
+                with contextlib.suppress(AgentError):  # refused keys must not keep the service down
+                    follow_up(self.execution, unchanged(manifest))
+            raise
         if settled is not None and outcome.kind in (UNCHANGED, HELD):
             outcome = settled.with_findings(held=outcome.error)
         return _with_findings_of(plan, outcome)
@@ -154,7 +165,7 @@ class Pass:
 
     def _observed(self, outcome: PassOutcome) -> PassOutcome:
         try:
-            return self.execution.observe(outcome)
+            return follow_up(self.execution, outcome)
         except AgentError:
             if outcome.kind in (ROLLED_BACK, HELD):
                 return outcome  # the cause of the rollback says more

@@ -250,6 +250,20 @@ def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> st
     return f"{gone} of {len(known)} keys vanished at once{replaced_by} ({setting})"
 
 
+def guard_no_keys(resource: Resource, snapshot: Snapshot, plan: Plan, manifest: Manifest) -> None:
+    """Refuse to replace someone else's file while the resource has no key: its prefix is probably wrong."""
+    if snapshot.entries or not resource.ranges or resource.allow_no_keys:
+        return
+    for action in plan.actions:
+        has_content = action.before is not None and action.before.content.strip()
+        if action.kind is ActionKind.REPLACE and has_content and action.dest not in manifest.owned:
+            raise GuardError(
+                f"there is no key below {', '.join(top or '/' for top in resource.ranges)}, "
+                f"so {action.dest}, which the agent has not written, stays; check the prefix, "
+                f"or set allow_no_keys = true beside `keys` in {resource.source}"
+            )
+
+
 def guard_empty(dest: str, before: FileState | None, after: FileState) -> None:
     if before is not None and before.content.strip() and not after.content.strip():
         raise GuardError(f"{dest} would become empty (safety.refuse_empty)")

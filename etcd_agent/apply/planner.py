@@ -12,7 +12,7 @@ from functools import lru_cache, partial
 
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.modes import Override
-from etcd_agent.apply.plan import Plan, go_back, make_plan, record_of
+from etcd_agent.apply.plan import Plan, go_back, guard_no_keys, make_plan, record_of
 from etcd_agent.apply.redact import masked
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Content
@@ -26,11 +26,11 @@ from etcd_agent.render.renderer import Renderer
 from etcd_agent.store import apis, schema
 
 _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
-"""By ``Resource.sources``."""
+"""Gives the renderer for the templates in ``Resource.sources``."""
 
 
 class Planner:
-    """``renderer`` is that of the deployed templates."""
+    """Makes the plans of all resources. ``renderer`` is that of the deployed templates."""
 
     def __init__(self, config: AgentConfig, plugins: PluginSet, executor: Executor) -> None:
         self._config = config
@@ -65,7 +65,7 @@ class Planner:
         self._accepted = {resource.name: cluster_id for resource in self._config.resources}
 
     def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
-        """It ends when the accepted keys are in force, not with a pass that waits or is rolled back."""
+        """End the acceptance of a store if its keys are in force now. A pass that waits or fails keeps it."""
         if _goes_back(snapshot, before) and not _goes_back(
             snapshot, self._executor.manifest(resource).current
         ):
@@ -83,7 +83,7 @@ class Planner:
         *,
         accepts_store: bool = False,
     ) -> Plan:
-        """Raises SchemaError, RenderError, GuardError, FilesError."""
+        """Plan an apply of the snapshot. Raises SchemaError, RenderError, GuardError, FilesError."""
         state = self._executor.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
@@ -111,6 +111,8 @@ class Planner:
             leased=state.leased(),
             folder_groups=self._folder_groups(disk),
         )
+        if override is not Override.ALL:
+            guard_no_keys(resource, snapshot, plan, manifest)
         of_backend = apis.warnings(self._config.backend, snapshot)
         return replace(plan, warnings=(*of_backend, *plan.warnings, *warnings))
 

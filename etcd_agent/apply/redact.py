@@ -268,7 +268,8 @@ def cleaned(result: Result) -> Result:
         return result
     if isinstance(result, AgentError):
         return type(result)(masked(str(result)))
-    return replace(result, detail=masked(result.detail), error=masked(result.error))
+    findings = replace(result.findings, unhealthy=masked(result.findings.unhealthy))
+    return replace(result, detail=masked(result.detail), error=masked(result.error), findings=findings)
 
 
 @contextmanager

@@ -64,6 +64,24 @@ class Reloads:
         self._services: dict[str, threading.Lock] = {}
         self._coming: dict[tuple[str, str | None, bool], _Round] = {}
         self._failures: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by target and resource
+        self._unsettled: dict[str, tuple[str, ...]] = {}  # names of resources, and their targets
+
+    def note_reload(self, resource: Resource) -> None:
+        """Record that the resource reloads its service, which may be unhealthy until ``note_settled``."""
+        with self._lock:
+            self._unsettled[resource.name] = targets(resource)
+
+    def note_settled(self, resource: Resource) -> None:
+        with self._lock:
+            self._unsettled.pop(resource.name, None)
+
+    def is_unsettled_by_others(self, resource: Resource) -> bool:
+        """Whether another resource has reloaded the same service, and still waits for the result."""
+        own = set(targets(resource))
+        with self._lock:
+            return any(
+                own.intersection(names) for name, names in self._unsettled.items() if name != resource.name
+            )
 
     def note_failure(self, resource: Resource) -> None:
         """The reload or the health test has failed with new files of the resource."""
@@ -89,7 +107,7 @@ class Reloads:
                 self._expected[resource.name] = resource.reload.name
 
     def dismiss(self, resource: Resource) -> None:
-        """The pass has ended."""
+        """Let the named reload go on without the resource, whose pass has ended."""
         with self._lock:
             self._arrive(resource)
 
@@ -188,4 +206,5 @@ def _together(one: Applied, other: Applied) -> Applied:
         changed=tuple(dict.fromkeys((*one.changed, *other.changed))),
         keys=tuple(sorted({*one.keys, *other.keys})),
         resources=tuple(dict.fromkeys((*one.resources, *other.resources))),
+        was_running=(*one.was_running, *other.was_running),
     )

@@ -1,30 +1,39 @@
-"""The service of a resource during one pass: its reload, its health test, its bake time and its state.
+"""The service of a resource during one pass: its state before the change, its reload, health and bake time.
 
-The plugins are asked for the state before a reload, until it shows its effect, and after the health test.
-The last answer also serves the end of the pass, unless another health test has taken time since.
+A service that is not running gets only its files. One that was restarted gets its time to start. A health
+check that failed before the change cannot fail the change.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from etcd_agent.apply.hardening import with_remedy
+from etcd_agent.apply.health import Failing, HealthChecks, new_failures, unhealthy
+from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.observer import Observer, Reloading, States
 from etcd_agent.apply.reloads import Reloads
+from etcd_agent.apply.startup import Startup
 from etcd_agent.apply.swap import templates_of
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, HealthError, ReloadError
+from etcd_agent.errors import AgentError, ReloadError
 from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
-from etcd_agent.model.results import Applied, Problem
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import Activity, Due, are_left_alone, is_left_alone
 from etcd_agent.model.settings import Resource
 
 # The action with the greatest effect comes first: one action covers all changed files.
 _ACTIONS = ("restart", "reload-or-restart", "reload")
 _BAKE_STEP_S = 0.125
+_POLL_S = 0.25
+# systemd calls most units active before they have read a file. Most that refuse one have exited by then.
+_SETTLE_S = 2.0
 
 
 class BakeInterruptedError(Exception):
@@ -32,8 +41,9 @@ class BakeInterruptedError(Exception):
 
 
 class Service:
-    """``gate``: that of the resource's rollout group, if it has one. ``step``: as ``FileSystem.step``.
+    """Reloads and checks the services of one resource.
 
+    ``gate``: that of the resource's rollout group, if it has one. ``step``: as ``FileSystem.step``.
     ``reloading`` is the latest reload of this pass.
     """
 
@@ -42,39 +52,33 @@ class Service:
         resource: Resource,
         state: StateFolder,
         *,
+        memory: Memory,
         plugins: PluginSet,
         observer: Observer,
         reloads: Reloads,
+        startup: Startup,
         gate: Gate | None,
         sleep: Callable[[float], None],
         step: Callable[[str, str], None],
     ) -> None:
         self._resource = resource
         self._state = state
+        self._memory = memory
         self._plugins = plugins
         self._observer = observer
         self._reloads = reloads
+        self._startup = startup
         self._gate = gate
         self._sleep = sleep
         self._step = step
+        self._checks = HealthChecks(resource, plugins, memory, self._pause)
+        # The last answers of this pass, which also serve its end.
         self._last_look: tuple[Applied, States] | None = None
+        self._last_failing: Failing = {}
+        self._is_loading = False
         self.reloading: Reloading | None = None
 
-    def load_new_files(self, manifest: Manifest) -> str:
-        """Reload with the manifest's target and test health, also for the bake time.
-
-        Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
-        """
-        assert manifest.target is not None
-        applied = self._applied(manifest, manifest.target, changed_keys(manifest.current, manifest.target))
-        detail = self._load(applied, manifest.target)
-        if self._gate is not None:
-            self._bake(self._gate, applied)
-        return detail
-
-    def load_old_files(self, manifest: Manifest) -> str:
-        """As ``load_new_files``, with the manifest's current files, which need no bake time."""
-        return self._load(self._applied(manifest, manifest.current, (), rollback=True), manifest.current)
+    # Questions, which disturb no service.
 
     def at_rest(self, content: Content) -> Applied:
         """The hooks' argument when no reload is under way. It lacks the files with ``action = "none"``."""
@@ -82,48 +86,209 @@ class Service:
         files = tuple(dest for dest in content.files if dest not in known or known[dest].action != "none")
         return Applied(content.revision, files, (), resources=(self._resource.name,))
 
-    def look(self, at_rest: Applied) -> States:
-        """The state of the services. Raises ReloadError or CheckError."""
+    def look(self, content: Content) -> States:
+        """The state of the services at the end of a pass. Raises ReloadError or CheckError."""
+        at_rest = self.at_rest(content)
         if self._last_look is None or self._last_look[0] != at_rest:
             self._last_look = (at_rest, self._observer.look(self._resource, at_rest) if at_rest.files else ())
         return self._last_look[1]
 
-    def await_health(self, applied: Applied) -> None:
-        """Raises HealthError if the last retry fails too."""
-        self._last_look = None
-        health = self._resource.health
-        found: list[Problem] = []
-        for attempt in range(1 + health.retries):
-            if attempt:
-                self._sleep(health.interval_s)
-            found = self._plugins.veto("agent_health", resource=self._resource, applied=applied)
-            if not found:
-                return
-        raise HealthError("unhealthy: " + "; ".join(map(str, found)))
+    def is_stopped(self, content: Content) -> bool:
+        """Whether no service runs, and the agent has none to bring back."""
+        return are_left_alone(self._states(content), self._to_bring_back(self._state.manifest()))
 
-    def is_healthy(self, content: Content) -> bool | None:
-        """One health test of the service as it is, as evidence for the verdict on a failure."""
-        if not self._resource.rollback.enabled:
-            return False
-        self._last_look = None
+    def has_crashed(self, content: Content) -> bool:
+        """Whether a service that ran before the last change has failed."""
+        was_running = self._state.baseline().running
+        states = self._states(content)
+        return any(state.activity is Activity.FAILED and state.name in was_running for state in states)
+
+    def works(self, content: Content) -> bool:
+        """Whether the service runs and is healthy, as far as the agent can tell."""
+        states = self._states(content)
+        return (not states or any(state.is_running for state in states)) and self.is_healthy(content)
+
+    def is_healthy(self, content: Content) -> bool:
+        """Whether all health checks pass at the first try. Safe from any thread."""
+        return not self._checks.failing(self._as_reloaded(content))
+
+    def check_health(self, content: Content) -> Failing:
+        """Check files that are in force, but have not passed the health check yet.
+
+        Returns the checks that failed before their apply too. Raises HealthError if another one fails.
+        """
+        failed_before = self._state.baseline().failing_checks
+        failing = self._last_failing
+        if not failing:
+            states = self.look(content)
+            failing = self._checks.repeat(
+                partial(self._checks.failing, self._as_reloaded(content)),
+                retries=0 if failed_before else self._resource.health.retries,
+            )
+            if not failing:
+                self._checks.note_started(states)
+        if new_failures(failing, failed_before):
+            raise unhealthy(failing)
+        return failing
+
+    def rest_of_start_s(self, content: Content) -> float:
+        """How long a unit that someone has just started may still take to become healthy."""
+        return self._checks.rest_of_start(self.look(content))
+
+    @property
+    def probation_s(self) -> float:
+        """How long a crash counts against the last restart of a unit that has no health check."""
+        reloading = self.reloading
+        if reloading is None or self._resource.health.configured or reloading.is_skipped:
+            return 0.0
+        old_pids = {state.pid for state in reloading.before}
+        restarted = [
+            state for state in reloading.after or () if state.pid not in old_pids and not state.restarts
+        ]
+        return max((state.start_timeout_s for state in restarted), default=0.0)
+
+    def was_merely_reloaded(self) -> bool:
+        """Whether the last reload, which has failed, has restarted nothing."""
+        return self.reloading is not None and self._checks.is_mere_reload(self.reloading)
+
+    def _states(self, content: Content) -> States:
+        with contextlib.suppress(AgentError):  # the reload, or the end of the pass, reports it
+            states = self._observer.look(self._resource, self._as_reloaded(content))
+            timeouts_s = (state.start_timeout_s for state in states)
+            self._memory.start_timeout_s = max([self._memory.start_timeout_s, *timeouts_s])
+            return states
+        return ()
+
+    def _as_reloaded(self, content: Content) -> Applied:
+        at_rest = self.at_rest(content)
+        return replace(at_rest, changed=at_rest.files)
+
+    # Before a change.
+
+    def record_baseline(self, manifest: Manifest, *, is_urgent: bool = False) -> None:
+        """Record which services run and which checks fail, before the manifest's files are replaced.
+
+        A service that is starting gets its time first, unless the change ``is_urgent``.
+        """
+        may_wait = self._startup.is_over and not is_urgent
+        self._reloads.note_settled(self._resource)
+        while True:
+            baseline = self._baseline(manifest, may_wait=may_wait)
+            is_well = not baseline.stopped and not baseline.failing_checks
+            if is_well or not may_wait or not self._await_other_resources():
+                break
+        self._memory.failures_of_others = self._reloads.failures_of_others(self._resource)
+        self._state.save_baseline(baseline)
+
+    def _await_other_resources(self) -> bool:
+        """Wait for other resources' reloads of this service. Returns whether there were any."""
+        has_waited = False
+        while self._reloads.is_unsettled_by_others(self._resource):
+            self._reloads.dismiss(self._resource)  # a named reload must not wait for a pass that waits for it
+            self._sleep(_POLL_S)
+            has_waited = True
+        return has_waited
+
+    def _baseline(self, manifest: Manifest, *, may_wait: bool) -> Baseline:
+        states, owed = self._states(manifest.current), self._to_bring_back(manifest)
+        running = tuple(
+            state.name for state in states if not is_left_alone(replace(state, is_required=False), owed)
+        )
+        stopped = tuple(state.name for state in states if state.name not in running)
+        if not self._resource.rollback.enabled or (states and not any(state.is_running for state in states)):
+            return Baseline(running, stopped)
+        failing = set(self._failing_before_change(manifest.current, states, may_wait=may_wait))
+        if manifest.changed:  # the service may still run with files that were rolled back
+            failing.intersection_update(self._state.baseline().failing_checks)
+        return Baseline(running, stopped, tuple(sorted(failing)))
+
+    def _to_bring_back(self, manifest: Manifest) -> tuple[str, ...]:
+        """The services that ran before a change from which they have not recovered."""
+        return self._state.baseline().running if manifest.reload_pending or manifest.changed else ()
+
+    def _failing_before_change(self, content: Content, states: States, *, may_wait: bool) -> Failing:
         applied = Applied(content.revision, tuple(content.files), (), resources=(self._resource.name,))
-        return self._plugins.is_healthy_before_apply(resource=self._resource, applied=applied)
+        check = partial(self._checks.failing, applied, before_apply=True)
+        start_s = self._checks.rest_of_start(states) if self._resource.health.configured else 0.0
+        if may_wait:
+            # One retry, so that a single lost request does not switch the check off.
+            failing = self._checks.repeat(
+                check, retries=min(1, self._resource.health.retries), start_s=start_s
+            )
+        elif (failing := check()) and start_s:
+            return {}  # it may only be starting
+        self._checks.note_started(states)
+        return failing
+
+    # After a change.
+
+    def load_new_files(self, manifest: Manifest) -> str:
+        """Reload with the manifest's target and check health, also for the bake time.
+
+        Returns a line for the log. Raises ReloadError, HealthError or BakeInterruptedError.
+        """
+        assert manifest.target is not None
+        applied = self._applied(manifest, manifest.target, changed_keys(manifest.current, manifest.target))
+        return self._load(applied, manifest.target, self._gate)
+
+    def load_old_files(self, manifest: Manifest) -> str:
+        """Reload with the manifest's current files and check health. They need no bake time."""
+        return self._load(
+            self._applied(manifest, manifest.current, (), rollback=True), manifest.current, None
+        )
 
     def _applied(
         self, manifest: Manifest, content: Content, keys: tuple[str, ...], *, rollback: bool = False
     ) -> Applied:
-        action, name = _action(self._resource, manifest), self._resource.name
+        baseline = self._state.baseline()
         return Applied(
-            content.revision, tuple(content.files), manifest.changed, rollback, action, keys, (name,)
+            content.revision,
+            tuple(content.files),
+            manifest.changed,
+            rollback=rollback,
+            action=_action(self._resource, manifest),
+            keys=keys,
+            resources=(self._resource.name,),
+            was_running=baseline.running,
+            was_stopped=baseline.stopped,
         )
 
-    def _load(self, applied: Applied, content: Content) -> str:
-        self._last_look = None
+    def _load(self, applied: Applied, content: Content, gate: Gate | None) -> str:
+        self._last_look, self._last_failing = None, {}
         reloading = self.reloading = Reloading(self._observer, self._resource, applied)
+        if self._state.reloaded.read():
+            detail = "the service has loaded the files before"
+            reloading.look_before()
+            reloading.after = reloading.before
+        else:
+            detail = self._reload_in_turn(reloading)
+        if reloading.is_skipped:
+            self._state.note_due(reloading.due(()))
+            return detail
+        self._is_loading = True
+        try:
+            if self.probation_s:
+                self._pause(_SETTLE_S)
+            self._await_health(reloading, content, self._checks.time_to_start_after(reloading))
+            self._reloads.note_settled(self._resource)
+            if gate is not None:
+                self._bake(gate, reloading, content)
+        finally:
+            self._is_loading = False
+        return detail
+
+    def _reload_in_turn(self, reloading: Reloading) -> str:
+        """Reload when the agent is ready, and no other reload of the service is running."""
+        if not self._startup.is_over and self._may_wait_for_a_unit(reloading):
+            self._pause(0.0)
         self._step("before reload", self._resource.name)
         try:
-            reload = partial(self._reload, reloading)
-            detail = self._reloads.run(self._resource, applied, reload, before_sharing=reloading.look_before)
+            detail = self._reloads.run(
+                self._resource,
+                reloading.applied,
+                partial(self._reload, reloading),
+                before_sharing=partial(self._begin_reload, reloading),
+            )
         except AgentError:
             raise
         except Exception as error:  # a bug in a provider fails this step only
@@ -131,39 +296,93 @@ class Service:
         if reloading.after is None:  # the reload of another resource has covered this one
             reloading.confirm()
         self._step("after reload", self._resource.name)
-        self.await_health(applied)
-        if reloading.before:
-            self._state.note_due(reloading.due(partial(self._look_after_health, reloading, content)))
         return str(detail or "no reload configured")
 
-    def _reload(self, reloading: Reloading, applied: Applied) -> str | None:
+    def _may_wait_for_a_unit(self, reloading: Reloading) -> bool:
         reloading.look_before()
+        if reloading.is_opaque:
+            return True
+        if reloading.before:
+            return not reloading.is_skipped
+        settings = self._resource.reload
+        is_unobserved = settings.cmd is not None or not settings.observe
+        return is_unobserved or self._plugins.has_foreign("agent_reload", self._resource)
+
+    def _begin_reload(self, reloading: Reloading) -> None:
+        self._reloads.note_reload(self._resource)
+        reloading.look_before()
+        # A service may have started since the files were written.
+        baseline = self._state.baseline()
+        running = (*baseline.running, *(state.name for state in reloading.before if state.is_running))
+        self._state.save_baseline(replace(baseline, running=tuple(dict.fromkeys(running))))
+
+    def _reload(self, reloading: Reloading, applied: Applied) -> str | None:
+        self._begin_reload(reloading)
         try:
             done: str | None = self._plugins.provide("agent_reload", resource=self._resource, applied=applied)
         except ReloadError as error:
-            raise reloading.explained(with_remedy(error)) from error
+            if not reloading.is_skipped:
+                raise reloading.explained(with_remedy(error)) from error
+            done = f"not reloaded: {error}"
         reloading.confirm()
         return done
 
-    def _look_after_health(self, reloading: Reloading, content: Content) -> States:
+    def _await_health(
+        self, reloading: Reloading, content: Content, start_s: float, *, is_baking: bool = False
+    ) -> None:
+        """Wait until the checks pass. Raises ReloadError as soon as a service crashes, or HealthError."""
+        baseline = self._state.baseline()
+        states: States = ()
+
+        def check() -> Failing:
+            nonlocal states
+            failing = self._checks.failing(reloading.applied)
+            states = self._look_again(reloading, content)
+            if crash := reloading.crash(states):
+                raise ReloadError(crash)
+            self._last_failing = {} if reloading.was_stopped_by_others(states) else failing
+            # Right after the reload, all checks get their time: the change may be the cure.
+            return new_failures(self._last_failing, baseline.failing_checks if is_baking else ())
+
+        self._checks.repeat(check, retries=self._resource.health.retries, start_s=start_s)
+        self._checks.note_started(states)
+        failing = self._last_failing
+        self._state.note_due(reloading.due(states) or (Due.HEALTH_TEST if failing else Due.NOTHING))
+        if new_failures(failing, baseline.failing_checks):
+            raise unhealthy(failing)
+        self._state.save_baseline(replace(baseline, failing_checks=tuple(sorted(failing))))
+
+    def _look_again(self, reloading: Reloading, content: Content) -> States:
+        self._last_look = None
+        if not reloading.before:
+            return ()
         with contextlib.suppress(AgentError):  # the end of the pass asks again, and reports it
-            if states := self.look(self.at_rest(content)):
+            if states := self.look(content):
                 return states
         return reloading.look_now()
 
-    def _bake(self, gate: Gate, applied: Applied) -> None:
-        """Test health for the bake time before other hosts may follow."""
+    def _bake(self, gate: Gate, reloading: Reloading, content: Content) -> None:
+        """Check health for the bake time before other hosts may follow."""
         pause_s = unchecked_s = 0.0
         while (rest_s := gate.bake(self._resource, pause_s)) != 0:
             self._last_look = None
             if rest_s is None:
                 raise BakeInterruptedError
             pause_s = min(rest_s, _BAKE_STEP_S)
-            self._sleep(pause_s)
+            self._pause(pause_s)
             unchecked_s += pause_s
             if unchecked_s >= self._resource.health.interval_s or pause_s == rest_s:
                 unchecked_s = 0.0
-                self.await_health(applied)
+                # Another resource, or a person, may have restarted the service.
+                start_s = self._checks.rest_of_start(reloading.look_now())
+                self._await_health(reloading, content, start_s, is_baking=True)
+
+    def _pause(self, seconds: float) -> None:
+        """Wait for a service, which may itself wait until the agent is ready."""
+        if self._is_loading:
+            self._state.reloaded.write(b"yes")  # an agent that is restarted now need not reload again
+        self._startup.wait(self._resource.name)
+        self._sleep(seconds)
 
 
 def _action(resource: Resource, manifest: Manifest) -> str | None:

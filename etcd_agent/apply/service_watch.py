@@ -1,4 +1,4 @@
-"""Notices that a service has started or stopped since the last pass of its resource.
+"""Notices that a service has started, stopped or recovered since the last pass of its resource.
 
 The end of a known process shows in /proc. Otherwise the plugins are asked, less often.
 """
@@ -26,6 +26,7 @@ class _Seen:
     resource: Resource
     applied: Applied
     states: States
+    needs_pass: Callable[[], bool] | None
     unasked_s: float = 0.0
 
 
@@ -38,11 +39,20 @@ class ServiceWatch:
         self._lock = threading.Lock()
         self._seen: dict[str, _Seen] = {}
 
-    def note(self, resource: Resource, applied: Applied, states: States) -> None:
-        """The status of the resource rests on this observation."""
+    def note(
+        self,
+        resource: Resource,
+        applied: Applied,
+        states: States,
+        needs_pass: Callable[[], bool] | None = None,
+    ) -> None:
+        """Record the observation on which the resource's status rests.
+
+        ``needs_pass`` is asked about a service that is not healthy, and says when that has changed.
+        """
         with self._lock:
-            if states:
-                self._seen[resource.name] = _Seen(resource, applied, states)
+            if states or needs_pass:
+                self._seen[resource.name] = _Seen(resource, applied, states, needs_pass)
             else:
                 self._seen.pop(resource.name, None)
 
@@ -61,6 +71,7 @@ class ServiceWatch:
 
     def _has_changed(self, seen: _Seen, alive: set[int]) -> bool:
         is_quiet = all(state.is_running and (not state.pid or state.pid in alive) for state in seen.states)
+        is_quiet = is_quiet and seen.needs_pass is None
         # A master outlives the workers that serve, as long as old connections last.
         if is_quiet and all(state.pid and state.workers is None for state in seen.states):
             return False
@@ -68,6 +79,8 @@ class ServiceWatch:
         if seen.unasked_s < (_ASK_RUNNING_S if is_quiet else _ASK_NOT_RUNNING_S):
             return False
         seen.unasked_s = 0.0
+        if seen.needs_pass is not None and seen.needs_pass():
+            return True
         try:
             now = self._observer.look(seen.resource, seen.applied)
         except AgentError:

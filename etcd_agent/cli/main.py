@@ -58,7 +58,7 @@ __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
     "Set up": ("init", "adopt", "convert", "check-config", "roles"),
-    "Run": ("run", "once", "exec"),
+    "Run": ("run", "reload", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
     "All hosts": ("fleet", "rollout"),
@@ -72,6 +72,7 @@ MODULES = {
     "check-config": "config_check",
     "roles": "roles",
     "exec": "child",
+    "reload": "reload",
     "explain": "explain",
     **dict.fromkeys(("plan", "put"), "preview"),
     **dict.fromkeys(("history", "apply", "rollback", "accept-cluster"), "change"),
@@ -129,8 +130,21 @@ def cli(context: click.Context) -> None:
 @click.option("--noop", is_flag=True, help="log what would be done and do nothing")
 @click.option("--accept-cluster", "accepted", is_flag=True, help="as accept_cluster in [safety]")
 @_SYNC_ONLY
+@click.option(
+    "--config-error-status",
+    type=click.IntRange(1, 255),
+    default=1,
+    metavar="N",
+    help="the exit status if the configuration is invalid; the unit then does not restart",
+)
 @click.pass_obj
-def run(load_config: LoadConfig, noop: bool = False, accepted: bool = False, sync_only: bool = False) -> None:
+def run(
+    load_config: LoadConfig,
+    noop: bool = False,
+    accepted: bool = False,
+    sync_only: bool = False,
+    config_error_status: int = 1,
+) -> None:
     """Follow the store and apply every change, until SIGTERM.
 
     SIGHUP loads the configuration again; if the new one is invalid, the old one stays in force.
@@ -144,7 +158,16 @@ def run(load_config: LoadConfig, noop: bool = False, accepted: bool = False, syn
         config = replace(config, noop=config.noop or noop, safety=safety)
         return replace(config, sync_only=config.sync_only or sync_only)
 
-    sys.exit(Agent(load_again(), load_config=load_again).run())
+    try:
+        config = load_again()
+        plugins = PluginSet(config.plugins, builtin_plugins())
+        for resource in config.resources:
+            plugins.check_settings(resource)
+    except ConfigError as error:
+        error.exit_status = config_error_status
+        raise
+    # Later errors, such as a certificate or an address that is not there yet, may end by themselves.
+    sys.exit(Agent(config, load_config=load_again, plugins=plugins).run())
 
 
 @cli.command()
@@ -221,7 +244,7 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
       1  the agent does not run or does not answer; its last status is shown
       4  the agent cannot reach the store
       6  a resource has failed, was rolled back, was changed by hand or still waits,
-         or its service is not running
+         its service is not running, or the agent has refused a reload
     """
     config = load_config()
     said, alive = None, is_locked(config.state_dir)
@@ -247,7 +270,7 @@ def _status_of(said: AgentStatus) -> int:
     well = (
         each.state is State.APPLIED and not each.reload_pending and not each.drift for each in said.resources
     )
-    return 0 if all(well) else CHANGES
+    return 0 if all(well) and not said.reload_error else CHANGES
 
 
 @cli.command()

@@ -193,6 +193,7 @@ def _backend(root: Table) -> Backend:
         attempts=retry_table.take("attempts", tables.integer(0, 10**6), 0),
         backoff_s=retry_table.take("backoff", converters.positive_duration, 0.25),
         max_backoff_s=retry_table.take("max_backoff", converters.positive_duration, 60.0),
+        is_explicit="attempts" in retry_table,
         jitter=retry_table.take("jitter", tables.boolean, True),
     )
     retry_table.finish()

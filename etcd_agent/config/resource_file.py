@@ -129,6 +129,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     drift = head.take("drift", tables.choice("report", "repair", "ignore"), "repair")
     wait = wait_settings(head.table("wait"), defaults.wait)
     interval_s = head.take("interval", converters.positive_duration, None)
+    allow_no_keys = head.take("allow_no_keys", tables.boolean, False)
     head.finish()
     templates = tuple(_template(table) for table in root.tables("template"))
     if not templates:
@@ -143,6 +144,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         wait=wait,
         requires=requires,
         drift=drift,
+        allow_no_keys=allow_no_keys,
         check=_check(root.table("check"), defaults),
         reload=_reload(root.table("reload"), defaults),
         health=_health(root.table("health")),
@@ -207,10 +209,12 @@ def _confd_resource(root: Table, path: str, defaults: ResourceDefaults) -> Resou
     reload = Reload(
         cmd=table.take("reload_cmd", tables.command, None),
         timeout_s=table.take("reload_cmd_timeout", tables.duration, 0.0) or defaults.reload_timeout_s,
+        has_own_timeout="reload_cmd_timeout" in table,
         min_interval_s=table.take("min_reload_interval", tables.duration, 0.0),
     )
     debounce_s = table.take("debounce", tables.duration, None)
     interval_s = table.take("interval", converters.positive_duration, None)
+    allow_no_keys = table.take("allow_no_keys", tables.boolean, False)
     template = _template(table, lenient=True)
     root.finish(lenient=True)
     resource = Resource(
@@ -226,6 +230,7 @@ def _confd_resource(root: Table, path: str, defaults: ResourceDefaults) -> Resou
         rollout=defaults.rollout,
         interval_s=interval_s,
         is_confd=True,
+        allow_no_keys=allow_no_keys,
         outside_keys=outside_keys,
     )
     _check_destinations(root, resource)
@@ -350,6 +355,7 @@ def _own_reload(table: Table, timeout_s: float) -> Reload:
         splay_s=table.take("splay", tables.duration, 0.0),
         min_interval_s=table.take("min_interval", tables.duration, 0.0),
         timeout_s=table.take("timeout", converters.positive_duration, timeout_s),
+        has_own_timeout="timeout" in table,
         observe=table.take("observe", tables.boolean, True),
     )
     table.finish()
@@ -363,6 +369,7 @@ def _health(table: Table) -> Health:
         http=table.take("http", converters.url, None),
         expect=table.take("expect", tables.integer(100, 599), 200),
         cmd=table.take("cmd", tables.command, None),
+        waits_for_start="retries" not in table,
         retries=table.take("retries", tables.integer(0, 1000), 5),
         interval_s=table.take("interval", tables.duration, 1.0),
         timeout_s=table.take("timeout", converters.positive_duration, 5.0),

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING
 from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.reloads import Reloads, targets
+from etcd_agent.apply.startup import Startup
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Endpoints, Order
@@ -78,6 +79,13 @@ class _Swapping:
 
 
 @dataclass(frozen=True, slots=True)
+class _Written:
+    """The first pass of the resource has written its files, and its reload waits for READY=1."""
+
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class _ServiceChanged:
     """The service of the resource has started or stopped."""
 
@@ -88,6 +96,7 @@ Message = (
     Finished
     | _Wake
     | _Swapping
+    | _Written
     | _ServiceChanged
     | Order
     | GroupListed
@@ -106,6 +115,7 @@ class Agent:
         *,
         load_config: Callable[[], AgentConfig] | None = None,
         notifier: Notifier | None = None,
+        plugins: PluginSet | None = None,
     ) -> None:
         """Raises ConfigError: a plugin or its settings are refused, a certificate cannot be read."""
         self._config = config
@@ -116,6 +126,9 @@ class Agent:
         self._started = time.time()
         self._grace_ends_at = time.monotonic() + config.start_grace_s
         self._ready = False
+        self._startup = Startup(self._note_written if self._notifier.is_heard else None)
+        self._written: set[str] = set()
+        self._reload_error = ""
         self._exit_status = 0
         self._orders: dict[str, Order] = {}
         from etcd_agent.daemon.metrics import Metrics  # slow to import, and only needed here
@@ -127,7 +140,7 @@ class Agent:
         self._store = Store(config)
         config = self._config = with_readable_layers(config, self._store)
         self._services = Services(config, self._store.client, self._wake)
-        self._applier = self._make_applier(config, self._services)
+        self._applier = self._make_applier(config, self._services, plugins)
         self._scheduler = Scheduler(
             config.backend.retry,
             config.interval_s,
@@ -143,14 +156,17 @@ class Agent:
         self._endpoints = Endpoints(self)
         self._planner: Planner | None = None
 
-    def _make_applier(self, config: AgentConfig, services: Services) -> ResourceApplier:
-        plugins = PluginSet(config.plugins, passes.builtin_plugins())
+    def _make_applier(
+        self, config: AgentConfig, services: Services, plugins: PluginSet | None = None
+    ) -> ResourceApplier:
+        plugins = plugins or PluginSet(config.plugins, passes.builtin_plugins())
         return passes.make_applier(
             config,
             plugins,
             gate=services.gate,
             locks=self._locks,
             reloads=self._reloads,
+            startup=self._startup,
             sleep=self._sleep,
             on_swap=lambda name: self._inbox.put(_Swapping(name)),
         )
@@ -233,6 +249,9 @@ class Agent:
     def _wake(self, name: str) -> None:
         self._inbox.put(_Wake(name))
 
+    def _note_written(self, name: str) -> None:
+        self._inbox.put(_Written(name))
+
     def _watch_services(self) -> None:
         """In a thread, because a plugin may run a command to see its service."""
         while not self._stopping.wait(service_watch.INTERVAL_S):
@@ -300,6 +319,8 @@ class Agent:
                 self._scheduler.wake(name)
             case _Swapping(name):
                 self._scheduler.swapping(name)
+            case _Written(name):
+                self._written.add(name)
             case _ServiceChanged(resource):
                 self._scheduler.service_changed(resource, now)
             case Order():
@@ -327,6 +348,13 @@ class Agent:
     def _accept(self, order: Order) -> None:
         """Start an order."""
         now = time.monotonic()
+        if order.kind == "reload":
+            self._reload_config()
+            if self._reload_error:
+                order.refuse(f"reload refused, the old configuration stays: {self._reload_error}")
+            else:
+                order.answer.put({"message": "the configuration is loaded again", "exit_status": 0})
+            return
         if order.kind == "accept-cluster":
             cluster_id = self._watch_groups.accept()
             self._applier.accept(cluster_id)
@@ -382,10 +410,13 @@ class Agent:
             self._take_over(config)
         except AgentError as error:
             logger.error("reload refused, the old configuration stays: %s", error)
+            self._reload_error = str(error)
         else:
+            self._reload_error = ""
             logger.info("configuration loaded again: %d resources", len(config.resources))
             _warn_of_others(config)
-        self._notifier.ready()
+        self._file.touch()
+        self._notify_ready()
 
     def _take_over(self, config: AgentConfig) -> None:
         """Replace the configuration. Every step that may refuse the new one comes before the old
@@ -457,14 +488,22 @@ class Agent:
         if not self._ready and self._may_be_ready():
             self._ready = True
             self._file.touch()
-            status = self.status()
-            self._notifier.status(summary(status))
-            logger.info("ready: %s", summary(status))
-            self._notifier.ready()
-        if not self._ready and self._scheduler.running:
+            logger.info("ready: %s", summary(self.status()))
+        if not self._startup.is_over and (self._ready or self._are_files_written(now)):
+            self._notify_ready()
+        if not self._startup.is_over and self._scheduler.running:
             self._notifier.extend_start(30.0)
         if not self._stuck(now):
             self._notifier.progress(now)
+
+    def _notify_ready(self) -> None:
+        self._notifier.status(summary(self.status()))
+        self._notifier.ready()
+        self._startup.end()
+
+    def _are_files_written(self, now: float) -> bool:
+        """Whether only reloads are left. They do not wait longer than ``start_grace`` for other files."""
+        return bool(self._written) and (self._scheduler.passed(self._written) or now >= self._grace_ends_at)
 
     def _may_be_ready(self) -> bool:
         """After the first complete pass of all resources; without the store, if all files are
@@ -489,7 +528,9 @@ class Agent:
         for each in self._config.resources:
             reloads_s.update(dict.fromkeys(targets(each), 2 * math.ceil(each.reload.timeout_s)))
         limits = {
-            each.name: render_s + passes.limit_s(each) + sum(reloads_s[name] for name in targets(each))
+            each.name: render_s
+            + passes.limit_s(each, self._applier.start_timeout_s(each))
+            + sum(reloads_s[name] for name in targets(each))
             for each in self._config.resources
         }
         return any(now - since > limits.get(name, 0.0) + _STUCK_AFTER_S for name, since in running.items())
@@ -521,6 +562,7 @@ class Agent:
             is_store_replaced=self._watch_groups.is_store_replaced,
             stopping=self._stopping.is_set(),
             ready=self._ready,
+            reload_error=self._reload_error,
             cluster_id=self._watch_groups.cluster_id,
             services=self._services.offered,
             resources=tuple(self._scheduler.statuses.values()),
@@ -528,6 +570,7 @@ class Agent:
 
     def _stop(self) -> int:
         self._notifier.stopping()
+        self._startup.end()
         self._notifier.status(summary(self.status()))
         self._watch_groups.stop()
         if self._planner is not None:

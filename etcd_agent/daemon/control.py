@@ -24,7 +24,7 @@ _ORDER_LIMIT_S = 3600.0
 
 @dataclass(slots=True)
 class Order:
-    """An operator's order for the running agent: ``kind`` is apply, rollback or accept-cluster."""
+    """An operator's order for the running agent: ``kind`` is apply, rollback, reload or accept-cluster."""
 
     kind: str
     name: str = ""
@@ -75,7 +75,12 @@ class Endpoints:
         self._control = Listener(
             f"unix:{config.state_dir}/{CONTROL}",
             self._answers(),
-            {"/apply": self._apply, "/rollback": self._roll_back, "/accept-cluster": self._accept_cluster},
+            {
+                "/apply": self._apply,
+                "/rollback": self._roll_back,
+                "/accept-cluster": self._accept_cluster,
+                "/reload": lambda arguments: self._order(kind="reload"),
+            },
         )
 
     def change(self, config: AgentConfig) -> None:

@@ -13,6 +13,7 @@ from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.executor import Executor
 from etcd_agent.apply.reloads import Reloads
+from etcd_agent.apply.startup import Startup
 from etcd_agent.daemon.control import Order
 from etcd_agent.disk import stage
 from etcd_agent.disk.locks import DestinationLocks
@@ -21,6 +22,7 @@ from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
+from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
 
 logger = logging.getLogger(__name__)
@@ -40,6 +42,7 @@ def make_applier(
     gate: Gate | None = None,
     locks: DestinationLocks | None = None,
     reloads: Reloads | None = None,
+    startup: Startup | None = None,
     sleep: Callable[[float], None] = time.sleep,
     on_swap: Callable[[str], None] = lambda name: None,
 ) -> ResourceApplier:
@@ -51,6 +54,8 @@ def make_applier(
         config.state_dir,
         plugins,
         safety=config.safety,
+        retry=config.backend.retry,
+        startup=startup,
         sleep=sleep,
         gate=gate,
         sync_only=config.sync_only,
@@ -110,6 +115,8 @@ def run(
             result = applier.roll_back(resource, order.number, present)
         else:
             snapshot = read()
+            if order is not None:
+                applier.request_retry(resource)
             force = order is not None and order.force
             result = applier.run(
                 resource, snapshot, noop=config.noop, defer=defer and order is None, force=force
@@ -141,16 +148,21 @@ def answer_of(result: PassOutcome | AgentError) -> Mapping[str, Any]:
         return {"error": str(result), "exit_status": result.exit_status}
     message = " ".join(filter(None, (result.kind.replace("_", " "), f"at revision {result.revision}")))
     findings = result.findings
-    detail = "; ".join(filter(None, (result.error or result.detail, findings.service, *findings.warnings)))
+    detail = "; ".join(
+        filter(
+            None, (result.error or result.detail, findings.service, findings.unhealthy, *findings.warnings)
+        )
+    )
     status = _NOT_APPLIED if result.kind == WAITING else exit_status(result)
     return {"message": f"{message}: {detail}" if detail else message, "exit_status": status}
 
 
-def limit_s(resource: Resource) -> float:
+def limit_s(resource: Resource, start_timeout_s: float = LONGEST_START_TIMEOUT_S) -> float:
     """The longest time of a pass with a rollback, in seconds, by the limits of the resource."""
     health = resource.health
     check_s = resource.check.timeout_s * max(1, len(resource.templates))
     health_s = (1 + health.retries) * (2 * health.timeout_s + health.interval_s)
+    health_s += 3 * start_timeout_s  # a start that is under way, then the stop and the start of a restart
     bake_s = resource.rollout.longest_bake_s + health_s if resource.rollout.group else 0.0
     applies = 4 if resource.rollout.group else 1  # also urgent keys and the last good state
     return 2 * applies * (check_s + resource.reload.timeout_s + health_s + 2 * health.timeout_s) + bake_s

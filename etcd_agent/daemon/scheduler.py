@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_agent.errors import AgentError, ReplacedStoreError
@@ -395,6 +395,8 @@ class Scheduler:
             state = State.ROLLED_BACK
         elif not complete or not outcome.revision:
             state = State.UNKNOWN  # the files have not been compared with the keys
+        elif findings.unhealthy:
+            state = State.FAILED
         elif findings.awaits:
             state = State.PENDING
         elif findings.drift or outcome.kind == DRIFTED:
@@ -407,7 +409,7 @@ class Scheduler:
             status,
             state=state,
             revision=outcome.revision,
-            error=findings.held or (findings.service and f"the files are written, but {findings.service}"),
+            error=findings.held or findings.service_problem,
             changes=changes,
             hash=outcome.hash,
             drift=findings.drift,
@@ -467,14 +469,19 @@ class Scheduler:
         """The running resources and their start times."""
         return dict(self._running)
 
-    def passed(self) -> bool:
-        """Whether every resource has had its first complete pass, or is blocked by one that failed."""
-        return all(status.passes or self._cannot(name) for name, status in self.statuses.items())
+    def passed(self, written: Collection[str] = ()) -> bool:
+        """Whether every resource has had its first complete pass, or is blocked by one that is not in force.
 
-    def _cannot(self, name: str) -> bool:
+        ``written``: resources whose running pass counts, because it has written its files.
+        """
+        return all(self._has_passed(name, written) for name in self.statuses)
+
+    def _has_passed(self, name: str, written: Collection[str]) -> bool:
+        if self.statuses[name].passes or name in written:
+            return True
         return any(
             required in self.statuses
-            and (self.statuses[required].passes > 0 or self._cannot(required))
             and not self._pacers[required].in_force
+            and self._has_passed(required, written)
             for required in self._pacers[name].resource.requires
         )

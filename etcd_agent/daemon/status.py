@@ -50,10 +50,12 @@ class AgentStatus:
     resources: tuple[ResourceStatus, ...]
     is_store_replaced: bool = False
     """The agent refuses the store's keys until ``accept-cluster``."""
+    reload_error: str = ""
+    """Why the last reload of the configuration was refused; the agent runs with the one before."""
 
     @property
     def degraded(self) -> bool:
-        return bool(self.store_error) or any(
+        return bool(self.store_error or self.reload_error) or any(
             each.state in (State.FAILED, State.ROLLED_BACK) or each.reload_pending for each in self.resources
         )
 
@@ -66,9 +68,19 @@ def summary(status: AgentStatus) -> str:
         names = [each.name for each in status.resources if each.state is state]
         if names:
             parts.append(f"{state.lower().replace('_', ' ')}: {', '.join(names[:5])}")
+    for resource in [resource for resource in status.resources if _waits_for_others(resource)][:5]:
+        parts.append(f"the files of {resource.name} wait ({resource.waiting})")
+    if status.reload_error:
+        parts.append(f"reload refused ({status.reload_error})")
     parts.append("store unreachable" if status.store_error else "watching")
     text = ", ".join(parts)
     return f"stopping: {text}" if status.stopping else f"degraded: {text}" if status.degraded else text
+
+
+def _waits_for_others(resource: ResourceStatus) -> bool:
+    """Whether the resource waits for its group, a trigger or another resource, and not just for a time."""
+    is_open = resource.state in (State.WAITING_SLOT, State.PENDING, State.UNKNOWN)
+    return is_open and bool(resource.waiting) and not resource.due_at
 
 
 def status_path(state_dir: str) -> str:
@@ -142,6 +154,8 @@ def report(status: AgentStatus, *, alive: bool, now: float) -> Iterable[str]:
     yield f"store      {', '.join(status.nodes)}: " + (
         f"AWAY: {status.store_error}" if status.store_error else f"revision {status.revision}"
     )
+    if status.reload_error:
+        yield f"config     reload REFUSED, the old configuration stays: {status.reload_error}"
     for name, state in status.services.items():
         yield f"service    {name}: {state}"
     for each in status.resources:

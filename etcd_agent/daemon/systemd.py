@@ -21,6 +21,7 @@ class Notifier:
         self, send: Callable[[str], None] | None = None, environment: Mapping[str, str] = os.environ
     ) -> None:
         self._send: Callable[[str], None] = send or sdnotify.SystemdNotifier().notify
+        self.is_heard = send is not None or "NOTIFY_SOCKET" in environment
         self._status = ""
         self._watchdog_s = watchdog_interval_s(environment)
         self._pinged_s = float("-inf")

@@ -12,13 +12,14 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import glob
 import hashlib
 import os
 import threading
 from collections.abc import Iterable, Iterator
 
 from etcd_agent.disk import paths
-from etcd_agent.errors import LockedError
+from etcd_agent.errors import FilesError, LockedError
 
 
 class StateLock:
@@ -71,6 +72,16 @@ def state_lock(state_dir: str) -> Iterator[StateLock]:
     """A ``StateLock`` for the duration of the context. Raises LockedError."""
     with contextlib.closing(StateLock(state_dir)) as lock:
         yield lock
+
+
+def state_dir_of(pid: int) -> str:
+    """The state directory that a process has locked. Raises FilesError if it has none."""
+    for descriptor in glob.glob(f"/proc/{pid}/fd/*"):
+        with contextlib.suppress(OSError):  # it was closed meanwhile
+            folder, name = os.path.split(os.readlink(descriptor))
+            if name == "agent.lock":
+                return folder
+    raise FilesError(f"process {pid} is not a running agent, or belongs to another user")
 
 
 def is_locked(state_dir: str) -> bool:

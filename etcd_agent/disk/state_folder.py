@@ -9,7 +9,7 @@ import contextlib
 import json
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import TypeVar
 
 from etcd_agent.disk.file_cache import FileCache
@@ -19,6 +19,7 @@ from etcd_agent.disk.manifest import Manifest, from_json, to_json
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.stage import Stage
+from etcd_agent.model.blame import Baseline, FailedAttempts
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Due
 
@@ -31,8 +32,9 @@ _MANIFEST = "manifest.json"
 class StateFolder:
     """The folder of the resource ``name``.
 
-    ``suspect`` names the content with the verdict SUSPECT, and ``checks`` the checks that have accepted the
-    files on disk. ``destinations`` remembers those files between passes, in memory.
+    ``checks`` names the checks that have accepted the files on disk. ``reloaded`` is not empty while the
+    service has loaded them and the apply only waits for its health. ``destinations`` remembers those files
+    between passes, in memory.
     """
 
     def __init__(self, files: FileSystem, state_dir: str, name: str, owners: Owners) -> None:
@@ -46,7 +48,9 @@ class StateFolder:
         self.destinations = FileCache(files)
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
-        self.suspect = Note(files, f"{path}/suspect")
+        self._attempts = Note(files, f"{path}/attempts")
+        self._baseline = Note(files, f"{path}/baseline")
+        self.reloaded = Note(files, f"{path}/reloaded")
         self.checks = Note(files, f"{path}/checks")
 
     def own(self, files: Mapping[str, _T]) -> Mapping[str, _T]:
@@ -107,6 +111,29 @@ class StateFolder:
     def save_leased(self, keys: Iterable[str]) -> None:
         self._write("leased", json.dumps(sorted(keys)).encode())
 
+    def baseline(self) -> Baseline:
+        """The services before the last change."""
+        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
+            return Baseline(
+                **{name: tuple(names) for name, names in json.loads(self._baseline.read()).items()}
+            )
+        return Baseline()
+
+    def save_baseline(self, baseline: Baseline) -> None:
+        if baseline != self.baseline():
+            self._write("baseline", json.dumps(asdict(baseline)).encode())
+
+    def failed_attempts(self) -> dict[str, FailedAttempts]:
+        """The failures since the last successful apply, oldest first."""
+        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
+            return {
+                name: FailedAttempts(**fields) for name, fields in json.loads(self._attempts.read()).items()
+            }
+        return {}
+
+    def save_failed_attempts(self, entries: Mapping[str, FailedAttempts]) -> None:
+        self._attempts.write(json.dumps(entries, default=asdict).encode() if entries else b"")
+
     def due(self) -> Due:
         """What must still be done once the services run."""
         state = self._files.read(f"{self._path}/due")
@@ -127,7 +154,7 @@ class StateFolder:
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (_MANIFEST, "checks", "leased", "suspect", "due", "acls"):
+        for name in (_MANIFEST, "checks", "leased", "attempts", "baseline", "reloaded", "due", "acls"):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 

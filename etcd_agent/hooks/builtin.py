@@ -11,24 +11,17 @@ import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
-from etcd_agent.errors import BusyError, ReloadError
+from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
 from etcd_agent.model.service import ServiceState
-from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands, units, workers
+from etcd_agent.model.settings import Resource
+from etcd_agent.process import commands, workers
+from etcd_agent.systemd import units
 
 logger = logging.getLogger("etcd_agent.event")
 
 _MOST_NAMES = 500
-_UNIT_VERBS = {
-    "reload": "try-reload-or-restart",
-    "reload-or-restart": "try-reload-or-restart",
-    "restart": "try-restart",
-}
-
-# systemctl's messages for systemd's start limit: a matter of time, not of the files.
-_TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
 
 
 def environment(
@@ -55,11 +48,9 @@ class BuiltinPlugin:
     """Implements ``[reload]`` and ``[health]`` of a resource file."""
 
     @hookimpl
-    def agent_observe(self, resource: Resource) -> ServiceState | None:
-        unit = resource.reload.unit
-        if unit is None:
-            return None
-        return units.observe(unit, resource.reload.timeout_s, is_sensitive=resource.sensitive)
+    def agent_observe(self, resource: Resource) -> list[ServiceState]:
+        unit = _unit_of(resource)
+        return unit.observe() if unit else []
 
     @hookimpl(tryfirst=True)
     def agent_reload(self, resource: Resource, applied: Applied) -> str | None:
@@ -72,19 +63,14 @@ class BuiltinPlugin:
         dest = applied.changed[0] if applied.changed else (applied.files[0] if applied.files else "")
         variables = environment(resource, applied.revision, dest, applied.changed, applied.keys)
         variables["AGENT_RESOURCE"] = " ".join(applied.resources) or resource.name
-        if reload.cmd is not None:
-            with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as expanded:
-                _run_reload(resource, expanded, variables)
-                return f"reloaded by {commands.shown(expanded)}"
-        if applied.rollback and _is_broken(reload.unit or "", reload.timeout_s):
-            # The new files broke the unit, and the usual actions do not start one that is not running.
-            wanted: list[Command] = [
-                ("systemctl", verb, "--", reload.unit or "") for verb in ("reset-failed", "restart")
-            ]
-        else:
-            wanted = [unit_command(reload.unit or "", action)]
-        for command in wanted:
-            _run_reload(resource, command, variables)
+        if unit := _unit_of(resource):
+            return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
+        assert reload.cmd is not None
+        with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command:
+            result = commands.run(command, timeout_s=reload.timeout_s, env=variables)
+        if not result.ok:
+            result = replace(result, output="") if resource.sensitive else result
+            raise ReloadError(f"reload: {result.reason(command, reload.timeout_s)}")
         return f"reloaded by {commands.shown(command)}"
 
     @hookimpl
@@ -124,37 +110,17 @@ _EVENT_LEVELS: Mapping[str, int] = {
 }
 
 
-def _run_reload(resource: Resource, command: Command, variables: Mapping[str, str]) -> None:
-    """Raises ReloadError; BusyError if systemd only refuses because of its start limit."""
-    limit_s = resource.reload.timeout_s
-    result = commands.run(command, timeout_s=limit_s, env=variables)
-    if result.ok:
-        return
-    too_often = resource.reload.unit is not None and any(text in result.output for text in _TOO_OFTEN)
-    result = replace(result, output="") if resource.sensitive else result
-    failure = BusyError if too_often else ReloadError
-    raise failure(f"reload: {result.reason(command, limit_s)}")
+def _unit_of(resource: Resource) -> units.Unit | None:
+    """The unit that ``[reload]`` names, by its setting or by its command."""
+    if resource.reload.unit is not None:
+        return units.Unit(resource.reload.unit, resource, options=())
+    return units.Unit.of_command(resource.reload.cmd, resource)
 
 
-def _is_broken(unit: str, timeout_s: float) -> bool:
-    try:
-        return units.is_broken("systemctl", unit, timeout_s)
-    except ReloadError as error:
-        raise ReloadError(f"reload: {error}") from error
-
-
-def unit_command(unit: str, action: str) -> Command:
-    """The systemctl command for an action. The ``try-`` verbs do not start a unit that is not running."""
+def _systemctl_arguments(action: str) -> tuple[str, ...]:
     if action.startswith("signal:"):
-        return (
-            "systemctl",
-            "kill",
-            "--kill-who=main",
-            f"--signal={action.removeprefix('signal:')}",
-            "--",
-            unit,
-        )
-    return ("systemctl", _UNIT_VERBS[action], "--", unit)
+        return ("kill", "--kill-who=main", f"--signal={action.removeprefix('signal:')}")
+    return (units.RESTART if action == "restart" else units.RELOAD,)
 
 
 def http_problem(url: str, expect: int, timeout_s: float) -> str | None:

@@ -164,17 +164,21 @@ class PluginSet:
         lost = self._lost_vetoes(arguments.get("resource")) if hook == "agent_validate" else []
         return list(map(Problem, lost)) + self._refusals(hook, self._each(hook, arguments))
 
-    def is_healthy_before_apply(self, resource: Resource, applied: Applied) -> bool | None:
-        """``agent_health`` of the plugins that allow it without a reload. None: others could object."""
-        calls = list(self._each("agent_health", {"resource": resource, "applied": applied}))
-        if self._refusals("agent_health", (each for each in calls if _allows_early_health(each[0]))):
-            return False
-        unasked = (record for record, _ in calls if not _allows_early_health(record))
-        # The project's own plugins act only on resources that attach them.
-        could_object = (
-            each.name in resource.plugins or not each.source.startswith(_OURS) for each in unasked
+    def failing_checks(self, resource: Resource, applied: Applied, *, before_apply: bool) -> dict[str, str]:
+        """The refusals of ``agent_health`` by plugin; ``before_apply``, only of those that allow that."""
+        failing = {}
+        for record, call in self._each("agent_health", {"resource": resource, "applied": applied}):
+            if before_apply and not _allows_early_health(record):
+                continue
+            if refusals := self._refusals("agent_health", [(record, call)]):
+                failing[record.name] = "; ".join(map(str, refusals))
+        return failing
+
+    def has_foreign(self, hook: str, resource: Resource) -> bool:
+        """Whether the hook may run code for this resource whose effect the agent does not know."""
+        return "exec" in resource.plugins or any(
+            hook in record.hooks and not _is_ours(record) for record in self.records
         )
-        return None if any(could_object) else True
 
     def _refusals(self, hook: str, calls: Iterable[tuple[PluginRecord, Any]]) -> list[Problem]:
         found: list[Problem] = []
@@ -199,8 +203,11 @@ class PluginSet:
 
     def gather(self, hook: str, **arguments: Any) -> list[Any]:
         """Observation: the answers of all plugins. Their exceptions reach the caller."""
-        calls = self._each(hook, arguments)
-        return [answer for record, call in calls for answer in self._timed(record, hook, call)]
+        answers: list[Any] = []
+        for record, call in self._each(hook, arguments):
+            for answer in self._timed(record, hook, call):
+                answers += answer if isinstance(answer, list) else [answer]
+        return answers
 
     def notify(self, hook: str, **arguments: Any) -> None:
         """Notification: an exception is logged and counted."""
@@ -337,10 +344,13 @@ def _may_veto(record: PluginRecord) -> bool:
         return True
 
 
+def _is_ours(record: PluginRecord) -> bool:
+    return record.source == "built-in" or record.source.startswith(_OURS)
+
+
 def _allows_early_health(record: PluginRecord) -> bool:
-    """A plugin may take the hook as the sign that a reload has happened, as the first release did."""
-    is_ours = record.source == "built-in" or record.source.startswith(_OURS)
-    return bool(getattr(record.instance, "HEALTH_BEFORE_APPLY", is_ours))
+    """Whether ``agent_health`` may be called before an apply. Some take it as the sign of a reload."""
+    return bool(getattr(record.instance, "HEALTH_BEFORE_APPLY", _is_ours(record)))
 
 
 def _entry_points() -> list[importlib.metadata.EntryPoint]:

@@ -96,7 +96,7 @@ class AgentSpecs:
         """
 
     @hookspec
-    def agent_observe(self, resource: Resource, applied: Applied) -> ServiceState | None:
+    def agent_observe(self, resource: Resource, applied: Applied) -> ServiceState | list[ServiceState] | None:
         """Say whether the service runs, and what shows which files it has loaded. *Observation.* Since 1.1.
 
         None: the plugin has no service for this resource. Called before and after each reload, also one by
@@ -117,7 +117,7 @@ class AgentSpecs:
     def agent_health(self, resource: Resource, applied: Applied) -> Problem | str | None:
         """Report that the service is not healthy with its new files. *Veto.* Since 1.0.
 
-        Called after a reload, up to ``1 + resource.health.retries`` times until every plugin returns None.
+        Called after the reload of a running service, until every plugin returns None or its time is over.
         If the plugin sets ``HEALTH_BEFORE_APPLY = True``, it is also called before files are replaced, to
         learn whether the service works with the old ones; ``applied.changed`` is then empty.
         """

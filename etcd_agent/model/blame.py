@@ -1,8 +1,7 @@
-"""Decides whether new files are the cause of a failed reload or health test. Pure.
+"""Decides what follows from a failed change: whether its content is held, and when it is tried again. Pure.
 
-Content that is blamed is held until a key changes. So a wrong verdict leaves valid keys unapplied, and a
-missing one lets bad content disturb the service again and again. One failure is enough only if the old files
-worked both before and after it, and nothing else changed. Weaker evidence is enough the second time.
+One content gets at most two attempts, each with a rollback, so it costs a service at most four restarts. The
+second attempt waits until the service is healthy. Waiting restarts nothing.
 """
 
 from __future__ import annotations
@@ -10,53 +9,64 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+MOST_ATTEMPTS = 2
+
 
 class Verdict(enum.Enum):
-    SERVICE = "the service fails with the old files too: try again"
-    SUSPECT = "the content may be the cause: try again, but count it in the rollout group"
-    CONTENT = "the content is the cause: hold it"
+    """What is to blame for a rollback."""
+
+    SERVICE = "the service did not work before, or someone interfered: the failure counts for no group"
+    SUSPECT = "the content may be the cause: the failure counts for the rollout group"
+    CONTENT = "the content is the cause: the failure counts, and the content is held"
 
 
 @dataclass(frozen=True, slots=True)
-class Before:
-    """The service before its files were replaced; the default is for an apply that a kill interrupted.
+class Baseline:
+    """The services of a resource just before its files were replaced."""
 
-    ``is_well``: it was healthy, and no reload was pending; None if not every health test could be asked.
-    ``has_reloaded``: it had just recovered from a failure, with the old files. ``failures``: what
-    ``Reloads.failures_of_others`` returned.
-    """
-
-    is_well: bool | None = False
-    has_reloaded: bool = False
-    failures: int = 0
+    running: tuple[str, ...] = ()
+    """The services that the agent must bring back if they fail."""
+    stopped: tuple[str, ...] = ()
+    failing_checks: tuple[str, ...] = ()
+    """The plugins whose health check failed already. It says nothing about the change."""
 
 
 @dataclass(frozen=True, slots=True)
-class After:
-    """The service after the failure.
+class FailedAttempts:
+    """How often a content has failed, with the error and the time (seconds since the epoch) of the last."""
 
-    ``old_files_work``: with reload and health test; None if they could not be tried.
-    ``was_unhealthy``: its health test has failed, not only its reload. ``failures``: as in ``Before``.
-    ``was_disturbed``: it was seen not to run, or to be stopped or restarted by someone else.
-    ``was_silent``: it has neither loaded the files nor refused them.
-    """
+    count: int
+    hash: str
+    error: str
+    at: float
 
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RollbackFacts:
+    """What was seen around a failed attempt."""
+
+    failed_before: bool
+    """The service is known not to have worked before the change."""
+    broke: bool
+    """It has crashed, or failed a health check that had not failed before."""
     old_files_work: bool | None
-    was_unhealthy: bool
-    failures: int
-    was_disturbed: bool = False
-    was_silent: bool = False
+    """After the rollback, with reload and health check. None: they were not tried."""
+    was_interrupted: bool = False
+    """Someone else has stopped or restarted it meanwhile."""
+    ignored_reload: bool = False
+    """It has neither loaded the files nor refused them."""
+    may_have_other_cause: bool = False
+    """Another resource's files failed at the same time, or the service crashed only after a while."""
+    is_repeated: bool = False
+    """An earlier attempt with the same content has failed too."""
 
 
-def judge(before: Before, after: After, *, is_suspect: bool) -> Verdict:
-    """``is_suspect``: the verdict on an earlier attempt with the same content was SUSPECT."""
-    is_well = before.is_well is True or (before.is_well is None and after.old_files_work is not False)
-    broke = before.has_reloaded or (is_well and after.was_unhealthy)
-    if after.was_disturbed or (not after.old_files_work and not broke):
+def judge(facts: RollbackFacts) -> Verdict:
+    """Blame the content if the service has failed with it alone, or has failed with it twice."""
+    speaks_against_content = (facts.broke or facts.old_files_work) and not facts.ignored_reload
+    if facts.was_interrupted or (facts.failed_before and not speaks_against_content):
         return Verdict.SERVICE
-    if after.was_silent:
-        return Verdict.SUSPECT
-    # Otherwise a service that is not observed may have started or stopped meanwhile, or it may have refused
-    # another resource's files.
-    is_clear = is_well and after.old_files_work is not False and before.failures == after.failures
-    return Verdict.CONTENT if is_clear or is_suspect else Verdict.SUSPECT
+    is_doubtful = facts.failed_before or facts.old_files_work is False or facts.may_have_other_cause
+    if speaks_against_content and (facts.is_repeated or not is_doubtful):
+        return Verdict.CONTENT
+    return Verdict.SUSPECT

@@ -145,7 +145,8 @@ class Applied:
 
     ``action`` is what the changed templates require, None if they leave it to ``[reload]``. ``keys`` are the
     (absolute) keys that differ from the previous apply. ``resources`` names the resources that a reload
-    covers: one command or unit may be reloaded once for several.
+    covers: one command or unit may be reloaded once for several. ``was_running`` and ``was_stopped`` name
+    the observed services by their state before the change.
     """
 
     revision: int
@@ -155,6 +156,8 @@ class Applied:
     action: str | None = None
     keys: tuple[str, ...] = ()
     resources: tuple[str, ...] = ()
+    was_running: tuple[str, ...] = ()
+    was_stopped: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +204,7 @@ class OutcomeKind(enum.StrEnum):
     """Files were changed outside the agent, and stay so."""
     ROLLED_BACK = "rolled_back"
     HELD = "held"
-    """The same content was rolled back before, and is not tried again."""
+    """The same content was rolled back before, and is not tried again now."""
     PLANNED = "planned"
     """With ``noop``: nothing was done."""
 
@@ -230,7 +233,15 @@ class Findings:
     drift: tuple[str, ...] = ()
     """What was changed outside the agent."""
     service: str = ""
-    """Which service is not running, and so has not loaded the files."""
+    """Why the service is no test of the files: it is not running, or was unhealthy before them."""
+    unhealthy: str = ""
+    """The message of a health check that failed before the change and still fails."""
+
+    @property
+    def service_problem(self) -> str:
+        """One line about ``service`` for a person; "" if there is no problem."""
+        cause = f": {self.unhealthy}" if self.unhealthy else ""
+        return f"the files are written, but {self.service}{cause}" if self.service else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,12 +266,12 @@ class PassOutcome:
 
     @property
     def retry(self) -> bool:
-        """After a rollback: the content is not held."""
+        """Whether content that was rolled back may get another attempt."""
         return self.verdict in (Verdict.SERVICE, Verdict.SUSPECT)
 
     @property
     def blameless(self) -> bool:
-        """After a rollback: no evidence is against the content."""
+        """Whether a rollback does not count for the rollout group."""
         return self.verdict is Verdict.SERVICE
 
     def with_findings(self, **found: Any) -> PassOutcome:

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
+
+DEFAULT_START_TIMEOUT_S = 90.0
+"""systemd's default, also for services whose own limit is not known."""
+LONGEST_START_TIMEOUT_S = 1800.0
+"""For a unit without a limit, because a bad change must be rolled back at some time."""
 
 
 class Activity(enum.Enum):
-    """STOPPED and FAILED promise that no process of the service exists, so its next start reads the files
+    """Whether a service runs.
+
+    STOPPED and FAILED promise that no process of the service exists, so its next start reads the files
     as they are then. A process that is STARTING may already have read older ones.
     """
 
@@ -27,6 +34,10 @@ class ServiceState:
     that the service has not loaded the files on disk. ``is_reloading``: it is reading its files now.
     ``detail``: a hint for an error message. ``new_errors`` returns the errors that the service has logged
     since this observation. ``drift``: what someone has changed in the running service; it is only reported.
+
+    ``is_required``: the resource demands that it runs, so it gets reload and health check even if it is
+    stopped. The last three fields are for units. ``age_s``: the time since its start began.
+    ``is_in_transition``: it is being stopped, or its start is queued.
     """
 
     name: str
@@ -39,6 +50,14 @@ class ServiceState:
     detail: str = ""
     drift: str = ""
     new_errors: Callable[[], str] = field(default=str, compare=False)
+    is_required: bool = False
+    start_timeout_s: float = 0.0
+    age_s: float | None = field(default=None, compare=False)
+    is_in_transition: bool = False
+
+    @property
+    def is_unit(self) -> bool:
+        return self.start_timeout_s > 0
 
     @property
     def is_running(self) -> bool:
@@ -56,8 +75,19 @@ class Due(enum.StrEnum):
     RELOAD = "reload"
 
 
+def is_left_alone(state: ServiceState, was_running: Collection[str]) -> bool:
+    """Whether the service gets only its files: it does not run, and the agent's change is not the cause."""
+    is_broken = state.activity is Activity.FAILED or (state.activity is Activity.STARTING and state.is_unit)
+    return not (state.is_running or state.is_required or (is_broken and state.name in was_running))
+
+
+def are_left_alone(states: Sequence[ServiceState], was_running: Collection[str]) -> bool:
+    """Whether there are services, and all of them get only their files."""
+    return bool(states) and all(is_left_alone(state, was_running) for state in states)
+
+
 def due_after(states: Sequence[ServiceState]) -> Due:
-    """``states``: the services after their files were replaced, and before any reload."""
+    """What is due for services that were in these states when their files had just been replaced."""
     if any(each.activity is Activity.STARTING for each in states):
         return Due.RELOAD
     return Due.NOTHING if all(each.is_running for each in states) else Due.HEALTH_TEST

@@ -31,13 +31,15 @@ class Retry:
     """Backoff after failures of a resource or the store: doubled from ``backoff_s`` to ``max_backoff_s``.
 
     ``attempts = 0`` means without limit; otherwise a resource is held after that many failures until
-    a key changes.
+    a key changes. ``is_explicit``: ``attempts`` is set, and so replaces the limit of two attempts that
+    reach the service.
     """
 
     attempts: int = 0
     backoff_s: float = 0.25
     max_backoff_s: float = 60.0
     jitter: bool = True
+    is_explicit: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,7 @@ class Reload:
 
     ``name``: that of ``[reloads.NAME]``, which several resources use; "" for a resource's own.
     ``observe`` False: the agent cannot see the service, so it takes a successful reload for granted.
+    ``has_own_timeout``: the resource sets ``timeout_s``, which then holds even if its unit allows more.
     """
 
     cmd: Command | None = None
@@ -92,6 +95,7 @@ class Reload:
     timeout_s: float = 60.0
     name: str = ""
     observe: bool = True
+    has_own_timeout: bool = field(default=False, compare=False)
 
     @property
     def configured(self) -> bool:
@@ -101,7 +105,10 @@ class Reload:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The condition after a reload; if it fails, the resource is rolled back."""
+    """The condition after a reload; if it fails, the resource is rolled back.
+
+    ``waits_for_start``: the resource does not set ``retries``, so they go on while a service may be starting.
+    """
 
     http: str | None = None
     expect: int = 200
@@ -109,6 +116,12 @@ class Health:
     retries: int = 5
     interval_s: float = 1.0
     timeout_s: float = 5.0
+    waits_for_start: bool = field(default=False, compare=False)
+
+    @property
+    def configured(self) -> bool:
+        """Whether the resource has a check of its own, beside those of plugins."""
+        return self.http is not None or self.cmd is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +148,7 @@ class Resource:
     first. ``layer_patterns`` are the same with their placeholders.
 
     ``sources``: the names and texts of its template files, if they are not to be read from their folder.
+    ``allow_no_keys``: without any key, it may still replace a file that the agent has not written.
     """
 
     name: str
@@ -158,6 +172,7 @@ class Resource:
     layers: tuple[str, ...] = ()
     layer_patterns: tuple[str, ...] = ()
     sources: tuple[tuple[str, str], ...] = ()
+    allow_no_keys: bool = False
 
     @property
     def prefixes(self) -> tuple[str, ...]:

@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_agent.errors import CheckError, ReloadError
-from etcd_agent.process import commands, units
+from etcd_agent.process import commands
+from etcd_agent.systemd import units
 from etcd_agent.systemd.drop_in import quoted
 
 _RUNTIME_UNITS = "/run/systemd/system"

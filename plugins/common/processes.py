@@ -42,9 +42,12 @@ def named(*programs: str) -> list[int]:
     return [pid for pid in found if procfs.is_alive(pid) and not procfs.is_in_container(pid)]
 
 
-def not_running(name: str, candidates: Iterable[int], detail: str) -> ServiceState:
+def not_running(
+    name: str, candidates: Iterable[int], detail: str, *, is_required: bool = False
+) -> ServiceState:
     """A service that does not answer. One of the processes ``candidates`` may be its start."""
-    return ServiceState(name, Activity.STARTING if any(candidates) else Activity.STOPPED, detail=detail)
+    activity = Activity.STARTING if any(candidates) else Activity.STOPPED
+    return ServiceState(name, activity, detail=detail, is_required=is_required)
 
 
 def send(pid: int, signal_number: int, name: str) -> None:

@@ -18,9 +18,10 @@ from etcd_agent import (
     commands,
     hookimpl,
     tables,
+    units,
 )
 
-from . import extra_lines, units
+from . import extra_lines
 
 # The agent keeps only a part of a long output, and the first complaint is the cause. So grep selects it.
 _FIRST_COMPLAINT = '{ "$@" 2>&1 || echo "$1: exit status $?"; } | grep -a -E -m 1 -e "$0" -e ": exit status "'
@@ -67,7 +68,7 @@ class Service(Generic[S]):
         self.settings_of(resource)
 
     @hookimpl
-    def agent_observe(self, resource: Resource) -> ServiceState | None:
+    def agent_observe(self, resource: Resource) -> list[ServiceState]:
         return observe(self.settings_of(resource), resource)
 
     @hookimpl
@@ -88,7 +89,7 @@ def take(table: Table, program: str, unit: str | None, levels: Sequence[str]) ->
     no_lines: dict[str, extra_lines.Lines] = {}
     return {
         "program": table.take("program", tables.absolute_path, program),
-        "unit": "" if unit is None else table.take("unit", tables.optional(units.name), unit),
+        "unit": "" if unit is None else table.take("unit", tables.optional(units.unit_name), unit),
         "extra": table.take("extra", extra_lines.setting(levels), no_lines),
         "extra_from_keys": table.take("extra_from_keys", tables.boolean, False),
     }
@@ -115,16 +116,15 @@ def check(resource: Resource, staged: Staged, command: Sequence[str], complaint:
     return Problem(reason, command[0].rpartition("/")[2])
 
 
-def observe(settings: Settings | None, resource: Resource) -> ServiceState | None:
+def observe(settings: Settings | None, resource: Resource) -> list[ServiceState]:
     """The hook ``agent_observe``. With its own ``[reload]`` a resource may run the service in another way."""
     if settings is None or not settings.unit or resource.reload.configured:
-        return None
-    return units.observe("systemctl", settings.unit, resource)
+        return []
+    return units.Unit(settings.unit, resource).observe()
 
 
 def reload(settings: Settings | None, resource: Resource, applied: Applied, verb: str) -> str | None:
     """The hook ``agent_reload``: ``verb`` on the unit, unless the resource has its own ``[reload]``."""
     if settings is None or not settings.unit or resource.reload.configured:
         return None
-    timeout_s = resource.reload.timeout_s
-    return units.act("systemctl", settings.unit, verb, rollback=applied.rollback, timeout_s=timeout_s)
+    return units.Unit(settings.unit, resource).reload(applied, verb)

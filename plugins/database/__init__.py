@@ -21,10 +21,10 @@ from etcd_agent import (
     ServiceState,
     View,
     attached,
-    commands,
     hookimpl,
     tables,
     templates_beside,
+    units,
 )
 
 from ..common import envfile, extra_lines, processes
@@ -180,7 +180,12 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         return None
     held = pool.held(settings.console, resource.reload.timeout_s)
     if held is None:
-        return processes.not_running("pgbouncer", processes.named("pgbouncer"), "its console does not answer")
+        return processes.not_running(
+            "pgbouncer",
+            processes.named("pgbouncer"),
+            "its console does not answer",
+            is_required=settings.require_running,
+        )
     files = pool.expected(applied.files)
     outdated = "" if files is None or held.marker == files.marker else "it shows the marker of another file"
     return ServiceState("pgbouncer", Activity.RUNNING, outdated=outdated)
@@ -195,6 +200,9 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     timeout_s = resource.reload.timeout_s
     files = pool.expected(applied.files)
     before = pool.held(settings.console, timeout_s)
+    if before is None and settings.restart and applied.rollback and "pgbouncer" in applied.was_running:
+        units.reload_by_command(settings.restart, resource, applied, "pgbouncer")
+        return "pgbouncer restarted, because it has failed with the new files"
     if before is None:
         return "pgbouncer does not run; it reads its files when it starts"
     if files is None:  # none of the files has a marker, so the reload cannot be verified
@@ -207,9 +215,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
         )
     if settings.restart is None or not (kept := pool.kept(settings.console, files, timeout_s)):
         return "pgbouncer reloaded"  # the health test reports what it has kept
-    result = commands.run(settings.restart, timeout_s=timeout_s)
-    if not result.ok:
-        raise ReloadError(f"pgbouncer: {result.reason(settings.restart, timeout_s)}")
+    units.reload_by_command(settings.restart, resource, applied, "pgbouncer")
     if not pool.await_marker(settings.console, files, time.monotonic() + timeout_s, timeout_s):
         raise ReloadError(f"pgbouncer was restarted, but does not answer after {timeout_s:g} s; see its log")
     return f"pgbouncer restarted, because a reload does not change {kept}"

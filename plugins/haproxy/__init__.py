@@ -198,7 +198,12 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         )
     titles = {pid: procfs.title(pid) for pid in processes.named(NAME)}
     starting = (pid for pid, title in titles.items() if any(path in title for path in settings.conf))
-    return processes.not_running(NAME, (master, *starting), f"nothing answers on {settings.socket}")
+    return processes.not_running(
+        NAME,
+        (master, *starting),
+        f"nothing answers on {settings.socket}",
+        is_required=settings.require_running,
+    )
 
 
 @hookimpl

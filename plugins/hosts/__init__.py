@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent import (
@@ -27,6 +27,7 @@ from etcd_agent import (
     syntax,
     tables,
     templates_beside,
+    units,
 )
 
 from ..common import extra_lines, processes, registered
@@ -138,10 +139,13 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 
 @hookimpl
-def agent_observe(resource: Resource) -> ServiceState | None:
+def agent_observe(resource: Resource) -> ServiceState | list[ServiceState] | None:
     settings = settings_of(resource)
     if settings is None or not settings.pid:
         return None
+    unit = units.Unit.of_command(settings.restart, resource)
+    if states := unit.observe() if unit else []:
+        return [replace(state, is_required=False) for state in states]
     if pid := _pid(settings.pid):
         return ServiceState("dnsmasq", Activity.RUNNING, pid)
     return processes.not_running("dnsmasq", processes.named("dnsmasq"), f"by {settings.pid}")
@@ -154,14 +158,17 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     if settings is None or resource.reload.configured or not settings.pid:
         return None
     conf = {template.dest for template in resource.templates if template.src == _CONF}
-    if settings.restart is not None and conf & set(applied.changed):
-        _run(resource, settings.restart)
-        return "dnsmasq restarted"
     pid = _pid(settings.pid)
+    has_crashed = pid is None and bool(applied.was_running)
+    is_stopped = pid is None and bool(applied.was_stopped)
+    needs_restart = has_crashed or not conf.isdisjoint(applied.changed)
+    if settings.restart is not None and needs_restart and not is_stopped:
+        units.reload_by_command(settings.restart, resource, applied, "dnsmasq")
+        return "dnsmasq restarted"
     if pid is None:
         return "dnsmasq is not running, so it is not reloaded"
     if settings.reload is not None:
-        _run(resource, settings.reload)
+        units.reload_by_command(settings.reload, resource, applied, "dnsmasq")
         return "dnsmasq reads its hosts files again"
     try:
         os.kill(pid, signal.SIGHUP)
@@ -173,12 +180,6 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     except OSError as error:
         raise ReloadError(f"dnsmasq ({pid}) cannot be signalled: {error.strerror}") from error
     return "dnsmasq reads its hosts files again"
-
-
-def _run(resource: Resource, command: tuple[str, ...] | str) -> None:
-    result = commands.run(command, timeout_s=resource.reload.timeout_s)
-    if not result.ok:
-        raise ReloadError(f"dnsmasq: {result.reason(command, resource.reload.timeout_s)}")
 
 
 def _pid(path: str) -> int | None:

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, templates_beside
+from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, templates_beside, units
 
-from ..common import extra_lines, service, units
+from ..common import extra_lines, service
 from . import model
 
 AGENT_API = ">=1,<2"

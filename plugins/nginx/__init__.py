@@ -203,6 +203,7 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         if not settings.marker:
             raise
         state = ServiceState("nginx", Activity.STARTING, detail=f"nothing answers on {settings.marker}")
+    state = replace(state, is_required=settings.require_running)
     if state.pid or not settings.marker or not resource.reload.configured:
         return state
     # The process is hidden or in a container, but the marker tells what it serves.

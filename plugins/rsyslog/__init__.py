@@ -10,9 +10,20 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
+from etcd_agent import (
+    Applied,
+    Problem,
+    Resource,
+    Staged,
+    Table,
+    hookimpl,
+    syntax,
+    tables,
+    templates_beside,
+    units,
+)
 
-from ..common import service, units
+from ..common import service
 from . import model
 
 AGENT_API = ">=1,<2"

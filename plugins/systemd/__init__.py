@@ -24,9 +24,10 @@ from etcd_agent import (
     syntax,
     tables,
     templates_beside,
+    units,
 )
 
-from ..common import extra_lines, units
+from ..common import extra_lines
 from . import check, model
 
 AGENT_API = ">=1,<2"
@@ -57,7 +58,7 @@ def settings_of(resource: Resource) -> Settings | None:
     if table is None:
         return None
     settings = Settings(
-        unit=table.require("unit", units.name),
+        unit=table.require("unit", units.unit_name),
         action=table.take("action", tables.choice("reload", "restart", "none"), "reload"),
         top=table.take("top", tables.key_path, ""),
         directives=table.take("directives", tables.strings, None),
@@ -113,11 +114,15 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 
 @hookimpl
-def agent_observe(resource: Resource) -> ServiceState | None:
+def agent_observe(resource: Resource) -> list[ServiceState]:
     settings = settings_of(resource)
     if settings is None or (settings.action == "none" and not resource.reload.configured):
-        return None
-    return units.observe(settings.systemctl, settings.unit, resource)
+        return []
+    return _unit(settings, resource).observe(is_required=settings.require_active)
+
+
+def _unit(settings: Settings, resource: Resource) -> units.Unit:
+    return units.Unit(settings.unit, resource, settings.systemctl)
 
 
 @hookimpl
@@ -126,12 +131,12 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     settings = settings_of(resource)
     if settings is None or resource.reload.configured or settings.action == "none":
         return None
-    timeout_s = resource.reload.timeout_s
+    unit = _unit(settings, resource)
     if any(check.is_unit_file(path, settings.unit) for path in (*applied.files, *applied.changed)):
-        units.run(settings.systemctl, ("--no-ask-password", "daemon-reload"), timeout_s)
+        unit.reload_unit_files()
     # A process gets its environment only at its start.
     verb = units.RESTART if _environment_files(resource, applied.changed) else _VERBS[settings.action]
-    return units.act(settings.systemctl, settings.unit, verb, rollback=applied.rollback, timeout_s=timeout_s)
+    return unit.reload(applied, verb)
 
 
 def _environment_files(resource: Resource, paths: Sequence[str]) -> list[str]:
@@ -148,20 +153,21 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
     settings = settings_of(resource)
     if settings is None:
         return None
-    timeout_s = resource.health.timeout_s
-    first = _show(settings, timeout_s)
-    if first.get("ActiveState") == "active":
+    unit = _unit(settings, resource)
+    first = {state.name: state.properties for state in unit.states()}
+    if any(properties.get("ActiveState") == "active" for properties in first.values()):
         with idle():
             time.sleep(settings.settle_s)  # a single state cannot show a crash loop
-    then = _show(settings, timeout_s)
     drop_ins = [
         path for path in applied.files if check.is_drop_in(path, settings.unit) and os.path.exists(path)
     ]
-    reason = model.problem(settings.unit, first, then, drop_ins, settings.require_active)
-    for path in _environment_files(resource, applied.files):
-        reason = reason or model.unread(settings.unit, then, path)
-    return Problem(reason) if reason else None
-
-
-def _show(settings: Settings, timeout_s: float) -> dict[str, str]:
-    return units.show(settings.systemctl, settings.unit, model.PROPERTIES, timeout_s)
+    for state in unit.states(model.PROPERTIES):
+        name, then = state.name, state.properties
+        reason = model.not_loaded(name, then, drop_ins)
+        if settings.require_active or not (state.is_job or name in applied.was_stopped):
+            reason = reason or model.not_stable(name, first.get(name, then), then, settings.require_active)
+        for path in _environment_files(resource, applied.files):
+            reason = reason or model.unread(name, then, path)
+        if reason:
+            return Problem(reason)
+    return None

@@ -24,10 +24,7 @@ _ENVIRONMENT = "Environment"
 LEVELS = tuple(f"/{name}" for name in (*SECTIONS, _ENVIRONMENT))
 _DIRECTIVE = re.compile(r"[A-Z][A-Za-z0-9]{1,79}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
-PROPERTIES = (
-    "LoadState", "ActiveState", "SubState", "Result", "NRestarts", "MainPID", "NeedDaemonReload",
-    "DropInPaths", "EnvironmentFiles",
-)  # fmt: skip
+PROPERTIES = ("NeedDaemonReload", "DropInPaths", "EnvironmentFiles")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,18 +105,8 @@ def unread(unit: str, state: Mapping[str, str], path: str) -> str | None:
     return f"{unit}: does not read {path}; it needs EnvironmentFile={path}"
 
 
-def problem(
-    unit: str,
-    first: Mapping[str, str],
-    then: Mapping[str, str],
-    drop_ins: Sequence[str],
-    require_active: bool,
-) -> str | None:
-    """Why the unit is not healthy, from two states with some time between them; None if it is.
-
-    ``drop_ins`` are the files that systemd must have read. A unit that does not run is
-    healthy, unless ``require_active``.
-    """
+def not_loaded(unit: str, then: Mapping[str, str], drop_ins: Sequence[str]) -> str | None:
+    """A message if systemd has not read the unit with this state, or one of its ``drop_ins``."""
     if (state := then.get("LoadState")) != "loaded":
         return f"{unit}: {state or 'systemd says nothing of it'}"
     if then.get("NeedDaemonReload") == "yes":
@@ -128,6 +115,16 @@ def problem(
     for path in drop_ins:
         if path not in used:
             return f"{unit}: systemd does not use {path}"
+    return None
+
+
+def not_stable(
+    unit: str, first: Mapping[str, str], then: Mapping[str, str], require_active: bool
+) -> str | None:
+    """Why the unit is not healthy, from two states with some time between them; None if it is.
+
+    A unit that does not run is healthy, unless ``require_active``.
+    """
     active = then.get("ActiveState", "")
     if active == "failed":
         return f"{unit}: failed ({then.get('Result') or 'for no given reason'})"

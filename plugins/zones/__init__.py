@@ -23,9 +23,10 @@ from etcd_agent import (
     hookimpl,
     syntax,
     templates_beside,
+    units,
 )
 
-from ..common import service, units
+from ..common import service
 from . import model
 
 AGENT_API = ">=1,<2"
@@ -126,7 +127,7 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 
 @hookimpl
-def agent_observe(resource: Resource) -> ServiceState | None:
+def agent_observe(resource: Resource) -> list[ServiceState]:
     return service.observe(settings_of(resource), resource)
 
 

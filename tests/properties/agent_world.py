@@ -256,6 +256,7 @@ class Host:
         self.down_since = 0.0
         self.pid = 1
         self.reloads: Counter[str] = Counter()
+        self.attempts: Counter[tuple[str, str]] = Counter()  # reloads with new files, by resource and text
         self.crashes: Counter[str] = Counter()
         self.crashed: set[str] = set()
         self.refuses_all = False
@@ -328,6 +329,7 @@ class Host:
     def agent_reload(self, resource: Resource, applied: Applied) -> str:
         self.step()
         text = self.world.text(resource)
+        self.attempts[resource.name, text] += not applied.rollback
         if resource.name in self.crashed or (not self.is_up and resource.name == "base"):
             raise ReloadError("it does not run")
         if not self.is_up:
@@ -368,6 +370,7 @@ class Agent:
         executor = Executor(
             config.state_dir,
             plugins,
+            retry=RETRY,
             files=world.files,
             clock=lambda: world.now,
             sleep=world.spend,

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import evidence, observer, plan
+from etcd_agent.apply import execution, observer, plan
 from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.service_watch import ServiceWatch
@@ -108,12 +108,15 @@ def test_after_all_faults_the_newest_keys_are_applied(
 
 
 def check_converged(world: World) -> None:
-    """Valid keys are in force, unless an operator holds them."""
+    """Valid keys are in force, unless an operator holds them, or they have had both of their attempts."""
     keys = texts(world.store.keys)
     for resource in world.config.resources:
         wanted = expected(resource.name, keys)
         held = world.held.get(resource.name, set())
         if any(mark in wanted for mark in MARKS) or wanted in held:
+            continue
+        tried = (resource, *(other for other in world.config.resources if other.name in resource.requires))
+        if any(world.host.attempts[other.name, expected(other.name, keys)] >= 2 for other in tried):
             continue
         status = world.agent.scheduler.statuses[resource.name]
         found = (status.state, world.text(resource), world.host.running.get(resource.name))
@@ -252,7 +255,7 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
 
 
 def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(evidence, "judge", lambda before, after, is_suspect: Verdict.CONTENT)
+    monkeypatch.setattr(execution, "judge", lambda facts: Verdict.CONTENT)
 
 
 def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:

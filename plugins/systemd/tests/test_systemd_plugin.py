@@ -136,7 +136,10 @@ class Unit:
 
     @property
     def asked(self) -> list[str]:
-        return (self.folder / "log").read_text().splitlines()
+        """The calls that change something."""
+        return [
+            line for line in (self.folder / "log").read_text().splitlines() if not line.startswith("show")
+        ]
 
 
 @pytest.fixture
@@ -174,7 +177,9 @@ def test_a_unit_that_the_new_files_have_broken_is_started_with_the_old_ones(unit
     asked = [line.removeprefix("--no-ask-password ") for line in unit.asked if "show" not in line]
     assert asked == ["daemon-reload", "reset-failed -- app.service", "restart -- app.service"]
     unit.shows(ActiveState="inactive")
-    assert "try-reload" in str(plugin_module("systemd").agent_reload(resource=unit.resource, applied=applied))
+    assert "not running" in str(
+        plugin_module("systemd").agent_reload(resource=unit.resource, applied=applied)
+    )
 
 
 def test_a_unit_in_every_state(unit: Unit) -> None:

@@ -108,6 +108,7 @@ def make_applier(
         config.state_dir,
         plugins,
         safety=config.safety,
+        retry=config.backend.retry,
         files=files,
         clock=lambda: 1000.0,
         sleep=lambda seconds: None,

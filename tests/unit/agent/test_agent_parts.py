@@ -351,7 +351,7 @@ def test_a_pass_far_beyond_its_limits_stops_the_watchdog_messages(
         agent = live.agent
         assert agent.healthy
         now = time.monotonic()
-        limit_s = passes.limit_s(only) + config.render.timeout_s
+        limit_s = passes.limit_s(only, start_timeout_s=90.0) + config.render.timeout_s
         agent._scheduler._running["one"] = now - limit_s
         assert agent.healthy, "a pass may take as long as its commands and health tests"
         agent._scheduler._running["one"] = now - limit_s - 61

@@ -417,14 +417,18 @@ def test_30_a_unit_that_bad_files_have_broken_runs_again_with_the_old_ones(
     )
 
     systemctl.write_text("")
-    state.write_text("failed")
+    with open(tmp_path / "bin/systemctl", "a") as script:
+        script.write(
+            f"if grep -q BROKEN {tmp_path}/a.conf; then echo failed; else echo active; fi >{state}\n"
+        )
     assert host.apply("BROKEN too") == ROLLED_BACK and host.text == "one\n"
     again = ["reset-failed -- web.service", "restart -- web.service"]
     assert systemctl.read_text().splitlines() == [usual[0], *again]
 
     systemctl.write_text("")
+    state.write_text("failed")
     assert host.apply("two") == APPLIED
-    assert systemctl.read_text().splitlines() == usual[:1], "new files do not start a stopped unit"
+    assert not systemctl.read_text(), "new files do not start a stopped unit"
     assert not host.executor.manifest(host.resource).reload_pending
 
 

@@ -80,34 +80,27 @@ def order(live: LiveAgent, kind: str) -> int:
     return int(given.answer.get(timeout=WAIT_S)["exit_status"])
 
 
-@pytest.mark.parametrize("is_quiet", [False, True], ids=["reload", "health"])
-@pytest.mark.parametrize("extra", ["", "[rollback]\nreload = false"])
-def test_content_is_not_blamed_while_the_service_is_stopped(
-    tmp_path: Path, is_quiet: bool, extra: str
-) -> None:
-    daemon = Daemon(is_quiet=is_quiet)
-    host = host_with(tmp_path, daemon, extra)
+def test_a_change_waits_for_a_service_whose_reload_fails(tmp_path: Path) -> None:
+    daemon = Daemon()
+    host = host_with(tmp_path, daemon)
     daemon.runs = False
+    outcome = attempt(host, "new")
+    assert (outcome.kind, outcome.blameless) == (ROLLED_BACK, False), "it may have been healthy before"
     for _ in range(7):
         outcome = attempt(host, "new")
-        assert (outcome.kind, outcome.retry, outcome.blameless) == (ROLLED_BACK, True, True)
+        assert (outcome.kind, outcome.retry) == (HELD, True)
     assert [each.number for each in host.applier.history(host.resource)] == [1], "attempts save nothing"
     daemon.runs = True
-    host.applier, _ = make_applier(host.config, daemon)  # also after a restart of the agent
-    assert attempt(host, "new").kind == APPLIED and daemon.loaded == "new\n"
+    assert [attempt(host, "new").kind for _ in range(2)] == [RESUMED, APPLIED] and daemon.loaded == "new\n"
 
 
-@pytest.mark.parametrize(
-    ("runs", "script"), [(False, [False, True]), (True, [False])], ids=["it starts", "it stops"]
-)
-def test_a_service_that_starts_or_stops_during_the_apply(
-    tmp_path: Path, runs: bool, script: list[bool]
-) -> None:
+def test_a_service_that_stops_during_the_apply(tmp_path: Path) -> None:
     daemon = Daemon(is_quiet=True)
     host = host_with(tmp_path, daemon)
-    daemon.runs, daemon.script = runs, list(script)
+    daemon.script = [False]
     outcome = attempt(host, "new")
     assert (outcome.kind, outcome.retry, outcome.blameless) == (ROLLED_BACK, True, False)
+    assert "when the service is healthy" in attempt(host, "new").error
     daemon.runs = True
     assert attempt(host, "new").kind == APPLIED
 
@@ -118,24 +111,9 @@ def test_bad_content_is_held_once_the_old_files_work(tmp_path: Path) -> None:
     daemon.runs = False
     assert attempt(host, "BAD").retry
     daemon.runs = True
+    assert attempt(host, "BAD").kind == RESUMED
     assert not attempt(host, "BAD").retry
     assert attempt(host, "BAD").kind == HELD
-
-
-@pytest.mark.parametrize("is_quiet", [False, True], ids=["reload", "health"])
-def test_content_that_stops_the_service_is_held_the_second_time(tmp_path: Path, is_quiet: bool) -> None:
-    daemon = Daemon(is_quiet=is_quiet)
-    host = host_with(tmp_path, daemon)
-    if not is_quiet:  # without a health test, the first failure looks like a service that does not run
-        daemon.runs = False
-        assert attempt(host, "KILL").blameless
-    for retry in (True, False):
-        daemon.runs, daemon.script = True, [] if is_quiet else [True, False]
-        outcome = attempt(host, "KILL")
-        assert (outcome.retry, outcome.blameless) == (retry, False)
-    daemon.runs = True
-    outcome = attempt(host, "KILL")
-    assert (outcome.kind, daemon.loaded, daemon.runs) == (RESUMED, "old\n", True) and outcome.findings.held
 
 
 def test_the_bad_files_of_another_resource_do_not_get_valid_ones_held(tmp_path: Path) -> None:
@@ -339,7 +317,7 @@ def test_once_holds_content_that_stops_the_service_the_second_time(tmp_path: Pat
         host.applier, _ = make_applier(host.config, daemon)
         assert attempt(host, "KILL").retry == retry
     daemon.runs = True
-    assert attempt(host, "KILL").findings.held and daemon.runs
+    assert attempt(host, "KILL").kind == HELD and daemon.runs
 
 
 def test_the_warnings_of_a_function_reach_the_outcome(tmp_path: Path) -> None:

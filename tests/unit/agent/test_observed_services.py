@@ -13,6 +13,11 @@ from etcd_agent.errors import CheckError, HealthError
 from etcd_agent.model.results import APPLIED, HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot
 
+ENDED = (
+    "ActiveEnterTimestampMonotonic=1 ActiveExitTimestampMonotonic={left} "
+    "ExecMainExitTimestampMonotonic={exited}"
+)
+
 
 class Daemon:
     """Like nginx: a reload never fails, and replaces the workers unless the file has ``BAD``."""
@@ -94,10 +99,12 @@ def test_a_refused_reload_is_rolled_back_with_the_message_of_the_service(tmp_pat
 
 def test_valid_keys_are_not_held_because_reloads_were_ignored(tmp_path: Path) -> None:
     world = World(tmp_path)
-    for _ in range(3):
+    for _ in range(2):
         world.daemon.is_deaf = True
         outcome = world.run("new")
         assert (outcome.kind, outcome.retry) == (ROLLED_BACK, True) and "no error" in outcome.error
+    assert "etcd-py-agent apply app" in world.run("new").error
+    world.applier.request_retry(world.host.resource)
     assert (world.run("new").kind, world.daemon.loaded) == (APPLIED, "new")
 
 
@@ -129,6 +136,11 @@ def test_a_stop_is_noticed_once_even_if_the_master_lives_on(
         ("ActiveState=inactive Type=notify TriggeredBy=", Activity.STOPPED),
         ("ActiveState=inactive Type=oneshot", None),
         ("ActiveState=inactive TriggeredBy=app.socket", None),
+        ("ActiveState=failed Type=oneshot", None),
+        ("ActiveState=active Type=simple TriggeredBy=app.timer", None),
+        ("ActiveState=active Type=oneshot RemainAfterExit=yes", Activity.RUNNING),
+        (f"ActiveState=failed Result=exit-code {ENDED.format(left=2, exited=3)}", Activity.STOPPED),
+        (f"ActiveState=inactive ExecMainStatus=0 {ENDED.format(left=3, exited=2)}", Activity.FAILED),
         ("System has not been booted with systemd", None),
     ],
 )
@@ -196,4 +208,4 @@ def test_a_reload_asks_for_the_state_before_it_after_it_and_after_the_health_tes
     config = configure(tmp_path, reload)
     applier, _ = make_applier(config, Counting())
     assert applier.run(config.resources[0], snapshot({KEY: "new"})).kind == APPLIED
-    assert asked == ["health", "state", "state", "health", "state"]
+    assert asked == ["state", "health", "state", "state", "health", "state"]

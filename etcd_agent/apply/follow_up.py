@@ -1,0 +1,133 @@
+"""The last step of each pass: compares the services with the files on disk, and does what is still due.
+
+That is a reload that a service has missed, the first health check of a service that has started since, or
+the rollback of files with which it has crashed after the apply.
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+from functools import partial
+
+from etcd_agent.apply.execution import Execution
+from etcd_agent.apply.health import unhealthy
+from etcd_agent.apply.observer import States
+from etcd_agent.disk.manifest import Manifest, Phase
+from etcd_agent.errors import CheckError, ReloadError
+from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome
+from etcd_agent.model.service import Activity, Due, due_after, needs_reload
+
+# A second one is needed if the service restarts just before the first.
+_MOST_RELOADS = 2
+
+
+def follow_up(execution: Execution, outcome: PassOutcome) -> PassOutcome:
+    """Return the outcome with the state of the services. Raises ReloadError, HealthError or CheckError."""
+    state = execution.state
+    manifest = state.manifest()
+    if execution.sync_only or manifest.phase is not Phase.IDLE:
+        return outcome
+    if manifest.reload_pending:
+        if outcome.kind is ROLLED_BACK:
+            return outcome  # that reload has just failed
+        execution.retries.admit_pending_reload(manifest.current)
+        outcome = _combined(outcome, execution.reload_current(manifest))
+    elif manifest.changed:
+        return outcome  # restored with `rollback.reload = false`
+    for reloads in itertools.count():
+        manifest = state.manifest()
+        states = _look(execution, manifest)
+        if rolled_back := _roll_back_after_crash(execution, manifest, states):
+            return rolled_back
+        if not needs_reload(states, state.due()):
+            break
+        if reloads == _MOST_RELOADS:
+            error = ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
+            execution.retries.note_failed_reload(error, attempt=reloads)
+            raise error
+        reloaded = _make_up_reload(execution, manifest)
+        if reloaded.kind is not RESUMED:
+            return reloaded
+        outcome = _combined(outcome, reloaded)
+    execution.retries.forget_failed_reload()
+    return _with_health(execution, manifest, states, _with_states(execution, states, outcome))
+
+
+def _look(execution: Execution, manifest: Manifest) -> States:
+    try:
+        return execution.service.look(manifest.current)
+    except CheckError:
+        execution.state.note_due(Due.RELOAD)  # it may load a configuration without these files
+        raise
+
+
+def _roll_back_after_crash(execution: Execution, manifest: Manifest, states: States) -> PassOutcome | None:
+    """Roll back if a unit without a health check has crashed within its time to start."""
+    probation = execution.memory.probation
+    if probation is None or execution.clock() >= probation.until:
+        return None
+    was_running = execution.state.baseline().running
+    for service in states:
+        has_crashed = service.activity is Activity.FAILED or service.restarts > 0
+        if service.name in was_running and has_crashed and (reopened := execution.reopen(manifest)):
+            error = ReloadError(f"{service.name} has failed soon after its restart")
+            return execution.roll_back_failed(reopened, error, probation)
+    return None
+
+
+def _make_up_reload(execution: Execution, manifest: Manifest) -> PassOutcome:
+    """Reload a service that has missed the files. Files that it has never had can still be rolled back."""
+    execution.retries.admit_pending_reload(manifest.current)
+    execution.service.record_baseline(manifest)
+    if reopened := execution.reopen(manifest):
+        return execution.bring_into_force(reopened, RESUMED)
+    files = execution.service.at_rest(manifest.current).files
+    return execution.reload_current(
+        execution.state.save(replace(manifest, reload_pending=True, changed=files))
+    )
+
+
+def _combined(outcome: PassOutcome, reloaded: PassOutcome) -> PassOutcome:
+    """The outcome of a pass that has also reloaded the files on disk."""
+    if outcome.kind is HELD:
+        outcome = replace(reloaded, verdict=outcome.verdict).with_findings(held=outcome.error)
+    elif outcome.kind is UNCHANGED:
+        outcome = replace(outcome, kind=RESUMED)
+    return replace(outcome, detail=outcome.detail or reloaded.detail, reloaded=True)
+
+
+def _with_states(execution: Execution, states: States, outcome: PassOutcome) -> PassOutcome:
+    """The outcome with the services that do not run, and with what was changed in those that do."""
+    absent = dict.fromkeys(str(service) for service in states if not service.is_running)
+    drift = outcome.findings.drift
+    if execution.resource.drift != "ignore":
+        drift += tuple(f"{service.name}: {service.drift}" for service in states if service.drift)
+    return outcome.with_findings(service="; ".join(absent), drift=drift)
+
+
+def _with_health(
+    execution: Execution, manifest: Manifest, states: States, outcome: PassOutcome
+) -> PassOutcome:
+    """Run the health check if the files have not passed it yet, and have the services watched."""
+    state, service = execution.state, execution.service
+    watch = partial(
+        execution.service_watch.note, execution.resource, service.at_rest(manifest.current), states
+    )
+    watch()
+    if state.due() is Due.NOTHING or due_after(states) is Due.RELOAD:
+        return outcome
+    state.note_due(Due.HEALTH_TEST)
+    if due_after(states) is Due.HEALTH_TEST:
+        return outcome
+    is_healthy = partial(service.is_healthy, manifest.current)
+    if (rest_s := service.rest_of_start_s(manifest.current)) and not is_healthy():
+        ends_at = execution.clock() + rest_s
+        watch(needs_pass=lambda: execution.clock() >= ends_at or is_healthy())
+        return outcome.with_findings(service=f"{states[0].name} is still starting")
+    if failing := service.check_health(manifest.current):
+        watch(needs_pass=is_healthy)
+        summary = "the service fails its health check, as it did before the change"
+        return outcome.with_findings(service=summary, unhealthy=str(unhealthy(failing)))
+    state.note_due(Due.NOTHING)
+    return outcome

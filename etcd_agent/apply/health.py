@@ -1,0 +1,114 @@
+"""Runs the health checks of a resource, and knows how long a starting service may fail them."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import time
+from collections.abc import Callable, Collection, Mapping
+
+from etcd_agent.apply.memory import Memory
+from etcd_agent.apply.observer import Reloading, States
+from etcd_agent.errors import HealthError
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
+from etcd_agent.model.settings import Command, Resource
+
+Failing = Mapping[str, str]
+"""The message of each health check that fails, by the name of its plugin."""
+
+_LEAST_PAUSE_S = 0.1
+# As in `nginx -s reload`, `apachectl graceful` and `kill -HUP`.
+_RELOAD_ARGUMENT = re.compile(r"[ =]-{0,2}(reload|graceful|(SIG)?(HUP|USR1|USR2))(\s|;|\Z)")
+
+
+class HealthChecks:
+    """The checks of ``[health]`` and of all plugins. ``sleep`` waits between two tries."""
+
+    def __init__(
+        self, resource: Resource, plugins: PluginSet, memory: Memory, sleep: Callable[[float], None]
+    ) -> None:
+        self._resource = resource
+        self._plugins = plugins
+        self._memory = memory
+        self._sleep = sleep
+
+    def failing(self, applied: Applied, *, before_apply: bool = False) -> Failing:
+        """Run each check once; ``before_apply``, only those that allow it."""
+        return self._plugins.failing_checks(self._resource, applied, before_apply=before_apply)
+
+    def repeat(self, check: Callable[[], Failing], *, retries: int, start_s: float = 0.0) -> Failing:
+        """Call ``check`` until it passes, or until both the retries and the time ``start_s`` are used up."""
+        began_s, slept_s = time.monotonic(), 0.0
+        interval_s = self._resource.health.interval_s
+        for retry in itertools.count():
+            failing = check()
+            if not failing or (retry >= retries and max(slept_s, time.monotonic() - began_s) >= start_s):
+                break
+            pause_s = interval_s if retry < retries else max(interval_s, _LEAST_PAUSE_S)
+            self._sleep(pause_s)
+            slept_s += pause_s
+        return failing
+
+    def time_to_start_after(self, reloading: Reloading) -> float:
+        """How long the services may take to become healthy after this reload, in seconds."""
+        states = reloading.after or ()
+        if not self._resource.health.waits_for_start:
+            return 0.0
+        if not self.has_restarted(reloading):
+            return self.rest_of_start(states)
+        rests_s = [state.start_timeout_s - (state.age_s or 0.0) for state in states if state.is_unit]
+        return max(rests_s, default=DEFAULT_START_TIMEOUT_S)
+
+    def rest_of_start(self, states: States) -> float:
+        """How much time is left to units that someone else has started a moment ago, in seconds."""
+        rests_s = [
+            state.start_timeout_s - state.age_s
+            for state in states
+            if state.is_running and state.age_s is not None and state.pid not in self._memory.started_pids
+        ]
+        return max([0.0, *rests_s]) if self._resource.health.waits_for_start else 0.0
+
+    def note_started(self, states: States) -> None:
+        """Record that these processes are healthy, or have had their time."""
+        self._memory.started_pids = frozenset(state.pid for state in states)
+
+    def has_restarted(self, reloading: Reloading) -> bool:
+        """Whether the reload was a restart. In doubt it was: waiting does less harm than a rollback."""
+        settings = self._resource.reload
+        action = reloading.applied.action or settings.action
+        if action == "none":
+            return False
+        if action == "restart" and settings.unit is not None:
+            return not settings.observe or bool(reloading.before)
+        if pids := {state.pid for state in reloading.after or ()} - {0}:
+            return not pids <= {state.pid for state in reloading.before}
+        if settings.cmd is not None:
+            return _may_restart(settings.cmd)
+        return self._resource.health.configured and self._plugins.has_foreign("agent_reload", self._resource)
+
+    def is_mere_reload(self, reloading: Reloading) -> bool:
+        """Whether a reload that has failed is known not to have restarted a service."""
+        settings = self._resource.reload
+        if [state.pid for state in reloading.look_now()] != [state.pid for state in reloading.before]:
+            return False
+        if settings.unit is not None or any(state.is_unit for state in reloading.before):
+            return False
+        if settings.cmd is not None:
+            return not _may_restart(settings.cmd)
+        return not self._plugins.has_foreign("agent_reload", self._resource)
+
+
+def _may_restart(command: Command) -> bool:
+    text = command if isinstance(command, str) else " ".join(command)
+    return "start" in text or not _RELOAD_ARGUMENT.search(text)
+
+
+def new_failures(failing: Failing, failed_before: Collection[str]) -> Failing:
+    """The failures that say something about a change."""
+    return {name: message for name, message in failing.items() if name not in failed_before}
+
+
+def unhealthy(failing: Failing) -> HealthError:
+    return HealthError("unhealthy: " + "; ".join(failing.values()))

@@ -1,0 +1,34 @@
+"""What one pass over a resource leaves for the next, and a new process of the agent does without."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
+
+
+@dataclass(frozen=True, slots=True)
+class Probation:
+    """The files with ``hash`` are applied, but the service has not shown yet that it works with them.
+
+    ``until``: a crash before this time is rolled back. ``is_repeated``: this was their second attempt.
+    """
+
+    hash: str
+    until: float
+    is_repeated: bool
+
+
+@dataclass(slots=True)
+class Memory:
+    """The memory of one resource."""
+
+    is_retry_requested: bool = True
+    """Someone has run ``once`` or ``apply``, or has started or reloaded the agent, since the last failure."""
+    failures_of_others: int = 0
+    """What ``Reloads.failures_of_others`` returned before the last change."""
+    started_pids: frozenset[int] = frozenset()
+    """The main processes that have had their time to start."""
+    start_timeout_s: float = DEFAULT_START_TIMEOUT_S
+    """The longest one that a service of the resource has shown."""
+    probation: Probation | None = None

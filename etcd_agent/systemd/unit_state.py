@@ -1,0 +1,139 @@
+"""What the properties of a unit mean: whether it runs, why it has ended, and whether it is a job. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S, LONGEST_START_TIMEOUT_S, Activity
+
+PROPERTIES = (
+    "LoadState",
+    "ActiveState",
+    "SubState",
+    "Result",
+    "Job",
+    "Type",
+    "Restart",
+    "RemainAfterExit",
+    "TriggeredBy",
+    "MainPID",
+    "ExecMainStatus",
+    "NRestarts",
+    "StartLimitBurst",
+    "TimeoutStartUSec",
+    "TimeoutStopUSec",
+    "InactiveExitTimestampMonotonic",
+    "ActiveEnterTimestampMonotonic",
+    "ActiveExitTimestampMonotonic",
+    "ExecMainExitTimestampMonotonic",
+)
+_SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86400, "w": 604800}
+_TIME_SPAN_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_SECONDS)})\b")
+
+
+@dataclass(frozen=True, slots=True)
+class UnitState:
+    """A unit with its answer to ``systemctl show``. Older versions of systemd lack some properties."""
+
+    name: str
+    properties: Mapping[str, str]
+
+    def text(self, name: str) -> str:
+        return self.properties.get(name, "")
+
+    def number(self, name: str) -> int:
+        return int(self.text(name)) if self.text(name).isdigit() else 0
+
+    @property
+    def activity(self) -> Activity | None:
+        """Whether the unit runs; None if systemd has not said.
+
+        FAILED means that it has ended by itself, STOPPED that someone has asked for that. systemd's own words
+        differ: Java exits with 143 when it is stopped, and some programs exit with 0 on a bad file.
+        """
+        match self.text("ActiveState"):
+            case "active" | "reloading" | "refreshing":
+                return Activity.RUNNING
+            case "activating":
+                awaits_restart = self.text("SubState").startswith("auto-restart")
+                return Activity.FAILED if awaits_restart else Activity.STARTING
+            case "failed":
+                return Activity.STOPPED if self._was_stopped_on_request else Activity.FAILED
+            case "inactive" | "deactivating":
+                return Activity.FAILED if self._has_exited_by_itself else Activity.STOPPED
+        return None
+
+    @property
+    def is_job(self) -> bool:
+        """Whether the unit does a piece of work and ends, so that a restart would repeat or abort it."""
+        is_scheduled = any(name.endswith((".timer", ".path")) for name in self.text("TriggeredBy").split())
+        if self.text("Type") == "oneshot":
+            # One that stays active, such as a firewall's, stands for a state that a reload renews.
+            return self.text("RemainAfterExit") != "yes" and self.activity is not Activity.RUNNING
+        is_daemon = self.text("Restart") == "always" or self.text("Type") not in ("simple", "exec", "idle")
+        return is_scheduled and not is_daemon
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the unit does not run and need not: it starts on demand, and has not failed."""
+        is_on_demand = self.text("Type") == "oneshot" or bool(self.text("TriggeredBy"))
+        has_finished = self.activity is Activity.FAILED and self.text("Result") == "success"
+        return is_on_demand and (self.activity is Activity.STOPPED or has_finished)
+
+    @property
+    def cause(self) -> str:
+        """Why the unit does not run, for a message; "" if it runs or was stopped."""
+        if self.text("LoadState") == "not-found":
+            return "systemd has no such unit"
+        if self.activity is not Activity.FAILED:
+            return ""
+        return "it has exited" if self.text("Result") == "success" else self.text("Result")
+
+    @property
+    def is_in_transition(self) -> bool:
+        """Whether systemd is stopping the unit, or has queued its start."""
+        return self.text("ActiveState") == "deactivating" or self.text("Job") not in ("", "0")
+
+    @property
+    def started_at_s(self) -> float:
+        """When its last start began, by the monotonic clock; 0 if that is not known."""
+        return self.number("InactiveExitTimestampMonotonic") / 1e6
+
+    @property
+    def start_timeout_s(self) -> float:
+        return timeout_s(self.text("TimeoutStartUSec"))
+
+    @property
+    def restart_timeout_s(self) -> float:
+        return timeout_s(self.text("TimeoutStopUSec")) + self.start_timeout_s
+
+    @property
+    def _was_stopped_on_request(self) -> bool:
+        """Whether the unit has left the active state before its main process ended."""
+        began, entered, left, exited = (
+            self.number(f"{event}TimestampMonotonic")
+            for event in ("InactiveExit", "ActiveEnter", "ActiveExit", "ExecMainExit")
+        )
+        return began <= entered < left < exited and self.text("Result") in ("exit-code", "signal", "timeout")
+
+    @property
+    def _has_exited_by_itself(self) -> bool:
+        """Whether the main process has ended while the unit was active."""
+        entered, exited, left = (
+            self.number(f"{event}TimestampMonotonic")
+            for event in ("ActiveEnter", "ExecMainExit", "ActiveExit")
+        )
+        # After a crash the unit is failed, so only a person or Restart= makes it inactive.
+        is_clean_exit = self.text("ExecMainStatus") == "0" and self.text("Restart") != "always"
+        is_own_end = is_clean_exit or self.text("ActiveState") == "deactivating"
+        return 0 < entered < exited <= left and is_own_end and self.text("RemainAfterExit") != "yes"
+
+
+def timeout_s(time_span: str) -> float:
+    """The seconds of a timeout as systemd prints it, such as ``1min 30s`` or ``infinity``."""
+    if not time_span:
+        return DEFAULT_START_TIMEOUT_S
+    seconds = sum(float(number) * _SECONDS[unit] for number, unit in _TIME_SPAN_PART.findall(time_span))
+    return min(seconds, LONGEST_START_TIMEOUT_S) or LONGEST_START_TIMEOUT_S

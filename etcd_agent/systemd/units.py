@@ -1,0 +1,264 @@
+"""Observes, reloads and restarts systemd units, for the agent and all plugins.
+
+The same rules hold for each unit:
+
+- A unit that is not running is not started, unless it has failed during the agent's own change.
+- A job is neither run nor killed.
+- The agent's restarts do not use up the unit's start limit.
+- A template, such as ``worker@.service``, stands for its instances.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from etcd_agent.errors import BusyError, ReloadError
+from etcd_agent.model.results import Applied
+from etcd_agent.model.service import Activity, ServiceState
+from etcd_agent.model.settings import Command, Resource
+from etcd_agent.process import commands
+from etcd_agent.systemd.unit_state import PROPERTIES, UnitState
+
+RELOAD, RESTART = "try-reload-or-restart", "try-restart"
+_STARTING_VERBS = ("restart", "reload-or-restart")
+_VERBS = (RELOAD, RESTART, "reload", "condrestart", "force-reload", "reload-or-try-restart", *_STARTING_VERBS)
+_PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.@-]*")
+_NAME = re.compile(r"[A-Za-z0-9:_.\\@][A-Za-z0-9:_.\\@-]*")
+_UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
+# systemctl's words for the start limit. The unit's result may name an earlier failure instead.
+_TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
+_JOURNAL_LINES = 12
+_JOURNAL_LIMIT_S = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """The unit that serves a resource.
+
+    ``command``: the administrator's own call of systemctl for it, which is run instead of the agent's.
+    ``options``: of each call that changes something.
+    """
+
+    name: str
+    resource: Resource
+    systemctl: str = "systemctl"
+    command: tuple[str, ...] = ()
+    options: tuple[str, ...] = ("--no-ask-password",)
+
+    @classmethod
+    def of_command(cls, command: Command | None, resource: Resource) -> Unit | None:
+        """The unit of a command such as ``systemctl restart app``; None for any other command."""
+        words = tuple(command.split() if isinstance(command, str) else command or ())
+        match words:
+            case (program, verb, name) if os.path.basename(program) == "systemctl" and "$" not in program:
+                if verb in _VERBS and _PLAIN_NAME.fullmatch(name):
+                    return cls(name, resource, program, words)
+        return None
+
+    def states(self, more_properties: Sequence[str] = ()) -> list[UnitState]:
+        """The state of the unit, or of each instance of a template. Raises ReloadError."""
+        timeout_s = self.resource.reload.timeout_s
+        properties = (*PROPERTIES, *more_properties)
+        return [
+            UnitState(name, show(self.systemctl, name, properties, timeout_s)) for name in self._instances()
+        ]
+
+    def observe(self, *, is_required: bool = False) -> list[ServiceState]:
+        """The answer of ``agent_observe``. It is empty without systemd, and for a unit that need not run."""
+        try:
+            states = self.states()
+        except ReloadError:
+            return []
+        return [
+            replace(service, is_required=is_required or self._is_started_by_command(state))
+            for state in states
+            if (service := _service(state, is_sensitive=self.resource.sensitive))
+        ]
+
+    def reload(self, applied: Applied, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
+        """Make the unit load its files, with systemctl's ``arguments``, such as RELOAD or RESTART.
+
+        Returns a line for the log. Raises ReloadError.
+        """
+        try:
+            states = self.states()
+        except ReloadError:  # a wrapper of systemctl may know only the verbs that act
+            states = [UnitState(self.name, {})]
+        lines = [f"{state.name}: {self._reload(state, applied, arguments, environment)}" for state in states]
+        return "; ".join(lines) or f"{self.name}: no instance runs"
+
+    def reload_unit_files(self) -> None:
+        """Make systemd read all unit files and drop-ins again. Raises ReloadError."""
+        run(self.systemctl, (*self.options, "daemon-reload"), self.resource.reload.timeout_s)
+
+    def _reload(
+        self,
+        state: UnitState,
+        applied: Applied,
+        arguments: Sequence[str],
+        environment: Mapping[str, str] | None,
+    ) -> str:
+        if not self._is_started_by_command(state):
+            if state.is_job:
+                return "a job, which reads the files at its next run"
+            if _is_broken_by_change(state, applied):
+                return self._start_again(state)
+            # A start that is observed gets its reload when it is complete.
+            is_reloaded_later = state.activity is Activity.STARTING and self.resource.reload.observe
+            if is_reloaded_later or state.activity in (Activity.STOPPED, Activity.FAILED):
+                return "not running, so it is not reloaded"
+        if state.number("StartLimitBurst"):
+            # This empties the counter of starts. At the limit, a restart would only stop the unit.
+            with contextlib.suppress(ReloadError):  # polkit may allow the reload alone
+                self._act(state, "reset-failed")
+        command = self.command or (self.systemctl, *self.options, *arguments, "--", state.name)
+        try:
+            self._run(state, command, environment)
+        except BusyError:
+            return self._start_again(state)
+        return self.command[1] if self.command else " ".join(arguments)
+
+    def _start_again(self, state: UnitState) -> str:
+        with contextlib.suppress(ReloadError):  # the restart reports what is wrong
+            self._act(state, "reset-failed")
+        self._act(state, "restart")
+        return "restart"
+
+    def _act(self, state: UnitState, verb: str) -> None:
+        self._run(state, (self.systemctl, *self.options, verb, "--", state.name), None)
+
+    def _run(self, state: UnitState, command: Command, environment: Mapping[str, str] | None) -> None:
+        """Run systemctl, and wait as long as systemd would. Raises BusyError at the start limit."""
+        settings = self.resource.reload
+        timeout_s = settings.timeout_s
+        if state.properties and not settings.has_own_timeout:
+            timeout_s = max(timeout_s, state.restart_timeout_s)
+        result = commands.run(command, timeout_s=timeout_s, env=environment)
+        if not result.ok:
+            failure = BusyError if any(text in result.output for text in _TOO_OFTEN) else ReloadError
+            shown = replace(result, output="") if self.resource.sensitive else result
+            raise failure(f"reload: {shown.reason(command, timeout_s)}")
+
+    def _is_started_by_command(self, state: UnitState) -> bool:
+        """Whether the administrator's command starts a stopped unit, and systemd is not about to do that."""
+        is_coming = state.is_in_transition and not state.is_job
+        return bool(self.command) and self.command[1] in _STARTING_VERBS and not is_coming
+
+    def _instances(self) -> list[str]:
+        """The unit itself, or the instances of a template that run or have failed. Raises ReloadError."""
+        pattern = _full_name(self.name).replace("@.", "@*.")
+        if "*" not in pattern:
+            return [self.name]
+        arguments = ("list-units", "--full", "--plain", "--no-legend", "--", pattern)
+        lines = run(self.systemctl, arguments, self.resource.reload.timeout_s).splitlines()
+        return [line.lstrip("●* ").split()[0] for line in lines if line.strip()]
+
+
+def reload_by_command(command: Command, resource: Resource, applied: Applied, service: str) -> None:
+    """Run the command of a plugin's setting, by the rules for units if it is a plain call of systemctl.
+
+    Raises ReloadError.
+    """
+    if unit := Unit.of_command(command, resource):
+        unit.reload(applied)
+        return
+    result = commands.run(command, timeout_s=resource.reload.timeout_s)
+    if not result.ok:
+        raise ReloadError(f"{service}: {result.reason(command, resource.reload.timeout_s)}")
+
+
+def _is_broken_by_change(state: UnitState, applied: Applied) -> bool:
+    """Whether the unit ran before the agent's change, and has failed or hangs in its start since."""
+    if state.activity not in (Activity.FAILED, Activity.STARTING) or state.is_idle:
+        return False
+    name = _full_name(state.name)
+    return name in applied.was_running or (applied.rollback and name not in applied.was_stopped)
+
+
+def unit_name(value: object) -> str:
+    """The converter of a setting that names a unit with its type. Raises ValueError."""
+    if not (isinstance(value, str) and _NAME.fullmatch(value) and _UNIT_TYPE.search(value)):
+        raise ValueError(f'expected a unit such as "app.service", not {value!r}')
+    return value
+
+
+def _full_name(unit: str) -> str:
+    return unit if _UNIT_TYPE.search(unit) else f"{unit}.service"
+
+
+def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
+    if state.activity is None or state.is_job or state.is_idle:
+        return None
+    return ServiceState(
+        _full_name(state.name),
+        state.activity,
+        pid=state.number("MainPID"),
+        restarts=state.number("NRestarts"),
+        detail=state.cause,
+        new_errors=str if is_sensitive else partial(_excerpt, f"--unit={state.name}", time.time()),
+        start_timeout_s=state.start_timeout_s,
+        age_s=time.monotonic() - state.started_at_s if state.started_at_s else None,
+        is_in_transition=state.is_in_transition,
+    )
+
+
+def run(systemctl: str, arguments: Sequence[str], timeout_s: float) -> str:
+    """The output of systemctl. ReloadError if it fails."""
+    command = (systemctl, *arguments)
+    result = commands.run(command, timeout_s=timeout_s)
+    if not result.ok:
+        raise ReloadError(result.reason(command, timeout_s))
+    return result.output
+
+
+def show(systemctl: str, unit: str, properties: Sequence[str], timeout_s: float) -> dict[str, str]:
+    """Properties of the unit; the values of one that is listed several times are joined by spaces."""
+    found: dict[str, str] = {}
+    output = run(systemctl, ("show", f"--property={','.join(properties)}", "--", unit), timeout_s)
+    for line in output.splitlines():
+        key, _, value = line.partition("=")
+        found[key] = f"{found[key]} {value}" if key in found else value
+    return found
+
+
+def is_broken(systemctl: str, unit: str, timeout_s: float) -> bool:
+    """Whether the unit has failed or restarts in a loop. Raises ReloadError."""
+    return show(systemctl, unit, ("ActiveState",), timeout_s).get("ActiveState") in ("failed", "activating")
+
+
+def observe(
+    unit: str, timeout_s: float, *, systemctl: str = "systemctl", is_sensitive: bool = False
+) -> ServiceState | None:
+    """The state of a single unit. ``is_sensitive``: its journal may quote secrets, so it is not read.
+
+    None if there is no systemd, or if the unit need not run: a job, or a service that starts on demand.
+    """
+    try:
+        return _service(
+            UnitState(unit, show(systemctl, unit, PROPERTIES, timeout_s)), is_sensitive=is_sensitive
+        )
+    except ReloadError:
+        return None
+
+
+def journal(match: str, since_s: float) -> str:
+    """The last lines of the journal that ``match`` selects, such as ``_PID=1``; "" without a journal."""
+    options = (
+        "--quiet",
+        "--no-pager",
+        "--output=cat",
+        f"--lines={_JOURNAL_LINES}",
+        f"--since=@{since_s:.6f}",
+    )
+    result = commands.run(("journalctl", *options, match), timeout_s=_JOURNAL_LIMIT_S)
+    return result.output if result.ok else ""
+
+
+def _excerpt(match: str, since_s: float) -> str:
+    return commands.excerpt(journal(match, since_s))

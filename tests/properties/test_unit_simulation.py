@@ -1,0 +1,136 @@
+"""The agent's guarantees for a service, under random stories in `unit_world.py`.
+
+The oracle sees the application's answers and starts, its file, and the status.
+"""
+
+import os
+from random import Random
+
+import pytest
+
+from etcd_agent.apply import health, observer, retries, service
+from etcd_agent.model.results import State
+from etcd_agent.systemd import unit_state, units
+from tests.properties.unit_world import UnitWorld
+
+ENOUGH_S = 500.0
+
+
+def good_change(world, application):
+    world.put("good")
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+    assert application.disturbances[world.value] == 1
+
+
+def bad_change(world, application):
+    before = application.answer
+    world.put("bad")
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)
+
+
+def change_and_restart_of_the_agent(world, application):
+    world.agent_stops_at = world.now + world.random.uniform(0.0, 120.0)
+    world.random.choice([good_change, bad_change])(world, application)
+
+
+def burst(world, application):
+    for _ in range(6):
+        world.put("good")
+        world.run(1.0)
+    good_change(world, application)
+
+
+def change_while_stopped(world, application):
+    application.is_stopped = True
+    for quality in ("bad", "good"):
+        world.put(quality)
+        world.run(20.0)
+        assert (application.state, world.text, world.status.state) == (
+            "inactive",
+            world.value,
+            State.NOT_RUNNING,
+        )
+    application.start()
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+    assert not application.disturbances[world.value]
+
+
+def bad_change_during_a_start(world, application):
+    before = application.answer
+    application.start()
+    world.put("bad")
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.status.state) == (before, State.ROLLED_BACK), world.status
+
+
+def change_during_an_outage(world, application):
+    application.has_database = False
+    world.put("good")
+    world.run(2 * ENOUGH_S)
+    assert world.status.state is not State.APPLIED
+    assert application.exits_on_trouble or world.text == application.value == world.value
+    application.has_database = True
+    world.run(ENOUGH_S)
+    assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
+
+
+STORIES = (
+    good_change,
+    bad_change,
+    change_and_restart_of_the_agent,
+    burst,
+    change_while_stopped,
+    bad_change_during_a_start,
+    change_during_an_outage,
+)
+
+
+def simulate(seed, monkeypatch):
+    monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
+    world = UnitWorld(seed)
+    application = world.application
+    monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
+    monkeypatch.setattr(units, "time", world)
+    for story in (change_while_stopped, *world.random.sample(STORIES, 4)):
+        try:
+            story(world, application)
+            assert max(application.disturbances.values(), default=0) <= 4, application.disturbances
+            assert not application.refused_starts, "the start limit was reached"
+        except AssertionError as error:
+            raise AssertionError(f"seed {seed}, {story.__name__}: {error}") from error
+
+
+def test_no_story_harms_the_service(monkeypatch):
+    for seed in range(int(os.environ.get("AGENT_SEEDS", "40"))):
+        simulate(seed, monkeypatch)
+
+
+PLANTED = {
+    "no time to start": (health.HealthChecks, "time_to_start_after", lambda self, reloading: 0.0),
+    "the start limit is used up": (units.Unit, "_act", lambda self, state, verb: None),
+    "a stopped service is tested": (observer, "are_left_alone", lambda states, was_running: False),
+    "a failed unit stays down": (units, "_is_broken_by_change", lambda state, applied: False),
+    "an old failure counts": (service, "new_failures", lambda failing, failed_before: failing),
+    "retries do not wait": (retries.Retries, "refusal", lambda self, target, current: None),
+}
+
+
+@pytest.mark.parametrize("bug", PLANTED)
+def test_a_planted_bug_is_found(bug, monkeypatch):
+    monkeypatch.setattr(*PLANTED[bug])
+    with pytest.raises(AssertionError):
+        for seed in range(40):
+            simulate(seed, monkeypatch)
+
+
+def test_a_timeout_is_read_as_systemd_prints_it():
+    random = Random(1)
+    for _ in range(200):
+        minutes, seconds, milliseconds = random.randrange(29), random.randrange(60), random.randrange(1, 1000)
+        rest = random.choice([f"{seconds}s {milliseconds}ms", f"{seconds}.{milliseconds:03}s"])
+        text = f"{minutes}min {rest}" if minutes else rest
+        assert unit_state.timeout_s(text) == pytest.approx(60 * minutes + seconds + milliseconds / 1000)
+    assert [unit_state.timeout_s(text) for text in ("", "infinity", "0", "2h")] == [90, 1800, 1800, 1800]

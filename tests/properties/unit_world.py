@@ -1,0 +1,173 @@
+"""One application under a model of systemd, with an agent that restarts it, in virtual time.
+
+The application needs time to start, and systemd has its start limit. A bad value, or an outage of its
+database, makes it unhealthy or ends its start. The agent's own module for units calls the model's systemctl.
+"""
+
+import math
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+from etcd_agent.apply.applier import ResourceApplier
+from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.service_watch import ServiceWatch
+from etcd_agent.daemon import passes
+from etcd_agent.daemon.agent import StoppedError
+from etcd_agent.daemon.scheduler import Scheduler
+from etcd_agent.hooks.builtin import BuiltinPlugin
+from etcd_agent.hooks.loader import PluginSet
+from etcd_agent.model.settings import Health, Reload, Resource, Retry, Template
+from etcd_agent.process.commands import Result
+from tests.properties.agent_world import Cluster, MemoryFiles, configuration
+
+DEST = "/out/app"
+START_LIMIT_BURST, START_LIMIT_INTERVAL_S = 3, 60.0
+RESOURCE = Resource(
+    "app",
+    "app.toml",
+    "/p",
+    ("/value",),
+    (Template("app", DEST, contents='{{ getv("/value") }}'),),
+    reload=Reload(unit="app.service", action="restart"),
+    health=Health(cmd=("ask",), interval_s=4.0, waits_for_start=True),
+)
+
+
+class Application:
+    """The unit. `disturbances` counts the restarts of a living process, by the key's value at that time."""
+
+    def __init__(self, world):
+        self.world = world
+        self.start_s = world.random.choice([0.5, 10.0, 70.0])
+        self.notifies = world.random.random() < 0.5
+        self.exits_on_trouble = world.random.random() < 0.5
+        self.is_stopped = True
+        self.has_database = True
+        self.pid, self.value, self.started_at, self.exits_at = 100, None, 0.0, math.inf
+        self.recent_starts = []
+        self.refused_starts = 0
+        self.disturbances = Counter()
+
+    @property
+    def state(self):
+        if self.is_stopped:
+            return "inactive"
+        if self.world.now >= self.exits_at:
+            return "failed"
+        return "activating" if self.notifies and not self._has_started else "active"
+
+    @property
+    def answer(self):
+        """What a client gets; None if its request fails."""
+        return self.value if self.state == "active" and self._has_started and self._can_work else None
+
+    @property
+    def _has_started(self):
+        return self.world.now >= self.started_at + self.start_s
+
+    @property
+    def _can_work(self):
+        return self.has_database and self.value.startswith("good")
+
+    def start(self):
+        """Returns whether the start limit has allowed it."""
+        now = self.world.now
+        self.recent_starts = [at for at in self.recent_starts if at > now - START_LIMIT_INTERVAL_S] + [now]
+        self.is_stopped, self.pid, self.value, self.started_at = False, self.pid + 1, self.world.text, now
+        self.exits_at = now + self.start_s if self.exits_on_trouble and not self._can_work else math.inf
+        if len(self.recent_starts) > START_LIMIT_BURST:
+            self.refused_starts, self.exits_at = self.refused_starts + 1, now
+            return False
+        return True
+
+    def run(self, command, *, timeout_s, env=None):
+        """Stands for `commands.run`."""
+        is_alive = self.state in ("active", "activating")
+        if command == ("ask",):
+            return Result(0 if self.answer else 1, "")
+        if "show" in command:
+            return Result(
+                0,
+                f"ActiveState={self.state}\nMainPID={self.pid * is_alive}\nTimeoutStartUSec=1min 30s\n"
+                f"StartLimitBurst={START_LIMIT_BURST}\n"
+                f"InactiveExitTimestampMonotonic={self.started_at * 1e6:.0f}",
+            )
+        if "reset-failed" in command:
+            self.recent_starts, self.is_stopped = [], not is_alive
+        elif "restart" in command or ("try-restart" in command and is_alive):
+            self.disturbances[self.world.value] += is_alive
+            if not self.start():
+                return Result(1, "start of the service was attempted too often")
+            self.world.now += min(self.start_s, timeout_s) if self.notifies else 0.0
+            return Result(int(self.state != "active"), "")
+        return Result(0, "")
+
+
+class UnitWorld:
+    """`agent_stops_at`: the agent is restarted in its first wait after this time."""
+
+    def __init__(self, seed):
+        self.random = Random(seed)
+        self.now = 1000.0
+        self.agent_stops_at = math.inf
+        self.value = ""
+        self.files, self.store = MemoryFiles(), Cluster(7)
+        self.application = Application(self)
+        self.config = replace(configuration(), resources=(RESOURCE,))
+        self.start_agent()
+
+    def start_agent(self):
+        plugins = PluginSet(self.config.plugins, [("builtin", BuiltinPlugin())])
+        executor = Executor("/state", plugins, files=self.files, clock=self.time, sleep=self._sleep)
+        executor.service_watch = ServiceWatch(executor._observer, self._is_alive)
+        self.applier = ResourceApplier(self.config, plugins, executor)
+        self.scheduler = Scheduler(Retry(), 300.0, "retry", random=self.random.random, clock=self.time)
+        self.scheduler.set_resources([RESOURCE], self.now)
+
+    def time(self):
+        return self.now
+
+    monotonic = time
+
+    @property
+    def text(self):
+        file = self.files.read(DEST)
+        return file.content.decode() if file else ""
+
+    @property
+    def status(self):
+        return self.scheduler.statuses["app"]
+
+    def put(self, quality):
+        self.value = f"{quality} {self.store.revision}"
+        self.store.put("/p/value", self.value)
+        self.scheduler.changed(RESOURCE, self.now)
+
+    def run(self, seconds):
+        end = self.now + seconds
+        while self.now < end:
+            for resource in self.applier.changed_services():
+                self.scheduler.service_changed(resource, self.now)
+            for resource in self.scheduler.due(self.now):
+                defer = self.scheduler.started(resource, self.now)
+                read = self.store.snapshot
+                passes.run(
+                    self.config, self.applier, resource, read, defer=defer, order=None, report=self._finish
+                )
+            self.now += 2.0
+
+    def _finish(self, done):
+        assert "unexpected" not in str(done.result), done.result
+        self.scheduler.finished(RESOURCE, done.result, self.now, pending=done.pending)
+        if self.now > self.agent_stops_at:
+            self.agent_stops_at = math.inf
+            self.start_agent()
+
+    def _sleep(self, seconds):
+        self.now += seconds
+        if self.now > self.agent_stops_at:
+            raise StoppedError("stopping")
+
+    def _is_alive(self, pid):
+        return pid == self.application.pid and self.application.state in ("active", "activating")

@@ -1,0 +1,92 @@
+"""The guarantees for services without a unit, and for files. `test_unit_simulation.py` has the others."""
+
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from etcd_agent import AgentError, Applied, units
+from etcd_agent.apply.applier import exit_status
+from etcd_agent.errors import GuardError
+from etcd_agent.model.results import APPLIED, ROLLED_BACK
+from tests.unit.agent.support import KEY, Host, configure, snapshot, with_resource, write_tree
+
+
+def attempt(host, value):
+    return host.applier.run(host.resource, snapshot({KEY: value}, 50))
+
+
+@pytest.mark.parametrize("rollback", ["", "enabled = false", "reload = false"])
+@pytest.mark.parametrize("failing", ["reload", "health", "both"])
+def test_a_service_that_fails_with_all_files_is_restarted_at_most_four_times(tmp_path, failing, rollback):
+    starts = tmp_path / "starts"
+    only_once = f"test $(wc -l <{starts}) = 1"
+    health = "" if failing == "reload" else f'cmd = "{only_once}"'
+    reload = f'cmd = "echo >>{starts}; {"true" if failing == "health" else only_once}"'
+    host = Host(tmp_path, configure(tmp_path, f"{health}\n[reload]\n{reload}\n[rollback]\n{rollback}"))
+    assert host.apply("old") == APPLIED
+    for minute in range(8):
+        host.executor._clock = lambda now=60.0 * minute: now
+        with suppress(AgentError):
+            assert exit_status(attempt(host, "new")) == 5
+    assert 1 <= len(starts.read_text()) - 1 <= 4
+
+
+def test_explicit_attempts_are_left_to_the_scheduler(tmp_path):
+    config = configure(tmp_path, '[reload]\ncmd = "false"', head="[backend.retry]\nattempts = 5")
+    host = Host(tmp_path, config)
+    assert [attempt(host, "new").kind for _ in range(5)] == [ROLLED_BACK] * 5
+
+
+def test_only_the_check_that_failed_before_is_excused(tmp_path):
+    host = Host(tmp_path, configure(tmp_path, f'cmd = "test -e {tmp_path}/up"'))
+    outcome = attempt(host, "new")
+    assert (outcome.kind, exit_status(outcome), host.text) == (APPLIED, 5, "new\n")
+    assert attempt(host, "SICK").kind == ROLLED_BACK
+    assert "test -e" in attempt(host, "new").findings.service_problem
+    reloads = host.service.reloads
+    (tmp_path / "up").touch()
+    assert host.resource in [resource for _ in range(2) for resource in host.applier.changed_services()]
+    assert (exit_status(attempt(host, "new")), host.service.reloads) == (0, reloads)
+
+
+@pytest.mark.parametrize(("argument", "checks"), [("restart", 91), ("-s reload", 1)])
+def test_a_command_that_may_restart_gets_time_to_start(tmp_path, monkeypatch, argument, checks):
+    config = configure(tmp_path, f'http = "http://127.0.0.1:1/"\n[reload]\ncmd = "true {argument}"')
+    health = replace(config.resources[0].health, waits_for_start=True)
+    host, seen = Host(tmp_path, with_resource(config, health=health)), []
+    (tmp_path / "a.conf").write_text("old\n")
+
+    def ask(*arguments):
+        seen.append(host.text)
+        return "no answer" if host.text == "new\n" else None
+
+    monkeypatch.setattr("etcd_agent.hooks.builtin.http_problem", ask)
+    assert (host.apply("new"), seen.count("new\n")) == (ROLLED_BACK, checks)
+
+
+def test_no_keys_replace_only_the_agents_own_file(tmp_path):
+    config = configure(tmp_path)
+    write_tree(tmp_path, {"templates/a.j2": '# {{ getv("/value", "nothing") }}', "a.conf": "by hand"})
+    host = Host(tmp_path, config)
+    with pytest.raises(GuardError, match=r"no key below /app/value.*allow_no_keys"):
+        host.applier.run(host.resource, snapshot({}))
+    assert host.text == "by hand"
+    assert host.applier.plan(replace(host.resource, allow_no_keys=True), snapshot({})).changed
+    host.apply("one")
+    assert host.applier.run(host.resource, snapshot({}, 50)).kind == APPLIED and host.text == "# nothing"
+
+
+def test_a_template_unit_stands_for_its_running_instances(tmp_path):
+    systemctl = tmp_path / "systemctl"
+    systemctl.write_text(
+        '#!/bin/sh\ncase "$*" in\n'
+        'list-units*"worker@*.service") echo "worker@1.service loaded"; echo "● worker@2.service loaded" ;;\n'
+        "show*@1.service) echo ActiveState=active ;;\nshow*) echo ActiveState=failed ;;\n"
+        f'*) echo "$2 $4" >>{tmp_path}/asked ;;\nesac\n'
+    )
+    systemctl.chmod(0o755)
+    unit = units.Unit("worker@.service", configure(tmp_path).resources[0], str(systemctl))
+    assert [state.is_running for state in unit.observe()] == [True, False]
+    unit.reload(Applied(1, (), (), rollback=True, was_stopped=("worker@2.service",)), units.RESTART)
+    assert (tmp_path / "asked").read_text() == "try-restart worker@1.service\n"
