@@ -95,6 +95,9 @@ machines: setup-packages ## build the root file system of the machines that test
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)
 
+test-no-harm: machines rpm ## each kind of service under each event, and the rotation of a password, on booted machines (root)
+	@TEST_PACKAGES=1 EVERY_EVENT=1 $(PYTHON) -m pytest tests/packages/booted/test_no_harm.py tests/packages/booted/test_rotate_password.py
+
 test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
 	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm
 	@rm -rf $(REBUILT)/deb && RPMS=$(REBUILT)/rpm/repository REPOSITORY=$(REBUILT)/deb packaging/deb/build.sh
