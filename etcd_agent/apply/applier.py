@@ -2,7 +2,7 @@
 
 A pass has these steps: choose the version (here, with the gate of a rollout group), render (``planner.py``),
 check (``checks.py``), replace (``swap.py``), reload and observe (``service.py``), announce
-(``announcer.py``). ``one_pass.py`` decides which of them are needed, and ``execution.py`` keeps the manifest
+(``announcer.py``). ``one_pass.py`` decides which of them are needed, and ``installer.py`` keeps the manifest
 in step with them.
 """
 
@@ -18,7 +18,7 @@ from functools import partial
 
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.hardening import with_remedy
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
@@ -49,7 +49,7 @@ class ResourceApplier:
         self,
         config: AgentConfig,
         plugins: PluginSet,
-        executor: Executor,
+        context: ApplyContext,
         *,
         gate: Gate | None = None,
         audit: Audit | None = None,
@@ -62,11 +62,11 @@ class ResourceApplier:
         """
         self._sync_only = config.sync_only
         self._plugins = plugins
-        self._executor = executor
+        self._context = context
         self._gate = gate
-        self._sensitive = SensitiveKeys(config.resources, executor)
-        self._announcer = Announcer(config.host_id, plugins, audit, executor.manifest)
-        self._planner = Planner(config, plugins, executor)
+        self._sensitive = SensitiveKeys(config.resources, context)
+        self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
+        self._planner = Planner(config, plugins, context)
         for resource in config.resources:
             plugins.check_settings(resource)
         plugins.require_vetoes()
@@ -81,11 +81,11 @@ class ResourceApplier:
 
     def request_retry(self, resource: Resource) -> None:
         """Allow the resource another attempt after its last one, because a person has asked for it."""
-        self._executor.memory(resource).is_retry_requested = True
+        self._context.memory(resource).is_retry_requested = True
 
     def start_timeout_s(self, resource: Resource) -> float:
         """How long a pass may wait for the start of the resource's service."""
-        return self._executor.memory(resource).start_timeout_s
+        return self._context.memory(resource).start_timeout_s
 
     def stop(self) -> None:
         """The agent stops: rendering ends, and later calls are refused."""
@@ -94,7 +94,7 @@ class ResourceApplier:
     # Questions, which change no destination.
 
     def check_templates(self, resource: Resource) -> None:
-        """RenderError for a template that is missing or cannot be parsed."""
+        """Parse the templates. Raises RenderError for one that is missing or invalid."""
         self._planner.renderer.check(resource)
 
     def mistakes(self, resource: Resource) -> list[str]:
@@ -126,9 +126,7 @@ class ResourceApplier:
     def check(self, resource: Resource, plan: Plan, snapshot: Snapshot, directory: str) -> None:
         """Run the checks of an apply for a preview, staged in ``directory``. Raises CheckError."""
         with self._concealed(resource, snapshot):
-            self._executor.checker.check_plan(
-                resource, plan, snapshot, Stage(self._executor.files, directory)
-            )
+            self._context.checker.check_plan(resource, plan, snapshot, Stage(self._context.files, directory))
 
     def denials(
         self, resource: Resource, plan: Plan | None = None, snapshot: Snapshot | None = None
@@ -141,17 +139,17 @@ class ResourceApplier:
             return self._plugins.gather("agent_access", resource=resource, files=files, removed=removed)
 
         with self._concealed(resource, snapshot) if snapshot else contextlib.nullcontext():
-            return [each.masked(masked) for each in denials(services)]
+            return [denial.masked(masked) for denial in denials(services)]
 
     def prepare_next_pass(self, resource: Resource) -> None:
         """After an apply: read the written files now, so that the next change does not wait for that."""
         with contextlib.suppress(AgentError):  # the next pass reports it
             self._planner.survey(resource, self.manifest(resource).owned)
-            self._executor.state(resource).stage.verify_written()
+            self._context.state(resource).stage.verify_written()
 
     def changed_services(self) -> list[Resource]:
         """The resources whose service has started or stopped since their last pass."""
-        return self._executor.service_watch.changed()
+        return self._context.service_watch.changed()
 
     def has_secrets(self, resource: Resource) -> bool:
         """Whether the resource is sensitive, or shares keys with one that is."""
@@ -162,11 +160,11 @@ class ResourceApplier:
         return bool(self.manifest(resource).current.hash) and not self._planner.drifted(resource)
 
     def manifest(self, resource: Resource) -> Manifest:
-        return self._executor.manifest(resource)
+        return self._context.manifest(resource)
 
     def history(self, resource: Resource) -> list[Generation]:
         """The saved generations that a rollback can restore, oldest first."""
-        generations = self._executor.state(resource).generations
+        generations = self._context.state(resource).generations
         return [generations.read(number) for number in generations.numbers()]
 
     # Passes.
@@ -187,13 +185,13 @@ class ResourceApplier:
         passed to ``agent_event`` in either case.
         """
         timing = Timing.LATER if defer and not self._sync_only else Timing.NOW
-        each = self._pass(resource, snapshot, timing, Override.ALL if force else Override.NONE)
+        one_pass = self._pass(resource, snapshot, timing, Override.ALL if force else Override.NONE)
         if noop:
-            result = self._announced(each, Pass.dry_run)
+            result = self._announced(one_pass, Pass.dry_run)
         elif self._gate is not None and resource.rollout.group and not self._sync_only:
-            result = self._run_in_group(self._gate, each)
+            result = self._run_in_group(self._gate, one_pass)
         else:
-            result = self._announced(each, Pass.apply)
+            result = self._announced(one_pass, Pass.apply)
         if isinstance(result, AgentError):
             raise result
         return result
@@ -211,7 +209,7 @@ class ResourceApplier:
             try:
                 outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)
             finally:
-                self._executor.end(resource)
+                self._context.end(resource)
             outcome = cleaned(outcome)
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
@@ -219,24 +217,26 @@ class ResourceApplier:
     def _pass(
         self, resource: Resource, snapshot: Snapshot | None, timing: Timing, override: Override
     ) -> Pass:
-        return Pass(resource, snapshot, self._planner, self._executor.begin(resource), timing, override)
+        return Pass(resource, snapshot, self._planner, self._context.begin(resource), timing, override)
 
-    def _announced(self, each: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
+    def _announced(self, one_pass: Pass, run: Callable[[Pass, Manifest], PassOutcome]) -> PassResult:
         """The outcome of the pass, or the error that ended it. Plugins and the audit log are told."""
-        started_s, resource = time.monotonic(), each.resource
-        with self._concealed(resource, each.snapshot):
+        started_s, resource = time.monotonic(), one_pass.resource
+        with self._concealed(resource, one_pass.snapshot):
             before = self.manifest(resource)
             result: PassResult
             try:
-                result = run(each, before)
+                result = run(one_pass, before)
             except AgentError as error:
                 result = with_remedy(error) if isinstance(error, CheckError | FilesError) else error
             except Exception as error:  # any error must affect this resource only
                 logger.debug("%s: unexpected", resource.name, exc_info=True)
                 result = unexpected(error)
-            self._executor.end(resource)
+            self._context.end(resource)
             result = cleaned(result)
-            self._announcer.announce(resource, result, before, each.snapshot, time.monotonic() - started_s)
+            self._announcer.announce(
+                resource, result, before, one_pass.snapshot, time.monotonic() - started_s
+            )
         return result
 
     def _concealed(
@@ -247,7 +247,7 @@ class ResourceApplier:
     # In a rollout group the gate chooses the version, in one or more steps.
 
     def _run_in_group(self, gate: Gate, wanted: Pass) -> PassResult:
-        """The gate gets the templates' texts, to keep those in force."""
+        """Let the gate run the pass in steps. It gets the templates' texts, to keep those in force."""
         resource, snapshot = wanted.resource, wanted.snapshot
         with contextlib.suppress(RenderError):  # rendering reports it
             sources = self._planner.renderer.sources(resource)
@@ -268,8 +268,10 @@ class ResourceApplier:
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
             resource = replace(resource, rollout=Rollout())  # the pass then asks for no slot
         override = Override.ALL if step.force else Override.GUARDS if step.skips_guards else Override.NONE
-        each = self._pass(resource, step.snapshot, timing, override)
-        return self._announced(replace(each, on_rendered=partial(gate.rendered, step.resource)), Pass.apply)
+        one_pass = self._pass(resource, step.snapshot, timing, override)
+        return self._announced(
+            replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
+        )
 
     def _host_files(self, resource: Resource, snapshot: Snapshot | None) -> HostFiles:
         manifest = self.manifest(resource)

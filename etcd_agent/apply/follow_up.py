@@ -10,8 +10,8 @@ import itertools
 from dataclasses import replace
 from functools import partial
 
-from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.health import unhealthy
+from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.observer import States
 from etcd_agent.disk.manifest import Manifest, Phase
 from etcd_agent.errors import CheckError, ReloadError
@@ -22,69 +22,69 @@ from etcd_agent.model.service import Activity, Due, due_after, needs_reload
 _MOST_RELOADS = 2
 
 
-def follow_up(execution: Execution, outcome: PassOutcome) -> PassOutcome:
+def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
     """Return the outcome with the state of the services. Raises ReloadError, HealthError or CheckError."""
-    state = execution.state
+    state = installer.state
     manifest = state.manifest()
-    if execution.sync_only or manifest.phase is not Phase.IDLE:
+    if installer.sync_only or manifest.phase is not Phase.IDLE:
         return outcome
     if manifest.reload_pending:
         if outcome.kind is ROLLED_BACK:
             return outcome  # that reload has just failed
-        execution.retries.admit_pending_reload(manifest.current)
-        outcome = _combined(outcome, execution.reload_current(manifest))
+        installer.retries.admit_pending_reload(manifest.current)
+        outcome = _combined(outcome, installer.reload_current(manifest))
     elif manifest.changed:
         return outcome  # restored with `rollback.reload = false`
     for reloads in itertools.count():
         manifest = state.manifest()
-        states = _look(execution, manifest)
-        if rolled_back := _roll_back_after_crash(execution, manifest, states):
+        states = _look(installer, manifest)
+        if rolled_back := _roll_back_after_crash(installer, manifest, states):
             return rolled_back
         if not needs_reload(states, state.due()):
             break
         if reloads == _MOST_RELOADS:
             error = ReloadError(f"{states[0].name} has not loaded the files after {reloads} reloads")
-            execution.retries.note_failed_reload(error, attempt=reloads)
+            installer.retries.note_failed_reload(error, attempt=reloads)
             raise error
-        reloaded = _make_up_reload(execution, manifest)
+        reloaded = _make_up_reload(installer, manifest)
         if reloaded.kind is not RESUMED:
             return reloaded
         outcome = _combined(outcome, reloaded)
-    execution.retries.forget_failed_reload()
-    return _with_health(execution, manifest, states, _with_states(execution, states, outcome))
+    installer.retries.forget_failed_reload()
+    return _with_health(installer, manifest, states, _with_states(installer, states, outcome))
 
 
-def _look(execution: Execution, manifest: Manifest) -> States:
+def _look(installer: Installer, manifest: Manifest) -> States:
     try:
-        return execution.service.look(manifest.current)
+        return installer.service.look(manifest.current)
     except CheckError:
-        execution.state.note_due(Due.RELOAD)  # it may load a configuration without these files
+        installer.state.note_due(Due.RELOAD)  # it may load a configuration without these files
         raise
 
 
-def _roll_back_after_crash(execution: Execution, manifest: Manifest, states: States) -> PassOutcome | None:
+def _roll_back_after_crash(installer: Installer, manifest: Manifest, states: States) -> PassOutcome | None:
     """Roll back if a unit without a health check has crashed within its time to start."""
-    probation = execution.memory.probation
-    if probation is None or execution.clock() >= probation.until:
+    probation = installer.memory.probation
+    if probation is None or installer.clock() >= probation.until:
         return None
-    was_running = execution.state.baseline().running
+    was_running = installer.state.baseline().running
     for service in states:
         has_crashed = service.activity is Activity.FAILED or service.restarts > 0
-        if service.name in was_running and has_crashed and (reopened := execution.reopen(manifest)):
+        if service.name in was_running and has_crashed and (reopened := installer.reopen(manifest)):
             error = ReloadError(f"{service.name} has failed soon after its restart")
-            return execution.roll_back_failed(reopened, error, probation)
+            return installer.roll_back_failed(reopened, error, probation)
     return None
 
 
-def _make_up_reload(execution: Execution, manifest: Manifest) -> PassOutcome:
+def _make_up_reload(installer: Installer, manifest: Manifest) -> PassOutcome:
     """Reload a service that has missed the files. Files that it has never had can still be rolled back."""
-    execution.retries.admit_pending_reload(manifest.current)
-    execution.service.record_baseline(manifest)
-    if reopened := execution.reopen(manifest):
-        return execution.bring_into_force(reopened, RESUMED)
-    files = execution.service.at_rest(manifest.current).files
-    return execution.reload_current(
-        execution.state.save(replace(manifest, reload_pending=True, changed=files))
+    installer.retries.admit_pending_reload(manifest.current)
+    installer.service.record_baseline(manifest)
+    if reopened := installer.reopen(manifest):
+        return installer.bring_into_force(reopened, RESUMED)
+    files = installer.service.at_rest(manifest.current).files
+    return installer.reload_current(
+        installer.state.save(replace(manifest, reload_pending=True, changed=files))
     )
 
 
@@ -97,22 +97,22 @@ def _combined(outcome: PassOutcome, reloaded: PassOutcome) -> PassOutcome:
     return replace(outcome, detail=outcome.detail or reloaded.detail, reloaded=True)
 
 
-def _with_states(execution: Execution, states: States, outcome: PassOutcome) -> PassOutcome:
+def _with_states(installer: Installer, states: States, outcome: PassOutcome) -> PassOutcome:
     """The outcome with the services that do not run, and with what was changed in those that do."""
     absent = dict.fromkeys(str(service) for service in states if not service.is_running)
     drift = outcome.findings.drift
-    if execution.resource.drift != "ignore":
+    if installer.resource.drift != "ignore":
         drift += tuple(f"{service.name}: {service.drift}" for service in states if service.drift)
     return outcome.with_findings(service="; ".join(absent), drift=drift)
 
 
 def _with_health(
-    execution: Execution, manifest: Manifest, states: States, outcome: PassOutcome
+    installer: Installer, manifest: Manifest, states: States, outcome: PassOutcome
 ) -> PassOutcome:
     """Run the health check if the files have not passed it yet, and have the services watched."""
-    state, service = execution.state, execution.service
+    state, service = installer.state, installer.service
     watch = partial(
-        execution.service_watch.note, execution.resource, service.at_rest(manifest.current), states
+        installer.service_watch.note, installer.resource, service.at_rest(manifest.current), states
     )
     watch()
     if state.due() is Due.NOTHING or due_after(states) is Due.RELOAD:
@@ -122,8 +122,8 @@ def _with_health(
         return outcome
     is_healthy = partial(service.is_healthy, manifest.current)
     if (rest_s := service.rest_of_start_s(manifest.current)) and not is_healthy():
-        ends_at = execution.clock() + rest_s
-        watch(needs_pass=lambda: execution.clock() >= ends_at or is_healthy())
+        ends_at = installer.clock() + rest_s
+        watch(needs_pass=lambda: installer.clock() >= ends_at or is_healthy())
         return outcome.with_findings(service=f"{states[0].name} is still starting")
     if failing := service.check_health(manifest.current):
         watch(needs_pass=is_healthy)

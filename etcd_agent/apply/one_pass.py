@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from etcd_agent.apply.execution import Execution
 from etcd_agent.apply.follow_up import follow_up
+from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.plan import Plan, awaits_trigger
 from etcd_agent.apply.planner import Planner
@@ -39,7 +39,7 @@ class Pass:
     resource: Resource
     snapshot: Snapshot | None
     planner: Planner
-    execution: Execution
+    installer: Installer
     timing: Timing = Timing.NOW
     override: Override = Override.NONE
     on_rendered: Callable[[str], None] = lambda files_hash: None
@@ -54,7 +54,7 @@ class Pass:
                 snapshot, self._finish_pending()
             )
         else:
-            self.execution.state.note_leased(snapshot)
+            self.installer.state.note_leased(snapshot)
             is_written = before.phase is Phase.WRITTEN
             outcome = self._apply_over_written(snapshot) if is_written else self._settle_and_apply(snapshot)
         self.planner.use_acceptance(self.resource, snapshot, before.current)
@@ -81,8 +81,8 @@ class Pass:
         Also returns the manifest from before, with the restored content as its target.
         """
         with contextlib.suppress(ReloadError, HealthError):  # the restored files may be the cure
-            self.execution.settle()
-        state = self.execution.state
+            self.installer.settle()
+        state = self.installer.state
         numbers = state.generations.numbers()
         if not numbers or (number is not None and number not in numbers):
             known = ", ".join(map(str, numbers)) or "none"
@@ -93,7 +93,7 @@ class Pass:
         if self.snapshot is not None:
             with contextlib.suppress(AgentError):  # keys that cannot be rendered need not be held
                 present = self.planner.plan(self.resource, self.snapshot, Override.GUARDS).target
-        outcome = self.execution.roll_back(generation.number, plan, present)
+        outcome = self.installer.roll_back(generation.number, plan, present)
         if outcome.kind is APPLIED:
             removed = f" and removed {len(plan.removed)} of the files" if plan.removed else ""
             detail = f"restored generation {generation.number}{removed}; {outcome.detail}"
@@ -103,23 +103,23 @@ class Pass:
     def _settle_and_apply(self, snapshot: Snapshot) -> PassOutcome:
         settled, failure, timing = None, None, self.timing
         try:
-            settled = self.execution.settle()
+            settled = self.installer.settle()
         except (ReloadError, HealthError, CheckError) as error:
             failure = error  # the old files may be the cause, so continue with the keys
         if settled is not None and settled.kind is WAITING:
             return settled
-        if self.execution.state.manifest().reload_pending and not self.execution.sync_only:
+        if self.installer.state.manifest().reload_pending and not self.installer.sync_only:
             timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
         try:
             plan = self._plan(snapshot)
             if not plan.actions and failure is not None and self.override is not Override.ALL:
                 raise failure
-            outcome = self.execution.apply(plan, snapshot, timing, self.override)
+            outcome = self.installer.apply(plan, snapshot, timing, self.override)
         except AgentError:
-            manifest = self.execution.state.manifest()
-            if manifest.reload_pending or self.execution.memory.probation:
+            manifest = self.installer.state.manifest()
+            if manifest.reload_pending or self.installer.memory.probation:
                 with contextlib.suppress(AgentError):  # refused keys must not keep the service down
-                    follow_up(self.execution, unchanged(manifest))
+                    follow_up(self.installer, unchanged(manifest))
             raise
         if settled is not None and outcome.kind in (UNCHANGED, HELD):
             outcome = settled.with_findings(held=outcome.error)
@@ -129,15 +129,15 @@ class Pass:
         """Written files wait for their reload. Newer files go first, but the reload still happens."""
         try:
             plan = self._plan(snapshot)
-            outcome = self.execution.apply(plan, snapshot, self.timing, self.override)
+            outcome = self.installer.apply(plan, snapshot, self.timing, self.override)
             if outcome.kind is not HELD:
                 return _with_findings_of(plan, outcome)
-            if settled := self.execution.settle(self.timing):
+            if settled := self.installer.settle(self.timing):
                 return settled.with_findings(held=outcome.error)
             return replace(outcome, kind=WRITTEN, error="", detail=outcome.error)
         except AgentError:
-            if self.timing is Timing.NOW and self.execution.state.manifest().phase is Phase.WRITTEN:
-                self.execution.settle()
+            if self.timing is Timing.NOW and self.installer.state.manifest().phase is Phase.WRITTEN:
+                self.installer.settle()
             raise
 
     def _plan(self, snapshot: Snapshot) -> Plan:
@@ -146,7 +146,7 @@ class Pass:
         return plan
 
     def _finish_pending(self) -> PassOutcome:
-        return self.execution.settle(self.timing) or unchanged(self.execution.state.manifest())
+        return self.installer.settle(self.timing) or unchanged(self.installer.state.manifest())
 
     def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
         return self.override is not Override.ALL and awaits_trigger(self.resource, snapshot, manifest)
@@ -157,7 +157,7 @@ class Pass:
 
     def _between_triggers(self, snapshot: Snapshot, outcome: PassOutcome) -> PassOutcome:
         """Nothing is rendered until the next trigger, but the outcome says if keys or files have changed."""
-        differs = snapshot.revisions() != self.execution.state.manifest().current.keys
+        differs = snapshot.revisions() != self.installer.state.manifest().current.keys
         return outcome.with_findings(
             awaits=f"trigger {self.resource.trigger}" if differs else "",
             drift=self.planner.drifted(self.resource) if self.resource.drift != "ignore" else (),
@@ -165,7 +165,7 @@ class Pass:
 
     def _observed(self, outcome: PassOutcome) -> PassOutcome:
         try:
-            return follow_up(self.execution, outcome)
+            return follow_up(self.installer, outcome)
         except AgentError:
             if outcome.kind in (ROLLED_BACK, HELD):
                 return outcome  # the cause of the rollback says more

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.modes import Override
 from etcd_agent.apply.plan import Plan, go_back, guard_no_keys, make_plan, record_of
 from etcd_agent.apply.redact import masked
@@ -32,10 +32,10 @@ _Renderers = Callable[[tuple[tuple[str, str], ...]], Renderer]
 class Planner:
     """Makes the plans of all resources. ``renderer`` is that of the deployed templates."""
 
-    def __init__(self, config: AgentConfig, plugins: PluginSet, executor: Executor) -> None:
+    def __init__(self, config: AgentConfig, plugins: PluginSet, context: ApplyContext) -> None:
         self._config = config
         self._plugins = plugins
-        self._executor = executor
+        self._context = context
         self._accepted: dict[str, int] = {}
         new_renderer = partial(
             Renderer,
@@ -67,7 +67,7 @@ class Planner:
     def use_acceptance(self, resource: Resource, snapshot: Snapshot, before: Content) -> None:
         """End the acceptance of a store if its keys are in force now. A pass that waits or fails keeps it."""
         if _goes_back(snapshot, before) and not _goes_back(
-            snapshot, self._executor.manifest(resource).current
+            snapshot, self._context.manifest(resource).current
         ):
             self._accepted.pop(resource.name, None)
 
@@ -84,7 +84,7 @@ class Planner:
         accepts_store: bool = False,
     ) -> Plan:
         """Plan an apply of the snapshot. Raises SchemaError, RenderError, GuardError, FilesError."""
-        state = self._executor.state(resource)
+        state = self._context.state(resource)
         if override is Override.ALL:
             self._cache.forget(resource)
         files = self.render(resource, snapshot)
@@ -120,22 +120,22 @@ class Planner:
         """Claim the destinations as all files of the resource. Returns them, and those of the manifest, as
         they are on disk. Raises FilesError.
         """
-        state, files = self._executor.state(resource), self._executor.files
+        state, files = self._context.state(resource), self._context.files
         claimed = files.signatures(destinations)
-        self._executor.owners.claim(resource.name, claimed)
+        self._context.owners.claim(resource.name, claimed)
         return state.destinations.read(
             claimed | files.signatures(state.manifest().owned.keys() - claimed.keys())
         )
 
     def plan_return(self, resource: Resource, generation: Generation) -> Plan:
         """The plan that restores a saved generation."""
-        state = self._executor.state(resource)
+        state = self._context.state(resource)
         manifest, states = state.manifest(), state.own(generation.states)
         return go_back(resource, generation.content, states, self._read({*manifest.owned, *states}), manifest)
 
     def drifted(self, resource: Resource) -> tuple[str, ...]:
         """The files that are not as they were last applied."""
-        records = self._executor.manifest(resource).current.files
+        records = self._context.manifest(resource).current.files
         return tuple(
             dest
             for dest, state in self._read(records).items()
@@ -144,7 +144,7 @@ class Planner:
 
     def _read(self, destinations: Iterable[str]) -> dict[str, FileState | None]:
         """The files on disk. FilesError for one that cannot be read."""
-        return {dest: self._executor.files.read(dest) for dest in destinations}
+        return {dest: self._context.files.read(dest) for dest in destinations}
 
     def _safety(self, resource: Resource, snapshot: Snapshot, known: Content, accepts_any: bool) -> Safety:
         accepted = self._accepted.get(resource.name)
@@ -159,7 +159,7 @@ class Planner:
         """The group of each destination's set-group-id folder, except for files of the agent's own group."""
         own = os.getegid()
         others = (dest for dest, state in disk.items() if state is None or state.gid != own)
-        found = {dest: self._executor.files.folder_group(dest) for dest in others}
+        found = {dest: self._context.files.folder_group(dest) for dest in others}
         return {dest: group for dest, group in found.items() if group is not None}
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.redact import masked
-from etcd_agent.apply.service import Service
+from etcd_agent.apply.service import ServiceControl
 from etcd_agent.disk.manifest import Content
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import AgentError, ReloadError
@@ -34,7 +34,7 @@ class Retries:
 
     resource: Resource
     state: StateFolder
-    service: Service
+    service: ServiceControl
     memory: Memory
     settings: Retry
     clock: Callable[[], float]

@@ -40,7 +40,7 @@ class BakeInterruptedError(Exception):
     """Urgent keys or an undo cannot wait for the end of the bake time."""
 
 
-class Service:
+class ServiceControl:
     """Reloads and checks the services of one resource.
 
     ``gate``: that of the resource's rollout group, if it has one. ``step``: as ``FileSystem.step``.

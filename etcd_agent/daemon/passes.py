@@ -11,7 +11,7 @@ from typing import Any
 
 from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.audit import Audit
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.startup import Startup
 from etcd_agent.daemon.control import Order
@@ -50,7 +50,7 @@ def make_applier(
 
     Raises ConfigError for refused settings of a plugin.
     """
-    executor = Executor(
+    context = ApplyContext(
         config.state_dir,
         plugins,
         safety=config.safety,
@@ -66,7 +66,7 @@ def make_applier(
         on_swap=on_swap,
     )
     audit = Audit(f"{config.state_dir}/audit.jsonl")
-    return ResourceApplier(config, plugins, executor, gate=gate, audit=audit, limits=config.render)
+    return ResourceApplier(config, plugins, context, gate=gate, audit=audit, limits=config.render)
 
 
 def applier_of(config: AgentConfig, gate: Gate | None = None) -> ResourceApplier:

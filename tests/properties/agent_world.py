@@ -21,7 +21,7 @@ from typing import Any, cast
 
 from etcd_agent.apply import service_watch
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.control import Order
@@ -367,7 +367,7 @@ class Agent:
         self.world = world
         config = world.config
         plugins = PluginSet(config.plugins, [("builtin", BuiltinPlugin()), ("host", world.host)])
-        executor = Executor(
+        executor = ApplyContext(
             config.state_dir,
             plugins,
             retry=RETRY,

@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from etcd_agent.apply import execution, observer, plan
-from etcd_agent.apply.execution import Execution
+from etcd_agent.apply import installer, observer, plan
+from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.observer import Reloading
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.cli.main import _status_of
@@ -226,7 +226,7 @@ PLANTED: dict[str, tuple[tuple[object, str, Callable[..., Any]], ...]] = {
     ),
     "another cluster is taken": ((plan, "guard_cluster", lambda snapshot, manifest: None),),
     "a dependant does not wait": ((Scheduler, "_obstacles", lambda self, pacer: []),),
-    "what a kill left is not taken up": ((Execution, "settle", lambda self, timing=None: None),),
+    "what a kill left is not taken up": ((Installer, "settle", lambda self, timing=None: None),),
     "a reload is taken for granted": ((observer, "reload_lacks", lambda before, now: ""),),
     "a start has read the new files": ((Reloading, "due", lambda self, look: Due.HEALTH_TEST),),
     "the end of a service is not noticed": ((ServiceWatch, "changed", lambda self: []),),
@@ -255,7 +255,7 @@ def test_a_planted_bug_is_found(bug: str, renderer: Renderer, monkeypatch: pytes
 
 
 def blame_always(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(execution, "judge", lambda facts: Verdict.CONTENT)
+    monkeypatch.setattr(installer, "judge", lambda facts: Verdict.CONTENT)
 
 
 def forget_what_is_held(monkeypatch: pytest.MonkeyPatch) -> None:

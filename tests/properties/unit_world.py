@@ -10,7 +10,7 @@ from dataclasses import replace
 from random import Random
 
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
 from etcd_agent.daemon.agent import StoppedError
@@ -119,7 +119,7 @@ class UnitWorld:
 
     def start_agent(self):
         plugins = PluginSet(self.config.plugins, [("builtin", BuiltinPlugin())])
-        executor = Executor("/state", plugins, files=self.files, clock=self.time, sleep=self._sleep)
+        executor = ApplyContext("/state", plugins, files=self.files, clock=self.time, sleep=self._sleep)
         executor.service_watch = ServiceWatch(executor._observer, self._is_alive)
         self.applier = ResourceApplier(self.config, plugins, executor)
         self.scheduler = Scheduler(Retry(), 300.0, "retry", random=self.random.random, clock=self.time)

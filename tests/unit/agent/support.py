@@ -10,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.config import agent_file
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.errors import Interrupted, ReloadError
@@ -101,10 +101,10 @@ class CrashingFileSystem(FileSystem):
 
 def make_applier(
     config: AgentConfig, service: object, files: FileSystem | None = None
-) -> tuple[ResourceApplier, Executor]:
+) -> tuple[ResourceApplier, ApplyContext]:
     """An applier with the agent's built-in plugin and ``service``; it never sleeps."""
     plugins = PluginSet(config.plugins, [("builtin", BuiltinPlugin()), ("service", service)])
-    executor = Executor(
+    executor = ApplyContext(
         config.state_dir,
         plugins,
         safety=config.safety,

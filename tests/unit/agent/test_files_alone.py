@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_agent.apply.applier import ResourceApplier
-from etcd_agent.apply.executor import Executor
+from etcd_agent.apply.context import ApplyContext
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.disk.manifest import Phase
 from etcd_agent.errors import CheckError, GuardError, ReloadError
@@ -100,7 +100,7 @@ def test_a_kill_at_any_step_leaves_complete_files_and_no_pending_reload(tmp_path
         plugins = PluginSet(config.plugins, builtin_and(Service()))
         files = CrashingFileSystem(10**9)
         host = Host(folder, config, files)
-        executor = Executor(config.state_dir, plugins, files=files, sync_only=True)
+        executor = ApplyContext(config.state_dir, plugins, files=files, sync_only=True)
         host.applier = ResourceApplier(config, plugins, executor)
         host.apply("one")
         files.at, files.steps = at, []

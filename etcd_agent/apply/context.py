@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from etcd_agent.apply.checks import Checker
-from etcd_agent.apply.execution import Execution
+from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.observer import Observer
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.retries import Retries
-from etcd_agent.apply.service import Service
+from etcd_agent.apply.service import ServiceControl
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.apply.startup import Startup
 from etcd_agent.apply.swap import Swap
@@ -32,7 +32,7 @@ from etcd_agent.model.settings import Resource, Retry, Safety
 from etcd_agent.process import workers
 
 
-class Executor:
+class ApplyContext:
     """Holds the state folders, plugins and locks of all resources.
 
     ``clock`` gives seconds since the epoch, ``sleep`` waits.
@@ -95,11 +95,11 @@ class Executor:
     def memory(self, resource: Resource) -> Memory:
         return self._memories[resource.name]
 
-    def begin(self, resource: Resource) -> Execution:
-        """The means for one pass over the resource."""
+    def begin(self, resource: Resource) -> Installer:
+        """Make the installer for one pass over the resource."""
         state, memory = self.state(resource), self.memory(resource)
         gate = self._gate if resource.rollout.group and not self._sync_only else None
-        service = Service(
+        service = ServiceControl(
             resource,
             state,
             memory=memory,
@@ -111,7 +111,7 @@ class Executor:
             sleep=self._sleep,
             step=self.files.step,
         )
-        return Execution(
+        return Installer(
             resource=resource,
             state=state,
             checker=self.checker,

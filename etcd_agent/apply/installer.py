@@ -23,7 +23,7 @@ from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.redact import masked
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.retries import Retries
-from etcd_agent.apply.service import BakeInterruptedError, Service
+from etcd_agent.apply.service import BakeInterruptedError, ServiceControl
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.apply.swap import Swap
 from etcd_agent.disk.locks import DestinationLocks
@@ -63,8 +63,8 @@ _INTERRUPTED = "interrupted while files were swapped"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Execution:
-    """The changes of one pass to one resource; ``Executor.begin`` makes it.
+class Installer:
+    """Puts the planned files of one resource in force, or the old ones back. Each pass gets its own.
 
     ``gate``: that of the resource's rollout group, if the host needs its permission. ``tidy`` removes what an
     idle resource does not need.
@@ -74,7 +74,7 @@ class Execution:
     state: StateFolder
     checker: Checker
     swap: Swap
-    service: Service
+    service: ServiceControl
     retries: Retries
     reloads: Reloads
     memory: Memory
