@@ -27,7 +27,7 @@ from etcd_agent.apply.service import BakeInterruptedError, ServiceControl
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.apply.swap import Swap
 from etcd_agent.disk.locks import DestinationLocks
-from etcd_agent.disk.manifest import Bad, Content, Manifest, Phase
+from etcd_agent.disk.manifest import Content, HeldContent, Manifest, Phase
 from etcd_agent.disk.state_folder import StateFolder
 from etcd_agent.errors import (
     AgentError,
@@ -140,7 +140,7 @@ class Installer:
         of the last attempt are held. No work may be pending.
         """
         manifest = self.state.manifest()
-        held = replace(manifest, bad=Bad.by_hand(present or manifest.bad or manifest.current, number))
+        held = replace(manifest, bad=HeldContent.by_hand(present or manifest.bad or manifest.current, number))
         if plan.actions:
             self._admit(plan, Snapshot(plan.target.cluster_id, plan.target.revision, {}))
         if not self.sync_only:
@@ -242,7 +242,7 @@ class Installer:
             kind, target.revision, manifest.changed, detail, reloaded=not self.sync_only, hash=target.hash
         ).with_findings(held=bad.error if bad else "")
 
-    def _accept(self, manifest: Manifest, target: Content) -> Bad | None:
+    def _accept(self, manifest: Manifest, target: Content) -> HeldContent | None:
         """Make the target the current content. Returns the hold that goes on, if there is one."""
         # An operator's rollback holds the keys; any other apply has ended that before its swap.
         bad = manifest.bad if manifest.is_held_by_hand and not manifest.refuses(target) else None
@@ -322,7 +322,9 @@ class Installer:
         if manifest.is_held_by_hand:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
         elif verdict is Verdict.CONTENT:
-            self.state.save(replace(manifest, bad=Bad(target.data_revision, target.hash, masked(cause))))
+            self.state.save(
+                replace(manifest, bad=HeldContent(target.data_revision, target.hash, masked(cause)))
+            )
         else:
             # Each attempt saves the same old files again, which would push out the earlier generations.
             self.state.save(replace(manifest, generation=manifest.generation - 1))

@@ -26,7 +26,8 @@ from typing import Any
 
 FORMAT = 2
 READABLE = (1, FORMAT)
-_BY_HAND = "rolled back to generation "
+# Up to 0.3.0 only the beginning of its error said that a hold was an operator's.
+_BY_HAND_IN_OLD_RECORDS = "rolled back to generation "
 
 
 class Phase(enum.StrEnum):
@@ -48,8 +49,15 @@ class FileRecord:
     template: int = 0
 
 
+class HoldCause(enum.StrEnum):
+    """Why content is held. The values are stored."""
+
+    FAILURE = "failure"
+    OPERATOR = "operator"
+
+
 @dataclass(frozen=True, slots=True)
-class Bad:
+class HeldContent:
     """Content that failed, or was rolled back by an operator, for the keys at ``data_revision``.
 
     It is not applied again until the content or the keys change.
@@ -58,15 +66,17 @@ class Bad:
     data_revision: int
     hash: str
     error: str
+    cause: HoldCause = HoldCause.FAILURE
 
     @classmethod
-    def by_hand(cls, content: Bad | Content, generation: int) -> Bad:
-        """An operator goes back from ``content`` to ``generation``."""
-        return cls(content.data_revision, content.hash, f"{_BY_HAND}{generation} by hand")
+    def by_hand(cls, content: HeldContent | Content, generation: int) -> HeldContent:
+        """The hold of ``content`` after an operator has gone back from it to ``generation``."""
+        error = f"rolled back to generation {generation} by hand"
+        return cls(content.data_revision, content.hash, error, HoldCause.OPERATOR)
 
     @property
     def is_by_hand(self) -> bool:
-        return self.error.startswith(_BY_HAND)
+        return self.cause is HoldCause.OPERATOR
 
 
 @dataclass(frozen=True)
@@ -124,7 +134,7 @@ class Manifest:
     generation: int = 0
     removed: tuple[str, ...] = ()
     changed: tuple[str, ...] = ()
-    bad: Bad | None = None
+    bad: HeldContent | None = None
     applied_at: float = 0.0
 
     @property
@@ -149,7 +159,23 @@ class Manifest:
 
 
 def to_json(manifest: Manifest) -> bytes:
-    return json_line({"format": FORMAT, **fields_of(manifest)})
+    """The text of the manifest's file. It lacks the cause of a hold, which 0.3.0 would refuse to read."""
+    held = manifest.bad and {
+        name: value for name, value in fields_of(manifest.bad).items() if name != "cause"
+    }
+    return json_line({"format": FORMAT, **fields_of(manifest), "bad": held})
+
+
+def cause_line(held: HeldContent) -> bytes:
+    """The text that is stored beside the manifest for the cause of its hold."""
+    return f"{held.cause} {held.data_revision} {held.hash}".encode()
+
+
+def _with_cause(held: HeldContent, stored_cause: bytes) -> HeldContent:
+    for cause in HoldCause:
+        if cause_line(candidate := replace(held, cause=cause)) == stored_cause:
+            return candidate
+    return replace(held, cause=HoldCause.OPERATOR) if held.error.startswith(_BY_HAND_IN_OLD_RECORDS) else held
 
 
 def json_line(document: Mapping[str, Any]) -> bytes:
@@ -169,7 +195,7 @@ def fields_of(value: Any) -> dict[str, Any]:
     return {name: getattr(value, name) for name in value.__dataclass_fields__}
 
 
-def from_json(data: bytes) -> Manifest:
+def from_json(data: bytes, stored_cause: bytes = b"") -> Manifest:
     """The manifest in ``data``. Raises ValueError for invalid JSON, another format or a field of
     the wrong type.
     """
@@ -184,7 +210,7 @@ def from_json(data: bytes) -> Manifest:
             target=content_from(target) if target else None,
             removed=tuple(document.pop("removed")),
             changed=tuple(document.pop("changed")),
-            bad=Bad(**bad) if bad else None,
+            bad=_with_cause(HeldContent(**bad), stored_cause) if bad else None,
             **document,
         )
     except (KeyError, TypeError, AttributeError) as error:

@@ -15,7 +15,7 @@ from typing import TypeVar
 from etcd_agent.disk.file_cache import FileCache
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.generations import Generations
-from etcd_agent.disk.manifest import Manifest, from_json, to_json
+from etcd_agent.disk.manifest import Manifest, cause_line, from_json, to_json
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.stage import Stage
@@ -49,6 +49,7 @@ class StateFolder:
         self.generations = Generations(files, f"{path}/generations")
         self.acls = SavedAcls(files, f"{path}/acls")
         self._attempts = Note(files, f"{path}/attempts")
+        self._hold = Note(files, f"{path}/hold")
         self._baseline = Note(files, f"{path}/baseline")
         self.reloaded = Note(files, f"{path}/reloaded")
         self.checks = Note(files, f"{path}/checks")
@@ -78,7 +79,7 @@ class StateFolder:
         parsed = self._parsed
         try:
             if parsed is None or parsed[0] != state.content:
-                parsed = self._parsed = (state.content, from_json(state.content))
+                parsed = self._parsed = (state.content, from_json(state.content, self._hold.read()))
             return parsed[1]
         except ValueError as error:
             logger.error("%s: %s is damaged (%s); starting from the files on disk", self._name, path, error)
@@ -87,6 +88,8 @@ class StateFolder:
 
     def save(self, manifest: Manifest) -> Manifest:
         """Write the manifest durably, and return it."""
+        if manifest.bad is not None:
+            self._hold.write(cause_line(manifest.bad))
         text = to_json(manifest)
         self._write(_MANIFEST, text)
         self._parsed = (text, manifest)
@@ -154,7 +157,17 @@ class StateFolder:
         if not keeps_stage:
             self.stage.remove()
         self._files.remove_directory(f"{self._path}/overlay")
-        for name in (_MANIFEST, "checks", "leased", "attempts", "baseline", "reloaded", "due", "acls"):
+        for name in (
+            _MANIFEST,
+            "checks",
+            "leased",
+            "attempts",
+            "baseline",
+            "hold",
+            "reloaded",
+            "due",
+            "acls",
+        ):
             self._files.discard(f"{self._path}/{name}")
         self.generations.keep(generations)
 

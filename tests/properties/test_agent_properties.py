@@ -19,7 +19,7 @@ from etcd_agent.config.resource_file import load_resource
 from etcd_agent.config.toml_table import locate
 from etcd_agent.daemon.scheduler import NEVER, Pacer, Scheduler
 from etcd_agent.daemon.systemd import Notifier
-from etcd_agent.disk.manifest import Bad, Content, FileRecord, Manifest, Phase, from_json, to_json
+from etcd_agent.disk.manifest import Content, FileRecord, HeldContent, Manifest, Phase, from_json, to_json
 from etcd_agent.errors import AgentError, CheckError, ConfigError, GuardError
 from etcd_agent.model.results import (
     APPLIED,
@@ -168,7 +168,7 @@ MANIFESTS = st.builds(
     generation=st.integers(0, 9),
     removed=st.lists(KEYS, max_size=2).map(tuple),
     changed=st.lists(KEYS, max_size=2).map(tuple),
-    bad=st.none() | st.builds(Bad, st.integers(), st.text(), st.text()),
+    bad=st.none() | st.builds(HeldContent, st.integers(), st.text(), st.text()),
 )
 
 

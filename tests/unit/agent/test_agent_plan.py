@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import pytest
 
 from etcd_agent.apply.plan import Plan, content_hash, diff, make_plan, record_of, sha256, wanted_state
-from etcd_agent.disk.manifest import Bad, Content, FileRecord, Manifest, Phase, from_json, to_json
+from etcd_agent.disk.manifest import Content, FileRecord, HeldContent, Manifest, Phase, from_json, to_json
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
@@ -176,7 +176,16 @@ def test_the_hash_covers_everything_that_is_written_to_disk() -> None:
 def test_a_manifest_is_read_back_from_its_file() -> None:
     content = Content(7, 42, 41, "hash", {MAIN: FileRecord(sha256(b"a"), 0o640, 1, 2, 0)})
     manifest = Manifest(
-        "web", content, content, Phase.RELOADING, True, 3, ("/x",), (MAIN,), Bad(41, "hash", "why"), 1.5
+        "web",
+        content,
+        content,
+        Phase.RELOADING,
+        True,
+        3,
+        ("/x",),
+        (MAIN,),
+        HeldContent(41, "hash", "why"),
+        1.5,
     )
     assert from_json(to_json(manifest)) == manifest
     assert from_json(to_json(Manifest("web"))) == Manifest("web")

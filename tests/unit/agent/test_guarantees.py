@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_agent import AgentError, Applied, units
+from etcd_agent import AgentError, Applied, ReloadError, hookimpl, units
 from etcd_agent.apply.applier import exit_status
 from etcd_agent.errors import GuardError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK
-from tests.unit.agent.support import KEY, Host, configure, snapshot, with_resource, write_tree
+from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot, with_resource, write_tree
 
 
 def attempt(host, value):
@@ -90,3 +90,16 @@ def test_a_template_unit_stands_for_its_running_instances(tmp_path):
     assert [state.is_running for state in unit.observe()] == [True, False]
     unit.reload(Applied(1, (), (), rollback=True, was_stopped=("worker@2.service",)), units.RESTART)
     assert (tmp_path / "asked").read_text() == "try-restart worker@1.service\n"
+
+
+def test_a_service_that_speaks_of_a_rollback_is_no_operator(tmp_path):
+    class Refusing:
+        @hookimpl
+        def agent_reload(self, applied):
+            if not applied.rollback:
+                raise ReloadError("rolled back to generation 1 by itself")
+
+    host = Host(tmp_path, configure(tmp_path))
+    host.applier, _ = make_applier(host.config, Refusing())
+    assert host.apply("new") == ROLLED_BACK
+    assert not Host(tmp_path, host.config).applier.manifest(host.resource).bad.is_by_hand
