@@ -19,7 +19,7 @@ from typing import Any
 from etcd_agent.adopt import backup as backups
 from etcd_agent.adopt import sandbox_check, settings_files
 from etcd_agent.adopt.backup import Backup, digests
-from etcd_agent.adopt.draft import Draft, extended, new_resource
+from etcd_agent.adopt.draft import Draft, extended, new_resource, with_services
 from etcd_agent.adopt.one_apply import OneApply, one_apply
 from etcd_agent.adopt.undo import changing, old_service_files, remove_rendered, restore_service
 from etcd_agent.apply.applier import snapshot_with
@@ -34,7 +34,7 @@ from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import Resource
 from etcd_agent.selinux.denials import Denial
 from etcd_agent.store.follower import Store
-from etcd_agent.store.keyspace import View
+from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.store.layers import read_keys
 from etcd_agent.systemd import drop_in
 from etcd_client import EtcdError, PermissionDenied, Unauthenticated, changeset
@@ -51,6 +51,8 @@ class Request:
     settings: Mapping[str, Any]
     health_url: str | None
     use_keys: bool
+    addresses: bool
+    services: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,8 @@ class Adopted:
 class AdoptionPlan:
     """A plugin's proposal, and the resource file ``text`` that it leads to.
 
-    ``stored`` are the keys in the store, ``values`` the new ones.
+    ``stored`` are the keys in the store, ``values`` the new ones. ``services`` are the keys of the
+    registered services that the resource will read in addition.
     """
 
     adoption: Adoption
@@ -74,6 +77,11 @@ class AdoptionPlan:
     text: str
     stored: Snapshot
     values: Mapping[str, bytes]
+    services: Sequence[str] = ()
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.adoption.templates and not self.services
 
     @property
     def changes(self) -> list[changeset.KeyChange]:
@@ -157,17 +165,41 @@ class Adopter:
     def plan(self) -> AdoptionPlan:
         """Read the keys, and ask the plugin for its proposal."""
         before = self._resource
-        everything = replace(before, keys=("",), plugins={self._plugin: before.plugins[self._plugin]})
+        everything = replace(
+            before, keys=("",), outside_keys=(), plugins={self._plugin: before.plugins[self._plugin]}
+        )
         stored = read_keys(self._config, self._store, everything)
         adoption: Adoption = self._plugins.provide(
-            "agent_adopt", resource=everything, keys=View(everything, stored), generated=self._generated()
+            "agent_adopt",
+            resource=everything,
+            keys=View(everything, stored),
+            generated=self._generated(),
+            addresses=self._request.addresses,
         )
         values = {before.prefix + key: value.encode() for key, value in adoption.keys.items()}
-        if not adoption.templates:
+        services = self._new_services(adoption)
+        if not adoption.templates and not services:
             return AdoptionPlan(adoption, before, self._text, stored, values)
         text = extended(self._text, before, self._plugin, adoption)
+        if services:
+            text = with_services(text, before, self._plugin, services)
         resource = self._draft.resource(before.source, text)
-        return AdoptionPlan(adoption, resource, text, read_keys(self._config, self._store, resource), values)
+        return AdoptionPlan(
+            adoption, resource, text, read_keys(self._config, self._store, resource), values, services
+        )
+
+    def _new_services(self, adoption: Adoption) -> list[str]:
+        """Return the keys of services to read: below the requested folder, or that of an earlier adopt."""
+        resource, folder = self._resource, self._request.services
+        present = resource.plugins[self._plugin].get("services", "").rstrip("/")
+        is_absolute = not resource.prefix or any(in_subtree(key, present) for key in resource.outside_keys)
+        if present and folder and (folder != present or not is_absolute):
+            where = present if is_absolute else resource.prefix + present
+            raise ConfigError(f"{resource.source} reads the services below {where}: omit --services")
+        if present and is_absolute:
+            keys = (f"{present}/{name}" for name in adoption.services)
+            return [key for key in keys if not resource.covers(key)]
+        return [f"{folder}/{name}" for name in adoption.services] if folder else []
 
     def _generated(self) -> set[str]:
         """The files that the resources of this agent write."""

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import os
 import tempfile
+import tomllib
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.config.agent_file import load
@@ -45,6 +48,20 @@ def extended(text: str, resource: Resource, plugin: str, adoption: Adoption) -> 
         _template(dest, contents) for dest, contents in adoption.templates.items() if dest not in present
     )
     return with_settings(text, settings, resource.source).rstrip("\n") + "\n" + "".join(templates)
+
+
+def with_services(text: str, resource: Resource, plugin: str, keys: Sequence[str]) -> str:
+    """The text of the resource's file that also reads these services, which are in one folder."""
+    folder = keys[0].rpartition("/")[0]
+    settings: dict[str, Any] = {
+        "resource.absolute_keys": [*resource.outside_keys, *keys],
+        f"plugins.{plugin}.services": folder,
+    }
+    # An instance that has died must leave all hosts of a group at once.
+    urgent = tomllib.loads(text).get("rollout", {}).get("urgent") or []
+    if isinstance(urgent, list) and folder not in urgent and resource.trigger is None:
+        settings["rollout.urgent"] = [*urgent, folder]
+    return with_settings(text, settings, resource.source)
 
 
 def _template(dest: str, contents: str) -> str:

@@ -96,7 +96,7 @@ class Planner:
         self._versions[resource.name] = version
         disk = self.survey(resource, (file.dest for file in files))
         manifest = state.manifest()
-        files, adapted = self._plugins.adapt(resource, files, disk)
+        files, adapted = self._plugins.adapt(resource, files, disk, snapshot)
         rendered = (each for file in files for each in file.warnings)
         warnings = tuple(dict.fromkeys(printable(masked(each)) for each in (*rendered, *adapted)))
         plan = make_plan(

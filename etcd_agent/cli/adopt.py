@@ -54,6 +54,13 @@ def _setting(text: str) -> tuple[str, str]:
     "--prefix", type=checked(agent_setup.key_prefix), metavar="KEY", help="above the keys  [default: /PLUGIN]"
 )
 @click.option("--name", type=checked(converters.name), metavar="NAME", help="the resource  [default: PLUGIN]")
+@click.option("--addresses", is_flag=True, help="also adopt proxy_pass and its like without an upstream")
+@click.option(
+    "--services",
+    type=checked(agent_setup.key_prefix),
+    metavar="KEY",
+    help="add the instances that register below KEY/UPSTREAM; usually /services",
+)
 @click.option("--use-keys", is_flag=True, help="if existing keys differ from the files, follow the keys")
 @click.option("--undo", is_flag=True, help="restore the files as they were before the last adopt")
 @click.option("--dry-run", is_flag=True, help="show the plan, run the checks, and change nothing")
@@ -119,6 +126,8 @@ def _request(name: str, options: Mapping[str, Any]) -> Request:
         settings=settings,
         health_url=options["health_url"],
         use_keys=options["use_keys"],
+        addresses=options["addresses"],
+        services=options["services"],
     )
 
 
@@ -126,7 +135,7 @@ def _adopt(draft: Draft, adopter: Adopter, options: Mapping[str, Any]) -> None:
     with progress("reading the keys and the service's files"):
         plan = adopter.plan()
     _show(plan)
-    if not plan.adoption.templates:
+    if plan.is_empty:
         show_denials(adopter.denials(plan))
         echo("There is nothing to adopt. Nothing was changed.")
         return
@@ -193,6 +202,7 @@ def _undo(undo: Undo, options: Mapping[str, Any]) -> None:
 def _show(plan: AdoptionPlan) -> None:
     adoption = plan.adoption
     _section("Will follow keys:", adoption.moved)
+    _section("Will also get the instances that register below:", [f"{key}/" for key in plan.services])
     _section("New keys:", [f"{key} = {value.decode()}" for key, value in plan.values.items()])
     _section("New settings:", [f"{name} = {literal(value)}" for name, value in adoption.settings.items()])
     _section("The existing keys differ:", adoption.conflicts)

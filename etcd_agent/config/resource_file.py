@@ -122,6 +122,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     resource_prefix = head.take("prefix", tables.key_path, "")
     layers: tuple[str, ...] = head.take("layers", _layers, ())
     keys = ("",) if layers and "keys" not in head else _keys(head)
+    absolute_keys: tuple[str, ...] = head.take("absolute_keys", _absolute_keys, ())
     trigger = head.take("trigger", tables.key_path, None)
     if trigger == "":
         raise head.error('resource.trigger: expected a key such as "/version"', "trigger")
@@ -139,6 +140,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
         source=path,
         prefix=defaults.prefix + resource_prefix,
         keys=keys if trigger is None or trigger in keys else (*keys, trigger),
+        outside_keys=absolute_keys,
         trigger=trigger,
         templates=templates,
         wait=wait,
@@ -178,14 +180,23 @@ def _layers(value: Any) -> tuple[str, ...]:
     return tuple(map(tables.key_path, tables.strings(value)))
 
 
+@tables.accepts(type="array", items={"type": "string"}, description="Keys that no prefix applies to.")
+def _absolute_keys(value: Any) -> tuple[str, ...]:
+    keys = tuple(map(tables.key_path, tables.strings(value)))
+    if "" in keys:
+        raise ValueError('expected keys such as "/services/app", not the whole store')
+    return keys
+
+
 def _check_urgent(table: Table, resource: Resource) -> None:
     for pattern in resource.rollout.urgent:
         if resource.trigger is not None:
             raise table.error("rollout.urgent: with a trigger no other key is applied at once", "urgent")
         if not any(
-            all(map(fnmatchcase, key.rstrip("/").split("/"), pattern.split("/"))) for key in resource.keys
+            all(map(fnmatchcase, key.rstrip("/").split("/"), pattern.split("/")))
+            for key in resource.visible_keys
         ):
-            keys = ", ".join(resource.keys)
+            keys = ", ".join(resource.visible_keys)
             raise table.error(f"rollout.urgent: expected keys among {keys}, not {pattern!r}", "urgent")
 
 

@@ -11,7 +11,7 @@ from typing import Any
 class Adoption:
     """A proposal. ``etcd-py-agent adopt`` shows it, checks it and carries it out.
 
-    Keys are relative to the resource's prefix. Each text in the last four fields is one line for a person.
+    Keys are relative to the resource's prefix. Each text from ``moved`` to ``warnings`` is a line to print.
     """
 
     keys: Mapping[str, str] = field(default_factory=dict)
@@ -33,3 +33,5 @@ class Adoption:
     conflicts: tuple[str, ...] = ()
     """Where existing keys differ from the files. If the user accepts this, the keys win."""
     warnings: tuple[str, ...] = ()
+    services: tuple[str, ...] = ()
+    """The names whose registered instances the plugin's setting ``services`` would add to what is adopted."""

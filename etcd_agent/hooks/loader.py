@@ -28,7 +28,8 @@ import pluggy
 from etcd_agent.disk import paths
 from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
-from etcd_agent.model.results import Applied, FileState, Problem, RenderedFile
+from etcd_agent.model.omissions import collected
+from etcd_agent.model.results import NO_KEYS, Applied, FileState, Problem, RenderedFile, Snapshot
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates, Syntax
 
@@ -246,16 +247,23 @@ class PluginSet:
         return found
 
     def adapt(
-        self, resource: Resource, files: Sequence[RenderedFile], disk: Mapping[str, FileState | None]
+        self,
+        resource: Resource,
+        files: Sequence[RenderedFile],
+        disk: Mapping[str, FileState | None],
+        snapshot: Snapshot = NO_KEYS,
     ) -> tuple[tuple[RenderedFile, ...], tuple[str, ...]]:
         """The files after each plugin's ``agent_adapt``, and the warnings. RenderError if a plugin fails."""
         contents = {file.dest: file.content for file in files}
         previous = {dest: state.content for dest, state in disk.items() if state is not None}
-        arguments = {"resource": resource, "files": contents, "previous": previous}
+        arguments = {"resource": resource, "files": contents, "previous": previous, "snapshot": snapshot}
         warnings: list[str] = []
         for record, call in self._each("agent_adapt", arguments):
             try:
-                for answer in self._timed(record, "agent_adapt", call):
+                with collected() as omitted:
+                    answers = self._timed(record, "agent_adapt", call)
+                warnings += omitted
+                for answer in answers:
                     for dest, content in answer.files.items():
                         if dest not in contents or not isinstance(content, bytes):
                             raise ValueError(f"{dest}: expected bytes for a destination of the resource")

@@ -23,7 +23,7 @@ import pluggy
 
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.model.access import ServiceAccess
-from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged
+from etcd_agent.model.results import NO_KEYS, Applied, Event, Problem, Snapshot, Staged
 from etcd_agent.model.service import ServiceState
 from etcd_agent.model.settings import Resource
 from etcd_agent.store.keyspace import View
@@ -78,13 +78,17 @@ class AgentSpecs:
 
     @hookspec
     def agent_adapt(
-        self, resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+        self,
+        resource: Resource,
+        files: Mapping[str, bytes],
+        previous: Mapping[str, bytes],
+        snapshot: Snapshot = NO_KEYS,
     ) -> Adapted | None:
         """Adapt rendered files to what changes without a key, such as the answers of DNS. *Veto.*
 
         ``files`` are the contents by destination, after the plugins before this one; ``previous`` are those
         on disk. Called in every pass and by ``plan``. Warnings do not stop the apply: the status shows them,
-        and the pass is repeated until they are gone.
+        and the pass is repeated until they are gone. ``snapshot`` has the keys that were rendered.
         """
 
     @hookspec
@@ -127,11 +131,14 @@ class AgentSpecs:
         """Receive an event of a resource. *Notification.* Since 1.0."""
 
     @hookspec(firstresult=True)
-    def agent_adopt(self, resource: Resource, keys: View, generated: Collection[str]) -> Adoption | None:
+    def agent_adopt(
+        self, resource: Resource, keys: View, generated: Collection[str], addresses: bool = False
+    ) -> Adoption | None:
         """Propose how the service's present files would follow keys, and change nothing. *Provider.*
 
         Only ``etcd-py-agent adopt`` calls it. ``resource`` may have no templates yet. ``keys`` are all keys
         below its prefix. ``generated`` are the real paths that the agent writes, which cannot be edited.
+        ``addresses``: the option ``--addresses`` was given.
         """
 
     @hookspec

@@ -190,9 +190,19 @@ class Resource:
         """The settings of ``plugin`` for this resource, or None when it is not attached."""
         return self.plugins.get(plugin)
 
+    @property
+    def absolute_keys(self) -> tuple[str, ...]:
+        """The setting of this name: keys that no prefix applies to. A file of confd has none."""
+        return () if self.is_confd else self.outside_keys
+
+    @property
+    def visible_keys(self) -> tuple[str, ...]:
+        """The tops of all keys that templates can read, as templates name them."""
+        return self.keys + self.absolute_keys
+
     def covers(self, key: str) -> bool:
         """Whether the resource watches the key (relative to the prefix)."""
-        return any(key == known or key.startswith(known.rstrip("/") + "/") for known in self.keys)
+        return any(key == known or key.startswith(known.rstrip("/") + "/") for known in self.visible_keys)
 
     @property
     def ranges(self) -> tuple[str, ...]:

@@ -159,16 +159,24 @@ class View:
             found |= {
                 key or "/": entries[prefix + key] for key in self._resource.keys if prefix + key in entries
             }
+        if self._resource.absolute_keys:  # they hide the keys of the same names below the prefix
+            found = {key: entry for key, entry in found.items() if not self._is_absolute(key)}
+            found |= {key: entry for key, entry in self._snapshot.entries.items() if self._is_absolute(key)}
         return {key: found[key] for key in sorted(found)}
 
     def absolute(self, key: str) -> str:
         """The name in the store: with layers, that in the layer which gives the value, or keys below it."""
+        if self._is_absolute(key):
+            return key
         entries = self._snapshot.entries
         names = [prefix + key for prefix in reversed(self._resource.prefixes)]
         if len(names) == 1:
             return names[0]
         above = (name for name in names if any(in_subtree(each, name) for each in entries))
         return next((name for name in names if name in entries), None) or next(above, names[-1])
+
+    def _is_absolute(self, key: str) -> bool:
+        return any(in_subtree(key, top) for top in self._resource.absolute_keys)
 
     def _as_in_confd(self) -> dict[str, Entry]:
         """Keys are cleaned (``/a//b/`` is ``/a/b``), and those outside the prefix keep their whole names.
@@ -319,7 +327,9 @@ class View:
     def _watched_above(self, key: str) -> str:
         """As ``_watched``, but also allows a directory above the watched keys, with its watched part."""
         plain = key.rstrip("/")
-        if isinstance(key, str) and any(known.startswith(plain + "/") for known in self._resource.keys):
+        if isinstance(key, str) and any(
+            known.startswith(plain + "/") for known in self._resource.visible_keys
+        ):
             return plain or "/"
         return self._watched(key)
 

@@ -46,7 +46,7 @@ def setting(table: Table, resource: Resource) -> str:
         folder = tables.string(value).rstrip("/")
         if value and not folder.startswith("/"):
             raise ValueError(f'expected a key such as "/services", not {tables.describe(value)}')
-        below = any(key.startswith(f"{folder}/") for key in resource.keys)
+        below = any(key.startswith(f"{folder}/") for key in resource.visible_keys)
         if folder and not below and not resource.covers(folder):
             raise ValueError(f"{folder} is not watched; add it to the resource's keys")
         return folder

@@ -25,6 +25,7 @@ from etcd_agent import (
     Resource,
     ServiceAccess,
     ServiceState,
+    Snapshot,
     Staged,
     Use,
     View,
@@ -36,7 +37,7 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, key_reader, processes, web_service
+from ..common import certificates, key_reader, processes, undefined, web_service
 from . import access, adoption, blocks, check, fields, inclusion, model, names, process, references, stream
 from .configuration import Configuration
 from .invocation import Invocation
@@ -108,20 +109,27 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 
 @hookimpl
-def agent_adopt(resource: Resource, keys: View, generated: Collection[str]) -> Adoption | None:
+def agent_adopt(
+    resource: Resource, keys: View, generated: Collection[str], addresses: bool = False
+) -> Adoption | None:
     settings = settings_of(resource)
-    return None if settings is None else adoption.propose(_nginx(settings), keys, generated)
+    return (
+        None if settings is None else adoption.propose(_nginx(settings), keys, generated, addresses=addresses)
+    )
 
 
 @hookimpl
 def agent_adapt(
-    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    resource: Resource,
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    snapshot: Snapshot = undefined.NO_KEYS,
 ) -> Adapted | None:
-    """Neither an upstream without keys nor a host name that does not resolve may stop the other servers."""
+    """Define the upstreams that only sites name, and resolve host names, so that neither stops nginx."""
     settings = settings_of(resource)
     if settings is None:
         return None
-    adapted = references.adapt(resource, settings.conf, files, previous)
+    adapted = references.adapt(View(resource, snapshot), settings.conf, files, previous)
     warnings = list(adapted.warnings)
     if settings.check:
         warnings += (each.message for each in inclusion.unread(settings.conf, files))

@@ -19,7 +19,8 @@ from etcd_agent import Adoption, CheckError, View
 from ..common import processes
 from ..common.directives import Keys, Values, converted, parameters
 from ..common.key_reader import NAME
-from . import fields, grammar, references
+from . import access, fields, grammar
+from .addresses import CannotMoveError, Sites, Target, new_block
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File
 from .grammar import Edit, Statement
@@ -36,10 +37,6 @@ _OF_A_TOOL = re.compile(
     r"(?i)(?:do not|don't) (?:edit|modify)|managed by|ansible managed|generated (?:by|from)"
 )
 _RESOLVED = re.compile(r" # (\S+:\d+)")
-
-
-class _CannotMoveError(Exception):
-    """The text says why an upstream stays as it is."""
 
 
 @dataclass(slots=True)
@@ -72,8 +69,8 @@ class _Upstream:
         return f"{kind} {self.name} ({self.block.where})"
 
 
-def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
-    """Return the proposal for this nginx.
+def propose(nginx: Nginx, keys: View, generated: Collection[str], *, addresses: bool) -> Adoption:
+    """Return the proposal for this nginx; with ``addresses`` also for those without an upstream.
 
     Raises CheckError if the configuration cannot be read, and RenderError for a wrong existing key.
     """
@@ -90,8 +87,18 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
     for upstream in upstreams:
         try:
             proposal.add(upstream)
-        except _CannotMoveError as reason:
+        except CannotMoveError as reason:
             proposal.unmoved.append(f"{upstream}: {reason}")
+    sites = Sites(access.real_directives(configuration))
+    for directive in sites.direct_passes():
+        try:
+            if not addresses:
+                raise CannotMoveError("names no upstream; adopt it with --addresses")
+            proposal.add_address(sites, directive)
+        except CannotMoveError as reason:
+            proposal.unmoved.append(f"{_described(directive)}: {reason}")
+    if proposal.templates:
+        proposal.warnings += _warnings(nginx, configuration, proposal.edits)
     settings |= _socket_setting(keys, proposal.sockets)
     return Adoption(
         keys=proposal.keys,
@@ -104,9 +111,10 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str]) -> Adoption:
         },
         writable=(configuration.folder,),
         moved=tuple(proposal.moved),
-        unmoved=(*proposal.unmoved, *_direct_addresses(directives, upstreams)),
+        unmoved=tuple(proposal.unmoved),
         conflicts=tuple(proposal.conflicts),
-        warnings=tuple(_warnings(nginx, configuration, proposal.edits)) if proposal.templates else (),
+        warnings=tuple(proposal.warnings),
+        services=tuple(dict.fromkeys(proposal.services)),
     )
 
 
@@ -162,12 +170,12 @@ def _warnings(nginx: Nginx, configuration: Configuration, edited: Collection[Fil
 
 def _upstreams(configuration: Configuration, directives: Sequence[Directive]) -> list[_Upstream]:
     found: dict[Directive, _Upstream] = {}
-    for each in directives:
-        if each.is_upstream and each.context in fields.FOLDERS:
-            dest = configuration.path(f"{FOLDER}{fields.FOLDERS[each.context]}/{each.arguments[0]}.conf")
-            found[each] = _Upstream(each, dest)
-        elif each.blocks and each.blocks[-1] in found:
-            found[each.blocks[-1]].body.append(each)
+    for directive in directives:
+        if directive.is_upstream and directive.context in fields.FOLDERS:
+            dest = _dest(configuration, f"{fields.FOLDERS[directive.context]}/{directive.arguments[0]}")
+            found[directive] = _Upstream(directive, dest)
+        elif directive.blocks and directive.blocks[-1] in found:
+            found[directive.blocks[-1]].body.append(directive)
     return list(found.values())
 
 
@@ -198,9 +206,11 @@ class _Proposal:
         self.moved: list[str] = []
         self.unmoved: list[str] = []
         self.conflicts: list[str] = []
+        self.warnings: list[str] = []
+        self.services: list[str] = []
 
     def add(self, upstream: _Upstream) -> None:
-        """Raises _CannotMoveError, and has then added nothing."""
+        """Add an upstream. Raises CannotMoveError, and has then added nothing."""
         own = [each for each in upstream.servers if not each.file.is_of_plugin]
         has_include = any(
             each.name == "include" and list(map(self._configuration.path, each.arguments)) == [upstream.dest]
@@ -208,18 +218,16 @@ class _Proposal:
         )
         is_resumed = has_include and os.path.realpath(upstream.dest) not in self._generated
         if not is_resumed and (has_include or len(own) < len(upstream.servers)):
+            if any(template.dest == upstream.dest for template in self._view.resource.templates):
+                self.services.append(upstream.name)
             besides = f"; the server in {own[0].where} is used besides them" if own else ""
-            raise _CannotMoveError(f"follows keys already{besides}")
+            raise CannotMoveError(f"follows keys already{besides}")
         if is_resumed:  # the command was interrupted, or the site was copied from an adopted host
             servers = _written_servers(upstream)
         else:
             self._check_movable(upstream)
             servers = [_fields(each, upstream) for each in own]
-        self._add_keys(upstream, servers)
-        self.watched.append(upstream.key)
-        self.templates[upstream.dest] = _TEMPLATE.format(upstream.key)
-        addresses = (each["address"] for each in servers)
-        self.sockets += (each.removeprefix("unix:") for each in addresses if each.startswith("unix:"))
+        self._add_servers(upstream.key, str(upstream), servers, is_hashed=upstream.is_hashed)
         for number, server in enumerate(() if is_resumed else own):
             replacement = "" if number else f"include {grammar.quoted(upstream.dest)};"
             self.edits.setdefault(server.file, []).append(
@@ -228,39 +236,80 @@ class _Proposal:
 
     def _check_movable(self, upstream: _Upstream) -> None:
         if not NAME.fullmatch(upstream.name):
-            raise _CannotMoveError("a key needs a name of letters, digits, '_', '.' and '-'")
+            raise CannotMoveError("a key needs a name of letters, digits, '_', '.' and '-'")
         if not upstream.servers:
-            raise _CannotMoveError("it has no server line")
+            raise CannotMoveError("it has no server line")
         if os.path.realpath(upstream.dest) in self._configuration.files:
-            raise _CannotMoveError(f"{upstream.dest} is included elsewhere")
+            raise CannotMoveError(f"{upstream.dest} is included elsewhere")
         for server in upstream.servers:
             if server.file.real in self._generated:
-                raise _CannotMoveError(f"a resource of the agent writes {server.file.path}")
+                raise CannotMoveError(f"a resource of the agent writes {server.file.path}")
             if self._uses[server.statement] > 1:
-                raise _CannotMoveError(f"another upstream also includes the servers of {server.file.path}")
+                raise CannotMoveError(f"another upstream also includes the servers of {server.file.path}")
 
-    def _add_keys(self, upstream: _Upstream, servers: list[dict[str, Any]]) -> None:
-        top = f"{upstream.key}/servers"
-        stored = list(self._stored.servers(upstream.key, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values())
-        here = [converted(fields.UPSTREAM_SERVER, each, _ANY_SOCKET) for each in servers]
+    def add_address(self, sites: Sites, directive: Directive) -> None:
+        """Add a directive that names no upstream. Raises CannotMoveError, and has then added nothing."""
+        target, site_file = Target.of(directive), directive.blocks[1].file
+        for file in (directive.file, site_file):
+            if file.real in self._generated:
+                raise CannotMoveError(f"a resource of the agent writes {file.path}")
+        server = {"address": target.address}
+        try:
+            converted(fields.UPSTREAM_SERVER, server, _ANY_SOCKET)
+        except ValueError as error:
+            raise CannotMoveError(str(error)) from error
+        name = sites.name_for(directive, target)
+        edits = sites.edits(directive, target, name)
+        self.edits.setdefault(directive.file, []).extend(edits)
+        self.warnings += sites.warnings(directive)
+        key = f"{fields.FOLDERS[directive.context]}/{name}"
+        if key in self.watched:
+            self.moved.append(f"{_described(directive)}: also the upstream {name}")
+            return
+        self.edits.setdefault(site_file, []).append(
+            new_block(directive, name, _dest(self._configuration, key))
+        )
+        self._add_servers(key, _described(directive), [server], is_hashed=False)
+
+    def _add_servers(self, key: str, label: str, servers: list[dict[str, Any]], *, is_hashed: bool) -> None:
+        """Let the upstream at ``key`` follow new keys, or compare its servers with the existing ones."""
+        self.watched.append(key)
+        self.services.append(key.rpartition("/")[2])
+        self.templates[_dest(self._configuration, key)] = _TEMPLATE.format(key)
+        addresses = (server["address"] for server in servers)
+        self.sockets += (
+            address.removeprefix("unix:") for address in addresses if address.startswith("unix:")
+        )
+        top = f"{key}/servers"
+        stored = list(self._stored.servers(key, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT).values())
+        here = [converted(fields.UPSTREAM_SERVER, server, _ANY_SOCKET) for server in servers]
         where = f"{self._view.absolute(top)}/"
         if not stored:
             width = len(str(len(servers)))  # the agent writes servers in the order of their IDs
             for number, server in enumerate(servers, start=1):
                 value = server["address"] if len(server) == 1 else json.dumps(server)
                 self.keys[f"{top}/{number:0{width}}"] = value
-            self.moved.append(f"{upstream}: new keys below {where}")
+            self.moved.append(f"{label}: new keys below {where}")
             return
-        self.moved.append(f"{upstream}: the existing keys below {where}")
-        order = list if upstream.is_hashed else sorted
+        self.moved.append(f"{label}: the existing keys below {where}")
+        order = list if is_hashed else sorted
         if here and order(map(_meaning, here)) != order(map(_meaning, stored)):
             self.conflicts.append(
-                f"{upstream} has {_listed(here)}; the keys below {where} have {_listed(stored)}"
+                f"{label} has {_listed(here)}; the keys below {where} have {_listed(stored)}"
             )
 
 
+def _dest(configuration: Configuration, key: str) -> str:
+    """Return the path of the file with the servers of the upstream at ``key``."""
+    return configuration.path(f"{FOLDER}{key}.conf")
+
+
+def _described(directive: Directive) -> str:
+    return f"{directive.name} {directive.arguments[0]} ({directive.where})"
+
+
 def _fields(server: Directive, upstream: _Upstream, written: str = "") -> dict[str, Any]:
-    """The JSON object for a ``server`` line; ``written`` replaces its address. Raises _CannotMoveError."""
+    """The JSON object for a ``server`` line; ``written`` replaces its address. Raises CannotMoveError."""
     address = written or server.arguments[0]
     if address.startswith("unix:"):
         address = re.sub("/+", "/", address)
@@ -270,17 +319,17 @@ def _fields(server: Directive, upstream: _Upstream, written: str = "") -> dict[s
     for parameter in server.arguments[1:]:
         name, equals, value = parameter.partition("=")
         if name not in fields.UPSTREAM_SERVER or name == "address" or bool(equals) == (name in _FLAGS):
-            raise _CannotMoveError(f"keys have no field for {parameter!r} in line {server.statement.line}")
+            raise CannotMoveError(f"keys have no field for {parameter!r} in line {server.statement.line}")
         is_number = name != "fail_timeout" and re.fullmatch("[0-9]{1,18}", value)
         found[name] = int(value) if is_number else value if equals else True
     try:
         checked = converted(fields.UPSTREAM_SERVER, found, _ANY_SOCKET)["address"]
     except ValueError as error:
-        raise _CannotMoveError(f"line {server.statement.line}: {error}") from error
+        raise CannotMoveError(f"line {server.statement.line}: {error}") from error
     is_consistent = any(each.name == "hash" and "consistent" in each.arguments[1:] for each in upstream.body)
     is_name = re.fullmatch(r"[0-9.]+:\d+|\[.*|unix:.*", checked) is None
     if is_consistent and not written and (is_name or checked != server.arguments[0]):
-        raise _CannotMoveError(
+        raise CannotMoveError(
             f"a consistent hash depends on the text {server.arguments[0]!r}, and the agent writes IP address "
             "and port; write these yourself, which moves clients to other servers once"
         )
@@ -302,7 +351,7 @@ def _written_servers(upstream: _Upstream) -> list[dict[str, Any]]:
 
 
 def _meaning(server: Values) -> tuple[str | int, ...]:
-    """Equal for two servers that nginx treats alike, such as with "60" and "1m"."""
+    """Return a value that is equal for two servers that nginx treats alike, such as with "60" and "1m"."""
     parts = re.findall(r"(\d+)(\D?)", server["fail_timeout"])
     seconds = sum(int(number) * _SECONDS.get(unit, 1) for number, unit in parts)
     numbers = (int(server.get(name, 0)) for name in ("weight", "max_fails", "max_conns", *_FLAGS))
@@ -336,7 +385,7 @@ def _edit(text: str, statement: Statement, replacement: str) -> Edit:
 
 
 def _socket_setting(view: View, sockets: Sequence[str]) -> dict[str, list[str]]:
-    """Keys may name exactly the adopted sockets: their folder may be /run, with sockets of other services."""
+    """Return the setting that allows exactly the adopted sockets: their folder may hold those of others."""
     given = (view.resource.settings(fields.PLUGIN) or {}).get("server_sockets") or []
     allowed = [given] if isinstance(given, str) else list(given)
     new = [
@@ -345,18 +394,3 @@ def _socket_setting(view: View, sockets: Sequence[str]) -> dict[str, list[str]]:
         if not any(f"{path}/".startswith(each.rstrip("/") + "/") for each in allowed)
     ]
     return {"server_sockets": allowed + new} if new else {}
-
-
-def _direct_addresses(directives: Sequence[Directive], upstreams: Sequence[_Upstream]) -> Iterator[str]:
-    """Each address to which a site passes clients without an upstream, once."""
-    seen = {(each.block.context, each.name.lower()) for each in upstreams}
-    for each in directives:
-        if each.name not in references.PASSES or not each.arguments or each.file.is_of_plugin:
-            continue
-        target = each.arguments[0]
-        host = target if "unix:" in target else references.host_of(target)
-        names = {(each.context, name.lower()) for name in (host, host.partition("$")[0])}
-        if not names & seen and not host.startswith("$"):
-            seen |= names
-            hint = "to adopt it, put its address into an upstream block"
-            yield f"{each.name} {target} ({each.where}): names no upstream; {hint}"

@@ -61,6 +61,12 @@ def included_servers(view: View, top: str) -> list[Row]:
     return list(rows([*_servers(found), *(keys.extra(top) if folder == "/upstreams" else ())], depth=1))
 
 
+def server_lines(view: View, top: str) -> list[str]:
+    """The ``server`` lines of ``top`` as text. The fields allow no word that would need quotes."""
+    found = Keys(view, fields.PLUGIN, fields.LEVELS).servers(top, fields.UPSTREAM_SERVER, fields.MOST_WEIGHT)
+    return [f"{' '.join(server.words)};" for server in _servers(found.values())]
+
+
 def _servers(found: Collection[Values]) -> list[Directive]:
     servers = [line("server {}", parameters(fields.UPSTREAM_SERVER, server)) for server in found]
     if all(server.get("backup") for server in found):  # nginx does not count these

@@ -2,7 +2,7 @@
 
 An upstream whose only keys were its servers vanishes with the last of them. nginx then takes its name for
 that of a host: it refuses its whole configuration, or sends the clients to port 80 of that host. The file on
-disk records which names were upstreams.
+disk records which names were upstreams. Such an upstream gets the registered instances of its name.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_agent import Adapted, CheckError, Resource, View
+from etcd_agent import Adapted, CheckError, View, warn
 
 from ..common import resolver, undefined
 from ..common.extra_lines import Extra
-from . import fields, grammar, names
-from .blocks import NO_SERVER
+from ..common.registered import Instances
+from . import blocks, fields, grammar, names
 from .configuration import Configuration, Directive, File
 
 PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
@@ -38,17 +38,15 @@ def host_of(target: str) -> str:
     return re.sub(r"\A[\w\0]+://", "", target).partition("/")[0]
 
 
-def adapt(
-    resource: Resource, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
-) -> Adapted:
+def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> Adapted:
     """The hook ``agent_adapt``: completes the upstreams, and resolves the names of servers."""
-    completed = resolver.contents(dict(_completed(resource, conf, files, previous)))
-    adapted = names.adapt({**files, **completed}, previous, resource.check.timeout_s)
+    completed = resolver.contents(dict(_completed(view, conf, files, previous)))
+    adapted = names.adapt({**files, **completed}, previous, view.resource.check.timeout_s)
     return Adapted({**completed, **adapted.files}, adapted.warnings)
 
 
 def _completed(
-    resource: Resource, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Iterator[tuple[str, str]]:
     dests = {os.path.realpath(dest): dest for dest, each in files.items() if each.startswith(resolver.HEADER)}
     if not dests:
@@ -70,8 +68,8 @@ def _completed(
         for file in (each for each in whole if each.real in dests):
             before = previous.get(dests[file.real], b"").decode(errors="surrogateescape")
             text = _without_adopted(file, inside)
-            for name, comment in _missing(resource, context, inside, before, is_alone=len(whole) == 1):
-                text += _empty_upstream(resource, f"{fields.FOLDERS[context]}/{name}", comment)
+            for name, comment in _missing(view, context, inside, before, is_alone=len(whole) == 1):
+                text += _upstream(view, f"{fields.FOLDERS[context]}/{name}", comment)
             if text != file.text:
                 yield dests[file.real], names.with_new_marker(text)
             break
@@ -88,10 +86,10 @@ def _without_adopted(file: File, directives: Sequence[Directive]) -> str:
 
 
 def _missing(
-    resource: Resource, context: str, directives: Sequence[Directive], before: str, *, is_alone: bool
+    view: View, context: str, directives: Sequence[Directive], before: str, *, is_alone: bool
 ) -> list[tuple[str, str]]:
     """The names to define, each with a comment. ``is_alone``: no other resource may get keys for a name."""
-    uses = _Uses(directives)
+    resource, uses = view.resource, _Uses(directives)
     defined = {each.arguments[0].lower() for each in directives if each.is_upstream}
 
     def is_missing(name: str) -> bool:
@@ -103,28 +101,37 @@ def _missing(
     found = {
         name.lower(): (name, "") for name, comment in known.items() if not comment and uses.may_use(name)
     }
-    new = [
-        name
-        for lower, name in uses.literal.items()
-        if lower not in found and (is_alone or name in known) and is_missing(name)
-    ]
+    named = {*uses.literal, *uses.computed}
+    services = Instances(view, fields.PLUGIN).services()
+    registered = {name.lower(): name for name in services if name.lower() in named}
+    candidates = {
+        lower: name for lower, name in uses.literal.items() if is_alone or name in known
+    } | registered
+    new = [name for lower, name in candidates.items() if lower not in found and is_missing(name)]
     folder = f"{fields.FOLDERS[context]}/"
     watched = {key.removeprefix(folder).partition("/")[0] for key in resource.keys if key.startswith(folder)}
     hosts = [name for name in new if name.lower() not in uses.without_default_port and name not in watched]
     answers = resolver.resolve(hosts, (), resource.check.timeout_s)
     for name in new:
-        if name not in answers:
+        is_registered = name.lower() in registered
+        if name not in answers or (is_registered and answers[name].is_unknown):
             found[name.lower()] = (name, "")
         # While DNS fails, nginx still serves with the address that it has for a real host.
-        elif answers[name].is_unknown or (answers[name].problem and name in known):
+        elif answers[name].is_unknown or (answers[name].problem and (name in known or is_registered)):
             found[name.lower()] = (name, _NO_HOST)
+        elif is_registered:  # whoever may register a service must not get the traffic of a real host
+            warn(
+                f"{name} is a host in DNS, so the instances of the service {name} are not used; "
+                f'to use them, add "{folder}{name}" to the resource\'s keys'
+            )
     return sorted(found.values())
 
 
-def _empty_upstream(resource: Resource, place: str, comment: str) -> str:
-    extra = Extra(View(resource, undefined.NO_KEYS), fields.PLUGIN, fields.LEVELS)
+def _upstream(view: View, place: str, comment: str) -> str:
+    """Return the block of an upstream that has no keys of its own."""
+    extra = Extra(View(view.resource, undefined.NO_KEYS), fields.PLUGIN, fields.LEVELS)
     # The extra lines of a stream are for its server, not for its upstream.
-    lines = [f"server {NO_SERVER} down;", *(extra.at(place) if place.startswith("/upstreams/") else ())]
+    lines = [*blocks.server_lines(view, place), *(extra.at(place) if place.startswith("/upstreams/") else ())]
     body = "".join(f"    {line}\n" for line in lines)
     return f"\nupstream {grammar.quoted(place.rpartition('/')[2])} {{{comment}\n{body}}}\n"
 
@@ -151,18 +158,18 @@ class _Uses:
                 if each.name != "proxy_pass" or each.context == "stream":
                     self.without_default_port.add(name.lower())
         hosts = {host_of(each).lower() for target in computed for each in self._expand(target)}
-        self._computed = {each.partition(":")[0] for each in hosts}
+        self.computed = {each.partition(":")[0] for each in hosts}
         # Without a resolver nginx answers 502 for a computed name that is no upstream.
         has_resolver = any(each.name == "resolver" for each in directives)
         self._patterns = [
             re.compile(".*".join(map(re.escape, each.split(_UNKNOWN))))
-            for each in self._computed
+            for each in self.computed
             if _UNKNOWN in each and has_resolver
         ]
 
     def may_use(self, name: str) -> bool:
         name = name.lower()
-        is_named = name in self.literal or name in self._computed
+        is_named = name in self.literal or name in self.computed
         return is_named or any(pattern.fullmatch(name) for pattern in self._patterns)
 
     def _expand(self, text: str) -> set[str]:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import hashlib
 import json
 from dataclasses import asdict, replace
+from fnmatch import fnmatchcase
 from glob import escape
+from itertools import product
 from typing import Any
 
 from etcd_agent.model.settings import Resource, Template
@@ -58,12 +60,14 @@ def trigger_key(resource: Resource) -> str:
 
 
 def urgent_patterns(resource: Resource) -> tuple[str, ...]:
-    """Return the patterns of ``rollout.urgent`` as absolute ones, for each layer."""
-    return tuple(
-        sorted(
-            escape(prefix) + pattern for prefix in resource.prefixes for pattern in resource.rollout.urgent
-        )
-    )
+    """Return the patterns of ``rollout.urgent`` as absolute ones, for each layer and absolute key."""
+    urgent = resource.rollout.urgent
+    patterns = [escape(prefix) + pattern for prefix in resource.prefixes for pattern in urgent]
+    for key, pattern in product(resource.absolute_keys, urgent):
+        key_parts, pattern_parts = key.split("/"), pattern.split("/")
+        if all(map(fnmatchcase, key_parts, pattern_parts)):
+            patterns.append("/".join([escape(key), *pattern_parts[len(key_parts) :]]))
+    return tuple(sorted(patterns))
 
 
 def subtrees_of(resource: Resource) -> list[KeySubtree]:

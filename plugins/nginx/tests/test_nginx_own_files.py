@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from etcd_agent import Applied, CheckError, Staged, StagedFile
+from etcd_agent.model.omissions import collected
 from tests.plugin_load import NGINX, TEMPORARY
-from tests.plugin_support import plugin_module, rendered, resource_of
+from tests.plugin_support import plugin_module, rendered, resource_of, snapshot_of
 from tests.servers import free_ports
 from tests.service_support import running
 from tests.tls import Issuer
@@ -33,12 +34,15 @@ class Host:
         self.resource = resource_of("nginx", {"conf": f"{folder}/nginx.conf", **settings})
         self.context, self.dest, self.text = context, f"{folder}/conf.d/keys.conf", b""
         self.warnings: tuple[str, ...] = ()
+        self.registered: dict[str, str] = {}
 
     def upstreams_after(self, *names: str) -> list[str]:
         folder = "/upstreams" if self.context == "http" else "/streams"
         keys = {f"{folder}/{name}/servers/a": "10.0.0.1:80" for name in names}
         text = rendered("nginx", self.resource, keys, f"{self.context}.conf.j2").encode()
-        adapted = plugin_module("nginx").agent_adapt(self.resource, {self.dest: text}, {self.dest: self.text})
+        adapted = plugin_module("nginx").agent_adapt(
+            self.resource, {self.dest: text}, {self.dest: self.text}, snapshot_of(self.registered)
+        )
         self.text, self.warnings = adapted.files.get(self.dest, text), adapted.warnings
         return re.findall(r"^upstream (\S+)", self.text.decode(), re.MULTILINE)
 
@@ -227,3 +231,31 @@ def test_an_edit_of_the_including_site_causes_a_warning_until_nginx_loads_it(tmp
         assert warnings(previous={}) == ""
         master.send_signal(signal.SIGHUP)
         wait_until(lambda: not warnings(), "the end of the warning")
+
+
+@pytest.mark.parametrize(
+    ("context", "site"),
+    [
+        ("http", "proxy_pass http://SHOP;"),
+        ("http", "set $a shop; proxy_pass http://$a;"),
+        ("stream", "proxy_pass shop;"),
+    ],
+)
+def test_a_site_gets_the_registered_instances_of_its_name(tmp_path, dns, context, site):
+    dns["shop"] = socket.EAI_NONAME
+    host = Host(tmp_path, site, context, services="/services")
+    host.registered = {f"/services/{name}/a": '{"Addr": "app:81"}' for name in ("shop", "other")}
+    for _ in range(2):
+        assert host.upstreams_after() == ["shop"] and host.warnings == ()
+        assert b"\n    server 192.0.2.1:81 weight=1" in host.text
+    host.registered = {}
+    assert host.upstreams_after() == ["shop"] and host.text.endswith(b" down;\n}\n")
+
+
+@pytest.mark.usefixtures("dns")
+def test_a_registration_does_not_take_the_traffic_of_a_real_host(tmp_path):
+    host = Host(tmp_path, "proxy_pass https://pay.example.com;", services="/services")
+    host.registered = {"/services/pay.example.com/a": '{"Addr": "10.0.0.1:81"}'}
+    with collected() as warnings:
+        assert host.upstreams_after() == []
+    assert 'add "/upstreams/pay.example.com"' in warnings[0]

@@ -313,3 +313,25 @@ def test_a_host_without_settings_gets_them_and_a_drop_in(
     assert f'ReadWritePaths="-{host.etc}"\n' in drop_in
     assert f'prefix = "{folder}"' in (folder / "new/conf.d/nginx.toml").read_text()
     assert run("plan")[0] == 0
+
+
+def test_registered_instances_reach_an_adopted_address(new_host, client: Client, backends: Backends) -> None:
+    host = new_host("a")
+    address = backends.address("one")
+    host.site.write_text(
+        f"server {{ listen 127.0.0.1:{host.port}; location / {{ proxy_pass http://{address}; }} }}"
+    )
+    name = f"backend-{address.rpartition(':')[2]}"
+    status, said = host.adopt("--yes")
+    assert status == 0 and "adopt it with --addresses" in said, said
+    status, said = host.adopt("--yes", "--services", "/services", "--group", "web")
+    assert status == 0 and "/services/shop/" in said, said
+    status, said = host.adopt("--yes", "--addresses")
+    assert status == 0 and f"/services/{name}/" in said, said
+    host.agent.start()
+    wait_until(lambda: host.command("status")[0] == 0, host.agent.tail)
+    client.delete(f"/demo/nginx/upstreams/{name}/servers/1")
+    host.wait_for("502")
+    assert host.command("rollout", "halt")[0] == 0
+    client.put(f"/services/{name}/a", json.dumps({"Op": 0, "Addr": backends.address("two")}))
+    host.wait_for("two")
