@@ -40,7 +40,7 @@ from etcd_agent.rollout.gate import FleetGate
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, Follow, Listing
 from etcd_client._fleet.protocol.codec import load as load_record
-from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.entries import entries_of, revisions_of
 from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.progress import Progress
@@ -184,7 +184,11 @@ def _figures(server: Server, client: Client, path: Path, size: int) -> Iterator[
     def is_done(revision: int) -> bool:
         found = client.get(_PATHS.key("state", "app"))
         progress = load_record(Progress, found.value if found else b"")
-        return (progress.revision, progress.result, progress.done) == (revision, Result.COMPLETED, size)
+        return (progress.revision, progress.result, progress.done) == (
+            revision,
+            RolloutResult.COMPLETED,
+            size,
+        )
 
     def totals() -> list[float]:
         names = ("grpc_server_started_total", "etcd_debugging_mvcc_events_total")

@@ -39,7 +39,7 @@ from etcd_agent.daemon.systemd import Notifier
 from etcd_agent.disk import paths
 from etcd_agent.disk.locks import DestinationLocks, StateLock, state_lock
 from etcd_agent.errors import AgentError, ConfigError, GuardError
-from etcd_agent.fleet.plans import Planner
+from etcd_agent.fleet.plans import PlanResponder
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import ResourceStatus, Snapshot
@@ -154,7 +154,7 @@ class Agent:
         self._file = StatusFile(config.state_dir)
         self._turned_at = time.monotonic()
         self._endpoints = Endpoints(self)
-        self._planner: Planner | None = None
+        self._planner: PlanResponder | None = None
 
     def _make_applier(
         self, config: AgentConfig, services: Services, plugins: PluginSet | None = None
@@ -228,7 +228,7 @@ class Agent:
             self._planner.close()
         config = self._config
         new_applier = partial(passes.applier_of, config)
-        self._planner = Planner(config, self._store, new_applier) if config.plan.enabled else None
+        self._planner = PlanResponder(config, self._store, new_applier) if config.plan.enabled else None
 
     def _expect_applied(self) -> None:
         """Refuse keys from the store that are older than those applied here."""

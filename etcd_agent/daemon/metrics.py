@@ -21,7 +21,7 @@ from etcd_agent.model.results import (
     ResourceStatus,
     State,
 )
-from etcd_client._fleet.protocol.codes import Phase
+from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_client._fleet.protocol.progress import Progress
 
 _BUCKETS_S = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30, 100)
@@ -38,7 +38,7 @@ class _Rollouts(Collector):
             "etcd_agent_rollout_hosts", "That it affects, and that are done.", labels=labels
         )
         for group, each in self._rollouts():
-            for state in Phase:
+            for state in RolloutPhase:
                 states.add_metric((group, each.resource, state.replace(" ", "_")), each.state == state)
             hosts.add_metric((group, each.resource, "affected"), each.hosts)
             hosts.add_metric((group, each.resource, "done"), each.done)

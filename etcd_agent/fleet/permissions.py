@@ -1,7 +1,7 @@
 """The permissions that an agent needs in the store, derived from its configuration. Pure.
 
-They are the least that etcd accepts for the requests of `store/`, `fleet/` and `etcd_client.registry`. Leases
-need no permission of their own: revoking one needs write permission for its keys.
+They are the least that etcd accepts for the requests of `store/`, `fleet/`, `rollout/` and the registry.
+Leases need no permission of their own: revoking one needs write permission for its keys.
 """
 
 from __future__ import annotations
@@ -29,28 +29,20 @@ class Need:
 
 
 def needs(config: AgentConfig) -> Iterator[Need]:
-    """All permissions of the agent, each with its reason."""
+    """Yield all permissions of the agent, each with its reason."""
     for top in minimal_ranges(top for resource in config.resources for top in resource.ranges):
-        names = [each.name for each in config.resources if any(in_subtree(key, top) for key in each.ranges)]
+        names = [
+            resource.name
+            for resource in config.resources
+            if any(in_subtree(key, top) for key in resource.ranges)
+        ]
         yield Need(Permission("read", _subtree(top)), f"keys of {', '.join(names)}")
     if config.schema_prefix:
         yield Need(Permission("read", _subtree(config.schema_prefix)), "schemas of the values")
     for service in config.services:
         yield Need(Permission("readwrite", _key(service.key)), f"registration of {service.name}")
     if config.rollout.group:
-        paths = Paths(config.rollout.prefix, config.rollout.group)
-        yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
-        for resource in config.resources:
-            for subtree in subtrees_of(resource) if resource.rollout.group else ():
-                folder = copies_folder(
-                    config.rollout.last_good_prefix, paths.group, resource.name, subtree.root
-                )
-                yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.root}")
-        for canary in config.rollout.canary:
-            if canary != config.host_id:
-                key = host_key(config.report.prefix, canary)
-                yield Need(Permission("read", _key(key)), f"whether the canary {canary} is alive")
-                yield Need(Permission("read", _below(f"{key}/")), f"reports of the canary {canary}")
+        yield from _rollout_needs(config)
     if config.report.enabled:
         host = host_key(config.report.prefix, config.host_id)
         yield Need(Permission("write", _key(host)), "report of the host")
@@ -60,13 +52,31 @@ def needs(config: AgentConfig) -> Iterator[Need]:
         yield Need(Permission("write", _below(answers_prefix(config))), "plans of the host")
 
 
+def _rollout_needs(config: AgentConfig) -> Iterator[Need]:
+    """Yield the permissions of a member of a group. Any member may become its coordinator."""
+    paths = Paths(config.rollout.prefix, config.rollout.group)
+    yield Need(Permission("readwrite", _below(paths.top)), f"rollout of group {paths.group}")
+    for resource in config.resources:
+        for subtree in subtrees_of(resource) if resource.rollout.group else ():
+            folder = copies_folder(config.rollout.last_good_prefix, paths.group, resource.name, subtree.root)
+            yield Need(Permission("readwrite", _below(folder)), f"last good state of {subtree.root}")
+    for canary in config.rollout.canary:
+        if canary != config.host_id:
+            key = host_key(config.report.prefix, canary)
+            yield Need(Permission("read", _key(key)), f"whether the canary {canary} is alive")
+            yield Need(Permission("read", _below(f"{key}/")), f"reports of the canary {canary}")
+
+
 def _key(key: str) -> Span:
+    """Return the span of exactly one key."""
     return Span(to_bytes(key))
 
 
 def _below(prefix: str) -> Span:
+    """Return the span of all keys with a prefix."""
     return Span(*prefix_of(prefix))
 
 
 def _subtree(top: str) -> Span:
+    """Return the span that the agent reads for a key and all below it."""
     return Span(*map(to_bytes, subtree_range(top)))

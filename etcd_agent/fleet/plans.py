@@ -25,12 +25,13 @@ from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
-from etcd_agent.store.keyspace import in_subtree, key_text
+from etcd_agent.store.keyspace import key_text
 from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
 from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client._fleet.protocol.paths import host_key
 from etcd_client._fleet.protocol.records import MAX_ERROR
+from etcd_client._fleet.protocol.subtrees import overlap
 from etcd_client._tools.proposal_format import Proposal, decode, folder_of, stored_prefix
 from etcd_client.internal_keys import PROPOSALS
 
@@ -43,15 +44,17 @@ MAX_RESOURCES = 20
 
 
 def requests_prefix(config: AgentConfig) -> str:
+    """Return the prefix of the requests, which all agents follow."""
     return f"{config.plan.prefix}/request/"
 
 
 def answers_prefix(config: AgentConfig) -> str:
+    """Return the prefix of this host's answers."""
     return f"{host_key(f'{config.plan.prefix}/answer', config.host_id)}/"
 
 
 def parse_request(value: bytes) -> Change | None:
-    """The proposed change; None if the request is not valid."""
+    """Return the change in a request for one key; None if the request is not valid."""
     document = parse_object(value)
     try:
         key, proposed = (b64decode(document[name], validate=True) for name in ("key", "value"))
@@ -61,7 +64,7 @@ def parse_request(value: bytes) -> Change | None:
 
 
 def parse_proposal_request(value: bytes) -> tuple[bytes, int] | None:
-    """The key and the number of the proposal; None if the request names none."""
+    """Return the key and the number of the proposal that a request names, or None."""
     document = parse_object(value)
     try:
         key, number = b64decode(document["proposal"], validate=True), int(document["number"])
@@ -71,21 +74,22 @@ def parse_proposal_request(value: bytes) -> tuple[bytes, int] | None:
 
 
 def change_of(proposal: Proposal) -> Change:
-    values = {key_text(each.key): each.value for each in proposal.changes if each.value is not None}
-    return Change(values, [key_text(each.key) for each in proposal.changes if each.value is None])
+    """Return the puts and deletions of a proposal."""
+    values = {key_text(change.key): change.value for change in proposal.changes if change.value is not None}
+    return Change(values, [key_text(change.key) for change in proposal.changes if change.value is None])
 
 
 def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
-    """A resource in an answer."""
-    made, error = preview.plan, str(preview.error or preview.held)[:MAX_ERROR]
-    if made is None:
+    """Return one resource's part of an answer: its diff and its error, cut short and without secrets."""
+    plan, error = preview.plan, str(preview.error or preview.held)[:MAX_ERROR]
+    if plan is None:
         text = ""
     elif has_secrets:
         text = "".join(
-            f"# {each.dest}: {each.kind} (sensitive, content not shown)\n" for each in made.actions
+            f"# {action.dest}: {action.kind} (sensitive, content not shown)\n" for action in plan.actions
         )
     else:
-        text = preview.diff(made)
+        text = preview.diff(plan)
     if len(text) > MAX_DIFF:
         text = f"{text[:MAX_DIFF]}\n# {len(text) - MAX_DIFF} more characters are not shown\n"
     return {
@@ -95,7 +99,7 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     }
 
 
-class Planner:
+class PlanResponder:
     """Follows the requests in a thread of its own, and answers one at a time, until ``close``.
 
     ``new_applier`` is called for each request, because a plan claims the destinations of its files, which
@@ -111,10 +115,12 @@ class Planner:
         threading.Thread(target=self._run, name="plans", daemon=True).start()
 
     def close(self) -> None:
+        """Stop answering. It does not wait for the thread."""
         self._closing.set()
         self._follow.cancel()
 
     def _run(self) -> None:
+        """Answer the stored requests and each new one until ``close``; retry after errors."""
         failures = 0
         while not self._closing.is_set():
             try:
@@ -137,6 +143,7 @@ class Planner:
                 self._closing.wait(backoff_s(self._config.backend.retry, failures, random.random))
 
     def _answer(self, request: KeyValue) -> None:
+        """Write this host's answer to a request, unless the change concerns none of its resources."""
         config, client = self._config, self._store.client
         # The request may have been withdrawn while earlier ones were answered.
         if client.get(request.key) is None:
@@ -151,6 +158,7 @@ class Planner:
             client.put(key, answer, lease=client.lease(ANSWER_TTL_S).lease_id)
 
     def _plan_proposal(self, key: bytes, number: int) -> list[dict[str, Any]]:
+        """Plan a proposal if it is still the one that was asked about, or say that it may not be read."""
         try:
             found = self._store.client.get(key)
         except PermissionDenied:
@@ -160,13 +168,14 @@ class Planner:
             return [
                 {"name": resource.name, "diff": "", "error": error[:MAX_ERROR]}
                 for resource in self._config.resources
-                if any(in_subtree(top, each) or in_subtree(each, top) for each in resource.ranges)
+                if any(overlap(top, root) for root in resource.ranges)
             ][:MAX_RESOURCES]
         return self._plan(change_of(decode(found))) if found and found.mod_revision == number else []
 
     def _plan(self, change: Change) -> list[dict[str, Any]]:
+        """Return the answer of each resource that reads a key of the change."""
         config = self._config
-        resources = {each.name: each for key in change.keys for each in readers(config, key)}
+        resources = {resource.name: resource for key in change.keys for resource in readers(config, key)}
         if not resources:
             return []
         declared = declared_secrets(self._store)
@@ -175,10 +184,10 @@ class Planner:
         try:
             return [
                 document_of(
-                    preview_of(applier, each, read, change, declared=declared),
-                    has_secrets=applier.has_secrets(each),
+                    preview_of(applier, resource, read, change, declared=declared),
+                    has_secrets=applier.has_secrets(resource),
                 )
-                for each in list(resources.values())[:MAX_RESOURCES]
+                for resource in list(resources.values())[:MAX_RESOURCES]
             ]
         finally:
             applier.stop()

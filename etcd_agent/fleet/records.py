@@ -5,7 +5,9 @@ from __future__ import annotations
 from etcd_client._fleet.protocol.codec import dump, load
 from etcd_client._fleet.protocol.codes import GrantVerdict as Verdict
 from etcd_client._fleet.protocol.codes import HaltedBy as By
-from etcd_client._fleet.protocol.codes import HostState, Phase, Result
+from etcd_client._fleet.protocol.codes import HostState
+from etcd_client._fleet.protocol.codes import RolloutPhase as Phase
+from etcd_client._fleet.protocol.codes import RolloutResult as Result
 from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import (
@@ -14,17 +16,17 @@ from etcd_client._fleet.protocol.records import (
     PROTOCOL,
     Assignment,
     Exposure,
-    Failure,
     Grant,
     Halt,
     HostStatus,
     LastGood,
     Member,
-    Request,
     Slot,
     Version,
     load_halt,
 )
+from etcd_client._fleet.protocol.records import HostFailure as Failure
+from etcd_client._fleet.protocol.records import RolloutRequest as Request
 from etcd_client._fleet.protocol.records import describe_rollback as rolled_back
 from etcd_client._fleet.state.batches import MOST_OPERATIONS, batches
 

@@ -43,8 +43,8 @@ Document = Mapping[str, Any]
 
 
 def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
-    """The report of a resource."""
-    warnings = [each[:MAX_ERROR] for each in status.warnings[:_MOST_WARNINGS]]
+    """Return the report of a resource, without the texts of a sensitive one."""
+    warnings = [warning[:MAX_ERROR] for warning in status.warnings[:_MOST_WARNINGS]]
     return {
         "state": str(status.state),
         "revision": status.revision,
@@ -58,9 +58,7 @@ def document_of(status: ResourceStatus, *, sensitive: bool) -> dict[str, Any]:
 
 
 def is_news(written: Document | None, document: Document) -> bool:
-    """Whether a report has to be written: it differs by more than a new revision, or has returned to
-    an old state.
-    """
+    """Whether a report must be written now: it differs by more than its revision and its time."""
     if written is None:
         return True
     names = {*document, *written} - {"revision", "since"}
@@ -106,9 +104,10 @@ class StoreReporter:
         self._client = client
         self._prefix, self._host, self._ttl_s = config.report.prefix, config.host_id, config.report.ttl_s
         self._sensitive = {
-            each.name: any(template.sensitive for template in each.templates) for each in config.resources
+            resource.name: any(template.sensitive for template in resource.templates)
+            for resource in config.resources
         }
-        self._keys = {each.name: list(each.ranges) for each in config.resources}
+        self._keys = {resource.name: list(resource.ranges) for resource in config.resources}
         self._about: Document = {
             "version": metadata.version("etcd-py"),
             "started": round(time.time(), 3),
@@ -131,6 +130,7 @@ class StoreReporter:
         self._thread.start()
 
     def changed(self, status: ResourceStatus) -> None:
+        """Queue a resource's status. It replaces one that is not written yet."""
         document = document_of(status, sensitive=self._sensitive.get(status.name, True))
         document["keys"] = self._keys.get(status.name, [])
         with self._news:
@@ -138,6 +138,7 @@ class StoreReporter:
             self._news.notify()
 
     def offered(self, services: Sequence[Document]) -> None:
+        """Queue the state of the host's registered services, if it has changed."""
         with self._news:
             if services != self._about["services"]:
                 self._about = {**self._about, "services": services}
@@ -151,6 +152,7 @@ class StoreReporter:
         self._thread.join(self._client.timeout_s)
 
     def _run(self) -> None:
+        """Write what is due until ``close``, after letting changes settle; retry after errors."""
         failures = 0
         while True:
             with self._news:
@@ -176,23 +178,27 @@ class StoreReporter:
                 return
 
     def _has_work(self) -> bool:
+        """Whether the thread must close, get a lease, or write something. With the lock."""
         if self._closing or self._lease is None or self._lease.lost.is_set():
             return True
         return self._about is not self._written_about or bool(self._due())
 
     def _next_revisions_s(self) -> float:
+        """Return the time until reports are written that differ only in their revision or time."""
         return max(0.0, self._revisions_at - self._clock())
 
     def _due(self) -> dict[str, dict[str, Any]]:
-        """The reports to write now, by resource. With the lock."""
-        every = self._clock() >= self._revisions_at
+        """Return the reports to write now, by resource. With the lock."""
+        are_revisions_due = self._clock() >= self._revisions_at
         return {
             name: document
             for name, document in self._latest.items()
-            if is_news(self._written.get(name), document) or (every and document != self._written.get(name))
+            if is_news(self._written.get(name), document)
+            or (are_revisions_due and document != self._written.get(name))
         }
 
     def _write(self) -> None:
+        """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
         lease = self._renewed_lease()
         with self._news:
             due, about = self._due(), self._about
@@ -208,7 +214,7 @@ class StoreReporter:
             self._written_about = about
 
     def _renewed_lease(self) -> Lease:
-        """The host's lease. Without a valid one: grant a lease, write the host's key with it, and delete
+        """Return the host's lease. Without a valid one: get one, write the host's key with it, and delete
         reports of resources that are not configured.
         """
         if self._lease is not None and not self._lease.lost.is_set():
@@ -234,10 +240,12 @@ class StoreReporter:
         return lease
 
     def _poke(self) -> None:
+        """Wake the thread, because the lease is lost."""
         with self._news:
             self._news.notify()
 
     def _leave(self) -> None:
+        """Revoke the lease, so that the host no longer shows as alive."""
         if self._lease is not None:
             try:
                 self._lease.revoke()
@@ -245,7 +253,9 @@ class StoreReporter:
                 logger.info("report: %s; the host's key is deleted when its lease expires", error)
 
     def _resource_key(self, name: str) -> str:
+        """Return the key of this host's report about a resource."""
         return resource_key(self._prefix, self._host, name)
 
     def _put(self, key: str, document: Document, lease: int = 0) -> ops.Operation:
+        """Return the operation that writes a document as compact JSON."""
         return ops.put(key, json.dumps(document, separators=(",", ":")), lease=lease)

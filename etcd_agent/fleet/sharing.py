@@ -29,10 +29,10 @@ def open_gate(config: AgentConfig, client: Client, wake: Callable[[str], None]) 
 
 
 class Services:
-    """``gate`` is None without ``[rollout] group``. No service is registered before ``offer``."""
+    """The agent's gate, reporter and registrar. ``gate`` is None without ``[rollout] group``."""
 
     def __init__(self, config: AgentConfig, client: Client, wake: Callable[[str], None]) -> None:
-        """Raises ConfigError: settings that cannot work together."""
+        """Open them; no service is registered before ``offer``. Raises ConfigError for clashing settings."""
         check_prefixes(config)
         self._settings = _settings(config)
         self._group = config.rollout.group
@@ -57,8 +57,8 @@ class Services:
 
     @property
     def rollouts(self) -> list[tuple[str, Progress]]:
-        """Those that this agent coordinates, each with its group. From any thread."""
-        return [(self._group, each) for each in self.gate.rollouts] if self.gate else []
+        """The rollouts that this agent coordinates, each with its group. From any thread."""
+        return [(self._group, rollout) for rollout in self.gate.rollouts] if self.gate else []
 
     def awaits_group(self, name: str) -> bool:
         """Whether the resource has nothing to do until its group gives it a stage or a slot."""
@@ -69,6 +69,7 @@ class Services:
         return self._settings != _settings(config)
 
     def changed(self, status: ResourceStatus) -> None:
+        """Report a resource's new status, if reports are enabled."""
         if self._reporter is not None:
             self._reporter.changed(status)
 
@@ -87,9 +88,17 @@ class Services:
 
 
 def _settings(config: AgentConfig) -> tuple[object, ...]:
+    """Return the settings that the gate, the reporter and the plans read only when they are opened."""
     resources = [
-        (each.name, each.ranges, each.prefix, each.trigger, each.rollout.group, each.rollout.urgent)
-        for each in config.resources
+        (
+            resource.name,
+            resource.ranges,
+            resource.prefix,
+            resource.trigger,
+            resource.rollout.group,
+            resource.rollout.urgent,
+        )
+        for resource in config.resources
     ]
     modes = config.noop, config.sync_only
     return config.rollout, config.report, config.plan, config.host_id, config.labels, resources, modes

@@ -21,7 +21,7 @@ from etcd_client._fleet.protocol.codes import ApplyKind, HostState, State, WaitR
 from etcd_client._fleet.protocol.entries import Entries
 from etcd_client._fleet.protocol.policy import Rollout
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Assignment, Exposure, Failure, HostStatus, Member, Version
+from etcd_client._fleet.protocol.records import Assignment, Exposure, HostFailure, HostStatus, Member, Version
 from etcd_client._fleet.protocol.reports import HostReports
 from etcd_client._fleet.protocol.subtrees import root_of, split_urgent, subtree_of
 
@@ -42,7 +42,7 @@ def long_waiting_host(hosts: Iterable[HostReports], now: float) -> str:
     return ""
 
 
-def is_failure_of_newer_keys(failure: Failure, newest_revision: int) -> bool:
+def is_failure_of_newer_keys(failure: HostFailure, newest_revision: int) -> bool:
     """Whether an older agent, which may need no grant, has failed with keys that no member has read yet."""
     return not failure.template and failure.revision > newest_revision
 
@@ -92,7 +92,7 @@ def with_request(status: HostStatus, good_name: Callable[[str], str]) -> HostSta
     return replace(status, is_change=is_change, request=ApplyKind.CHANGE if is_change else ApplyKind.REPAIR)
 
 
-def tried_template(attempt: Exposure | Failure, status: HostStatus) -> str:
+def tried_template(attempt: Exposure | HostFailure, status: HostStatus) -> str:
     """Return the templates that a host has tried. If the record names none, the present ones are assumed."""
     return attempt.template or status.template
 

@@ -25,7 +25,7 @@ from etcd_client._fleet.protocol.entries import (
     revisions_of,
     values_of,
 )
-from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Failure, Grant, HostStatus, Version
+from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Grant, HostFailure, HostStatus, Version
 from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
 
 
@@ -52,7 +52,7 @@ class OwnRecords:
         subtrees = {subtree.id: Version() for subtree in subtrees_of(resource)}
         self.status = HostStatus(ticket=first_ticket, subtrees=subtrees, policy=resource.rollout)
         self.exposure: Exposure | None = None
-        self.unwritten_failure: Failure | None = None
+        self.unwritten_failure: HostFailure | None = None
         self.unwritten_exposure: Exposure | None = None
         """The exposure from before an upgrade, until it is written. Any other is created with the slot."""
         self.grant: Grant | None = None
@@ -136,9 +136,9 @@ class OwnRecords:
         elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
             self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
 
-    def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> Failure:
+    def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""
-        return Failure(
+        return HostFailure(
             host=self.host,
             resource=resource.name,
             revision=attempt.revision,

@@ -9,10 +9,10 @@ from etcd_client import Client, DeleteResult, ops
 from etcd_client._fleet import legacy
 from etcd_client._fleet.operator.errors import NotApplicable
 from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import Phase
+from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_client._fleet.protocol.paths import Paths, host_key
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Halt, Request
+from etcd_client._fleet.protocol.records import Halt, RolloutRequest
 from etcd_client._fleet.state.group import Group
 
 
@@ -37,7 +37,7 @@ def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Prog
     for state in group.resources.values():
         rollout = state.progress
         if _can_promote(rollout, to_all=to_all):
-            request = Request(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
+            request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
             client.put(group.paths.promotion(rollout.resource), dump(request))
             promoted.append(rollout)
     return promoted
@@ -47,9 +47,9 @@ def _can_promote(rollout: Progress, *, to_all: bool) -> bool:
     """Whether the rollout is paused or blocked, or for ``to_all`` in progress. An undo is never promoted."""
     if not rollout.is_open or rollout.is_undone:
         return False
-    if rollout.state == Phase.IN_PROGRESS:
+    if rollout.state == RolloutPhase.IN_PROGRESS:
         return to_all
-    return rollout.state in (Phase.PAUSED, Phase.BLOCKED)
+    return rollout.state in (RolloutPhase.PAUSED, RolloutPhase.BLOCKED)
 
 
 def forget_host(client: Client, report_prefix: str, host: str) -> int:

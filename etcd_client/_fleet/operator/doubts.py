@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from etcd_client._fleet.operator.status import Reports, hosts_with_guarantees, rollouts_of
 from etcd_client._fleet.operator.stored_keys import StoredKeys
-from etcd_client._fleet.protocol.codes import HostState, Phase, Reason, State
+from etcd_client._fleet.protocol.codes import HostState, Reason, RolloutPhase, State
 from etcd_client._fleet.protocol.policy import Rollout
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import HostStatus
@@ -33,8 +33,10 @@ class Doubt:
 def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:
     """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys."""
     rollouts = rollouts_of(group, stored)
-    unfinished = [rollout for rollout in rollouts if rollout.state != Phase.DONE]
-    is_stopped = group.halt is not None or any(rollout.state != Phase.IN_PROGRESS for rollout in unfinished)
+    unfinished = [rollout for rollout in rollouts if rollout.state != RolloutPhase.DONE]
+    is_stopped = group.halt is not None or any(
+        rollout.state != RolloutPhase.IN_PROGRESS for rollout in unfinished
+    )
     if not any(map(group.living, group.resources)):
         yield Doubt("no host of the group is alive", _MOMENT_S)
     for rollout in unfinished:
@@ -50,7 +52,7 @@ def _patience_s(rollout: Progress) -> float:
         return _DEADLINE_S
     if rollout.reason_code == Reason.NO_COORDINATOR:
         return _MOMENT_S
-    if rollout.state == Phase.IN_PROGRESS:
+    if rollout.state == RolloutPhase.IN_PROGRESS:
         return math.inf  # If it stalls, the coordinator blocks it.
     return 0.0
 

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from etcd_client._fleet import legacy
 from etcd_client._fleet.operator.stored_keys import StoredKeys
-from etcd_client._fleet.protocol.codes import Phase, Reason
+from etcd_client._fleet.protocol.codes import Reason, RolloutPhase
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Failure
+from etcd_client._fleet.protocol.records import HostFailure
 from etcd_client._fleet.protocol.reports import HostReports, ResourceReport
 from etcd_client._fleet.protocol.template_names import (
     host_of_templates_root,
@@ -33,7 +33,7 @@ Reports = Mapping[str, Mapping[str, ResourceReport]]
 class Trouble(NamedTuple):
     """What keeps a group from going on without a person, other than a planned pause."""
 
-    phase: Phase
+    phase: RolloutPhase
     text: str
 
 
@@ -51,29 +51,29 @@ class GroupView:
     """The hosts of any group that have reports but no running agent."""
 
     @property
-    def state(self) -> Phase:
+    def state(self) -> RolloutPhase:
         """The state of the whole group: the first of halted, blocked, paused and in progress that applies."""
         if trouble := self.trouble:
             return trouble.phase
-        for phase in (Phase.PAUSED, Phase.IN_PROGRESS):
+        for phase in (RolloutPhase.PAUSED, RolloutPhase.IN_PROGRESS):
             if self._resources_in(phase):
                 return phase
-        return Phase.DONE
+        return RolloutPhase.DONE
 
     @property
     def trouble(self) -> Trouble | None:
         """Why the group is halted or blocked; None if it is neither."""
         if self.group.halt is not None:
-            return Trouble(Phase.HALTED, self.group.halt.reason)
-        for phase in (Phase.HALTED, Phase.BLOCKED):
+            return Trouble(RolloutPhase.HALTED, self.group.halt.reason)
+        for phase in (RolloutPhase.HALTED, RolloutPhase.BLOCKED):
             if resources := self._resources_in(phase):
                 return Trouble(phase, f"the rollout of {', '.join(resources)}")
         is_idle = not self.group.has_coordinator and not self.group.slots
         if is_idle and (host := legacy.long_waiting_host(self.hosts, self.now)):
-            return Trouble(Phase.BLOCKED, f"{host} waits, and no host is changing")
+            return Trouble(RolloutPhase.BLOCKED, f"{host} waits, and no host is changing")
         return None
 
-    def _resources_in(self, phase: Phase) -> list[str]:
+    def _resources_in(self, phase: RolloutPhase) -> list[str]:
         """Return the resources whose latest rollout is in this phase."""
         return [rollout.resource for rollout in self.rollouts if rollout.state == phase]
 
@@ -83,7 +83,7 @@ class GroupView:
         return {host.name: host.resources for host in self.hosts}
 
     @property
-    def failures(self) -> list[Failure]:
+    def failures(self) -> list[HostFailure]:
         """The recorded rollbacks, ordered by resource."""
         return [
             failure
@@ -129,7 +129,7 @@ def rollouts_of(group: Group, stored: StoredKeys | None = None) -> list[Progress
         if rollout.is_running and not group.has_coordinator:
             rollout = replace(
                 rollout,
-                state=Phase.BLOCKED,
+                state=RolloutPhase.BLOCKED,
                 reason="no agent coordinates the group",
                 reason_code=Reason.NO_COORDINATOR,
                 next="etcd-py-agent fleet",

@@ -11,9 +11,9 @@ from etcd_client import Client, ops
 from etcd_client._fleet.operator.errors import NotApplicable
 from etcd_client._fleet.operator.queries import read_history
 from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import Request
+from etcd_client._fleet.protocol.records import RolloutRequest
 from etcd_client._fleet.state.batches import batches
 from etcd_client._fleet.state.group import Group
 from etcd_client._fleet.state.undo_scope import (
@@ -71,7 +71,8 @@ def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:
         return []
     latest = completed[-1]
     if any(
-        rollout.result == Result.UNDONE and rollout.undo_revision > latest.revision for rollout in history
+        rollout.result == RolloutResult.UNDONE and rollout.undo_revision > latest.revision
+        for rollout in history
     ):
         raise NotApplicable(
             f"the latest rollout of group {group.paths.group} is undone already; "
@@ -95,7 +96,7 @@ def request_undo(client: Client, group: Group, targets: UndoTargets, *, by: str)
     for resource, to in targets.items():
         undone = rollouts_after(read_history(client, group.paths), resource, to)
         latest = group.resources[resource].progress
-        request = Request(rollout=latest.number, by=by, to=to, keys=keys_changed_by(undone) or ())
+        request = RolloutRequest(rollout=latest.number, by=by, to=to, keys=keys_changed_by(undone) or ())
         puts.append(ops.put(group.paths.undo(resource), dump(request)))
     for batch in batches(puts):
         client.txn(success=batch)

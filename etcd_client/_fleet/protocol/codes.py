@@ -101,7 +101,7 @@ class HaltedBy(StrEnum):
     """A person. The halt ends only with ``rollout resume``."""
 
 
-class Phase(StrEnum):
+class RolloutPhase(StrEnum):
     """The state of a rollout, as docs/rollouts.md describes it."""
 
     DONE = "done"
@@ -152,7 +152,7 @@ class Reason(StrEnum):
     ABANDONED = "abandoned"
 
 
-class Result(StrEnum):
+class RolloutResult(StrEnum):
     """How a rollout has ended."""
 
     COMPLETED = "completed"

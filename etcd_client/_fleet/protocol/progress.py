@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from etcd_client._fleet.protocol.codes import Phase, Reason, Result
+from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.template_names import text_hash
 
@@ -25,8 +25,8 @@ class Progress:
 
     # --- its state ---
 
-    state: str = Phase.IN_PROGRESS
-    """Its ``Phase``; DONE exactly if it has a result."""
+    state: str = RolloutPhase.IN_PROGRESS
+    """Its ``RolloutPhase``; DONE exactly if it has a result."""
     reason: str = ""
     """Why it is in that phase, for people."""
     reason_code: str = field(default=Reason.NONE, kw_only=True)
@@ -34,7 +34,7 @@ class Progress:
     next: str = ""
     """The command that an operator is advised to run."""
     result: str = ""
-    """Its ``Result``; "" while it is open."""
+    """Its ``RolloutResult``; "" while it is open."""
 
     # --- the change that it carries ---
 
@@ -117,7 +117,7 @@ class Progress:
     @property
     def is_running(self) -> bool:
         """Whether it is open and goes on by itself."""
-        return self.is_open and self.state == Phase.IN_PROGRESS
+        return self.is_open and self.state == RolloutPhase.IN_PROGRESS
 
     @property
     def is_undo_in_force(self) -> bool:
@@ -127,7 +127,7 @@ class Progress:
     @property
     def is_open_or_completed(self) -> bool:
         """Whether it has not ended in a way that dropped its change."""
-        return self.result in ("", Result.COMPLETED)
+        return self.result in ("", RolloutResult.COMPLETED)
 
     @property
     def last_stage(self) -> int:
@@ -199,13 +199,20 @@ class Progress:
         return replace(self, stage=stage, stage_hosts=living_hosts, followers=followers, known_hosts=0)
 
     def in_phase(
-        self, phase: Phase, reason: Reason, text: str, *, advice: str, waiting: Iterable[str], now: float
+        self,
+        phase: RolloutPhase,
+        reason: Reason,
+        text: str,
+        *,
+        advice: str,
+        waiting: Iterable[str],
+        now: float,
     ) -> Progress:
         """Set the phase of an open rollout, and note whether it has made progress.
 
         Progress is another stage, another number of finished hosts, or the start or end of a pause or halt.
         """
-        is_suspended = phase in (Phase.PAUSED, Phase.HALTED)
+        is_suspended = phase in (RolloutPhase.PAUSED, RolloutPhase.HALTED)
         mark = f"{is_suspended} {self.stage} {self.done}"
         return replace(
             self,
@@ -218,17 +225,19 @@ class Progress:
             progressed=self.progressed if mark == self.mark else now,
         )
 
-    def ended_with(self, result: Result, reason: Reason, text: str, *, revision: int, now: float) -> Progress:
+    def ended_with(
+        self, result: RolloutResult, reason: Reason, text: str, *, revision: int, now: float
+    ) -> Progress:
         """End the rollout. Only a completed one goes on naming its failed hosts."""
         return replace(
             self,
-            state=Phase.DONE,
+            state=RolloutPhase.DONE,
             result=result,
             reason=text,
             reason_code=reason,
             next="",
             waiting=(),
-            failed=self.failed if result is Result.COMPLETED else (),
+            failed=self.failed if result is RolloutResult.COMPLETED else (),
             ended=now,
             ended_revision=revision,
         )

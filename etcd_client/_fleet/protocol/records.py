@@ -166,7 +166,7 @@ class Slot:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class HostFailure:
     """A host has rolled back the version that ``change`` and ``template`` name."""
 
     host: str = "?"
@@ -189,7 +189,7 @@ class Halt:
     """No host of the group may start a change.
 
     An operator's halt has the person in ``host`` and their reason in ``error``. The coordinator's halt
-    repeats the fields of the latest ``Failure``.
+    repeats the fields of the latest ``HostFailure``.
     """
 
     by: str = HaltedBy.OPERATOR
@@ -216,7 +216,7 @@ class Halt:
         return f"{text}: {self.error}" if self.error else text
 
 
-def describe_rollback(cause: Halt | Failure) -> str:
+def describe_rollback(cause: Halt | HostFailure) -> str:
     """Return the line that tells people which rollback has halted a rollout."""
     return f"halted: {cause.resource} of revision {cause.revision} was rolled back on {cause.host}"
 
@@ -232,7 +232,7 @@ def load_halt(value: bytes) -> Halt:
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class RolloutRequest:
     """Asks the coordinator to promote or to undo a rollout. Its key says which."""
 
     rollout: int = 0

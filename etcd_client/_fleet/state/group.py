@@ -16,12 +16,12 @@ from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import (
     Exposure,
-    Failure,
     Halt,
+    HostFailure,
     HostStatus,
     LastGood,
     Member,
-    Request,
+    RolloutRequest,
     Slot,
     Version,
     load_halt,
@@ -44,7 +44,7 @@ class ResourceState:
     """The record of each exposed member, living or dead."""
     attempts: dict[str, Exposure] = field(default_factory=dict)
     """The ``legacy.ATTEMPT`` of each old member that is changing."""
-    failures: dict[str, Failure] = field(default_factory=dict)
+    failures: dict[str, HostFailure] = field(default_factory=dict)
     """The rollbacks, by host and not by member."""
     last_good: dict[str, tuple[Version, ...]] = field(default_factory=dict)
     """For each root its last good version, followed by the earlier ones. No tuple is empty."""
@@ -52,8 +52,8 @@ class ResourceState:
     """The revision of the latest change of ``last_good``."""
     progress: Progress = field(default_factory=Progress)
     """The latest rollout."""
-    undo: Request | None = None
-    promotion: Request | None = None
+    undo: RolloutRequest | None = None
+    promotion: RolloutRequest | None = None
 
     def good_version(self, root: str) -> Version:
         """Return the last good version of a root; one without a name if there is none."""
@@ -168,15 +168,15 @@ class Group:
             case [legacy.ATTEMPT, resource, member]:
                 _set_or_remove(self._touch(resource).attempts, member, _parsed(Exposure, value))
             case ["failed", resource, host]:
-                _set_or_remove(self._touch(resource).failures, host, _parsed(Failure, value))
+                _set_or_remove(self._touch(resource).failures, host, _parsed(HostFailure, value))
             case ["good", resource, subtree_id]:
                 _take_last_good(self._touch(resource), subtree_id, value, revision)
             case ["state", resource]:
                 self._touch(resource).progress = _parsed(Progress, value) or Progress()
             case ["undo", resource]:
-                self._touch(resource).undo = _parsed(Request, value)
+                self._touch(resource).undo = _parsed(RolloutRequest, value)
             case ["promote", resource]:
-                self._touch(resource).promotion = _parsed(Request, value)
+                self._touch(resource).promotion = _parsed(RolloutRequest, value)
 
     def _touch(self, resource: str) -> ResourceState:
         """Mark a resource as changed, and return its records."""

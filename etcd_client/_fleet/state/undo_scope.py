@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import UNDO_DEPTH
 from etcd_client._fleet.state.group import Group
@@ -29,7 +29,7 @@ def can_return_to(group: Group, rollout: Progress) -> bool:
         may_have_dropped_versions = len(versions) > UNDO_DEPTH
         if may_have_dropped_versions and versions[-1].rollout > rollout.number:
             return False
-    return rollout.result == Result.COMPLETED
+    return rollout.result == RolloutResult.COMPLETED
 
 
 def undo_targets(chosen: Sequence[Progress], candidates: Iterable[Progress]) -> UndoTargets:

@@ -8,17 +8,17 @@ from dataclasses import asdict
 from typing import Any
 
 from etcd_client._fleet.operator.status import GroupView, hosts_by_version
-from etcd_client._fleet.protocol.codes import Phase
+from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import MOST_NAMES
 from etcd_client._fleet.views.hosts import age, fleet_document, summary, table
 from etcd_common.display.streams import Styled, joined, styled
 
 _COLOURS: dict[str, str] = {
-    Phase.DONE: "green",
-    Phase.BLOCKED: "red",
-    Phase.HALTED: "red",
-    Phase.PAUSED: "yellow",
+    RolloutPhase.DONE: "green",
+    RolloutPhase.BLOCKED: "red",
+    RolloutPhase.HALTED: "red",
+    RolloutPhase.PAUSED: "yellow",
 }
 _HISTORY_COLUMNS = "RESOURCE NUMBER START END RESULT HOSTS REVISION KEYS AUTHOR NOTE EXPOSED"
 _PUBLIC_FIELDS = (

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError
 from etcd_agent.fleet.permissions import needs
-from etcd_agent.fleet.plans import MAX_DIFF, Planner, parse_request
+from etcd_agent.fleet.plans import MAX_DIFF, PlanResponder, parse_request
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.model.settings import AgentConfig, ServiceCheck, ServiceConfig
 from etcd_agent.store.follower import Store
@@ -78,7 +78,7 @@ def test_requests_are_answered_without_secrets_and_without_a_change(
     client = store.client
     client.put("/db/password", "hunter2")
     request(client, "before the start", b"/app/value", b"new")
-    planner = Planner(config, store, partial(applier_of, config))
+    planner = PlanResponder(config, store, partial(applier_of, config))
     try:
         (resource,) = answer(client, "before the start")
         assert resource["name"] == "app" and resource["diff"].endswith("+new\n") and not resource["error"]

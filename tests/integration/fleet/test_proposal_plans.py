@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.fleet.plans import Planner
+from etcd_agent.fleet.plans import PlanResponder
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.store.follower import Store
 from etcd_client import Client, PermissionDenied
@@ -34,7 +34,7 @@ def test_a_proposal_is_planned_from_the_store(config: AgentConfig, monkeypatch: 
             raise PermissionDenied("etcdserver: permission denied")
         return Client.get(client, key)
 
-    planner = Planner(config, store, partial(applier_of, config))
+    planner = PlanResponder(config, store, partial(applier_of, config))
     try:
         ask("edited since", number - 1)
         ask("proposal", number)

@@ -16,7 +16,7 @@ from etcd_client._fleet.operator.status import view_of
 from etcd_client._fleet.protocol.codec import dump
 from etcd_client._fleet.protocol.codes import HaltedBy
 from etcd_client._fleet.protocol.paths import Paths, host_key, resource_key
-from etcd_client._fleet.protocol.records import Failure, Halt, Slot
+from etcd_client._fleet.protocol.records import Halt, HostFailure, Slot
 from etcd_client._fleet.protocol.reports import HostReports, hosts_of
 from etcd_client._fleet.state.group import Group
 from etcd_client._fleet.views.hosts import age, fleet_document, rows, summary, table
@@ -112,7 +112,7 @@ def test_a_group() -> None:
         "slots    none is taken",
     ]
     halt = Halt(HaltedBy.AGENT, "web1", "nginx", 7, "c", ("/n",), "unhealthy: 502", NOW - 60)
-    failure = Failure("web1", "nginx", 7, "c", "unhealthy: 502", NOW - 60)
+    failure = HostFailure("web1", "nginx", 7, "c", "unhealthy: 502", NOW - 60)
     entries = {
         paths.halt: dump(halt),
         paths.slot(1): dump(Slot("web2", "nginx", 6, NOW - 5)),

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from etcd_agent.fleet import records
 from etcd_agent.model.settings import Report, Resource, Rollout, Wave
 from etcd_agent.rollout.host.definitions import subtrees_of
 from etcd_client import ops
@@ -20,14 +21,14 @@ from etcd_client._fleet.operator.status import hosts_by_version, rollouts_of, wa
 from etcd_client._fleet.operator.undo import plan_undo
 from etcd_client._fleet.operator.waiting import GroupObserver
 from etcd_client._fleet.protocol.codec import dump, load
-from etcd_client._fleet.protocol.codes import HaltedBy, Phase, Reason
+from etcd_client._fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitReason
 from etcd_client._fleet.protocol.paths import host_key, resource_key
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import (
     Assignment,
-    Failure,
     Grant,
     Halt,
+    HostFailure,
     HostStatus,
     LastGood,
     Version,
@@ -91,15 +92,19 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
     world.put("/app/a", "new")
     world.run(100)
     paused = world.operator.rollout()
-    assert (paused.state, paused.reason, paused.keys) == (Phase.PAUSED, "wave 1 of 3 is done", ("/app/a",))
+    assert (paused.state, paused.reason, paused.keys) == (
+        RolloutPhase.PAUSED,
+        "wave 1 of 3 is done",
+        ("/app/a",),
+    )
     assert paused.next == "etcd-py-agent rollout promote web --resource app"
     world.put("/hosts/h3/app/a", "own")
     world.run(30)
     assert len(having(world, "new")) <= 2, "another key does not lead past the pause"
     promote(world)
-    assert (len(having(world, ("new", "own"))), world.operator.rollout().state) == (3, Phase.PAUSED)
+    assert (len(having(world, ("new", "own"))), world.operator.rollout().state) == (3, RolloutPhase.PAUSED)
     promote(world)
-    assert (len(having(world, "new")), world.operator.rollout().state) == (9, Phase.DONE)
+    assert (len(having(world, "new")), world.operator.rollout().state) == (9, RolloutPhase.DONE)
 
 
 def test_the_first_rollout_has_no_last_good_state():
@@ -146,10 +151,10 @@ def test_each_wave_has_its_bake_time():
     world = group(waves=(Wave(1, bake_s=50.0),))
     world.put("/app/a", "new")
     world.run(48)
-    assert len(having(world, "new")) == 1 and world.operator.rollout().state == Phase.IN_PROGRESS
+    assert len(having(world, "new")) == 1 and world.operator.rollout().state == RolloutPhase.IN_PROGRESS
     assert changing(world)[0].holds_slot, "its lease is renewed"
     world.run(20)
-    assert world.operator.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == RolloutPhase.DONE
 
 
 @pytest.mark.parametrize(("settings", "most"), [({"concurrent_percent": 30}, 3), ({"spread": "zone"}, 8)])
@@ -165,10 +170,10 @@ def test_a_number_of_canaries_is_chosen_among_the_living():
     world.hosts[0].is_alive = world.hosts[1].is_alive = False
     world.put("/app/a", "bad")
     world.run(60)
-    assert world.operator.rollout().state == Phase.HALTED and len(world.oracles["app"].exposed) == 2
+    assert world.operator.rollout().state == RolloutPhase.HALTED and len(world.oracles["app"].exposed) == 2
     world.put("/app/a", "new")
     world.run(60)
-    assert world.operator.rollout().state == Phase.DONE and len(having(world, "new")) == 3
+    assert world.operator.rollout().state == RolloutPhase.DONE and len(having(world, "new")) == 3
 
 
 def test_a_dead_canary_is_reported_and_can_be_passed():
@@ -178,12 +183,12 @@ def test_a_dead_canary_is_reported_and_can_be_passed():
     world.run(25)
     blocked = world.operator.rollout()
     assert (blocked.state, blocked.reason, blocked.waiting) == (
-        Phase.BLOCKED,
+        RolloutPhase.BLOCKED,
         "canary h0 is not alive",
         ("h0",),
     )
     promote(world)
-    assert world.operator.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == RolloutPhase.DONE
 
 
 def test_a_living_canary_stands_in_for_a_dead_one():
@@ -191,7 +196,7 @@ def test_a_living_canary_stands_in_for_a_dead_one():
     world.hosts[0].is_alive = False
     world.put("/app/a", "new")
     world.run(45)
-    assert world.operator.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == RolloutPhase.DONE
 
 
 def test_a_change_that_kills_its_first_host_goes_no_further():
@@ -227,7 +232,7 @@ def test_a_canary_of_the_former_version_is_followed_by_its_reports():
     assert (world.operator.rollout().waiting, having(world, "new")) == (("old",), [])
     world.client.put(report, json.dumps({"state": "APPLIED", "revision": world.store.revision}))
     world.run(20)
-    assert world.operator.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == RolloutPhase.DONE
 
 
 def test_no_progress_until_the_deadline_is_blocked():
@@ -235,11 +240,14 @@ def test_no_progress_until_the_deadline_is_blocked():
     world.hosts[2]._read_keys = lambda: None
     world.put("/app/a", "new")
     world.run(25)
-    assert world.operator.rollout().state == Phase.IN_PROGRESS
+    assert world.operator.rollout().state == RolloutPhase.IN_PROGRESS
     world.run(20)
-    assert (world.operator.rollout().state, world.operator.rollout().waiting) == (Phase.BLOCKED, ("h2",))
+    assert (world.operator.rollout().state, world.operator.rollout().waiting) == (
+        RolloutPhase.BLOCKED,
+        ("h2",),
+    )
     promote(world)
-    assert (world.operator.rollout().state, world.operator.rollout().failed) == (Phase.DONE, ("h2",))
+    assert (world.operator.rollout().state, world.operator.rollout().failed) == (RolloutPhase.DONE, ("h2",))
     del world.hosts[2]._read_keys
     world.run(15)
     assert (world.operator.rollout().failed, world.operator.rollout().reason) == ((), "")
@@ -361,7 +369,7 @@ def test_a_failure_in_a_later_wave_can_undo_the_earlier_ones():
     world.put("/app/a", "new")
     until(world, lambda: world.operator.rollout().done == 4)
     change = next(iter(state(world).statuses.values())).change
-    failure = Failure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
+    failure = HostFailure("gone", "app", 1, change, "sick", rollout=world.operator.rollout().number)
     world.client.put(PATHS.failure("app", "gone"), dump(failure))
     world.run(60)
     assert len(having(world, "good")) == 10
@@ -377,7 +385,7 @@ def test_promote_all_skips_the_pauses_but_not_the_bake_time():
     world.run(3)
     world.promote_all()
     world.run(5)
-    assert len(having(world, "new")) == 5 and world.operator.rollout().state == Phase.IN_PROGRESS
+    assert len(having(world, "new")) == 5 and world.operator.rollout().state == RolloutPhase.IN_PROGRESS
     world.run(15)
     assert world.operator.is_applied()
 
@@ -389,7 +397,7 @@ def test_a_pause_holds_while_the_waiting_hosts_restart():
     (other,) = (each for each in world.hosts if each.name in having(world, "good"))
     other.is_alive = False
     world.run(40)
-    assert world.operator.rollout().state == Phase.PAUSED
+    assert world.operator.rollout().state == RolloutPhase.PAUSED
     other.start()
     world.run(10)
     assert having(world, "good") == [other.name]
@@ -432,7 +440,7 @@ def test_an_undo_holds_the_templates_when_only_the_keys_are_put_back():
     world.run(10)
     world.undo(keys=True)
     world.run(30)
-    assert not having(world, "new", "template") and world.operator.rollout().state == Phase.HALTED
+    assert not having(world, "new", "template") and world.operator.rollout().state == RolloutPhase.HALTED
     world.template = "template 0"
     for host in world.hosts:
         host.deploy(world.template)
@@ -449,7 +457,7 @@ def test_hosts_that_join_do_not_widen_a_paused_share():
         world.run(10)
     world.put("/app/a", "newer")
     world.run(20)
-    assert (len(having(world, "new")), world.operator.rollout().state) == (2, Phase.PAUSED)
+    assert (len(having(world, "new")), world.operator.rollout().state) == (2, RolloutPhase.PAUSED)
 
 
 @pytest.mark.parametrize("compacts_first", [False, True])
@@ -510,11 +518,17 @@ def test_an_undo_of_templates_ends_when_they_are_back_and_names_a_dead_host():
     world.undo(keys=False)
     world.put("/app/b", "colleague")
     world.run(40)
-    assert (world.operator.rollout().state, world.operator.rollout().dead) == (Phase.HALTED, (dead.name,))
+    assert (world.operator.rollout().state, world.operator.rollout().dead) == (
+        RolloutPhase.HALTED,
+        (dead.name,),
+    )
     for host in world.hosts:
         host.deploy("template 0")
     world.run(20)
-    assert (world.operator.rollout().state, world.operator.rollout().keys) == (Phase.PAUSED, ("/app/b",))
+    assert (world.operator.rollout().state, world.operator.rollout().keys) == (
+        RolloutPhase.PAUSED,
+        ("/app/b",),
+    )
 
 
 @pytest.mark.parametrize("late", range(3))
@@ -546,7 +560,10 @@ def test_a_renamed_resource_does_not_release_a_paused_change(first):
         world.run(10)
     world.run(70)
     assert having(world, "new", resource="second") == exposed
-    assert [each.state for each in rollouts_of(*world.operator.look())] == [Phase.DONE, Phase.PAUSED]
+    assert [each.state for each in rollouts_of(*world.operator.look())] == [
+        RolloutPhase.DONE,
+        RolloutPhase.PAUSED,
+    ]
     world.operator.promote()
     world.run(20)
     assert len(having(world, "new", resource="second")) == 4 and world.operator.is_applied()
@@ -571,7 +588,7 @@ def test_a_pause_of_the_former_version_stays_with_its_hosts(left, exposed_is_fir
         host.start()
         world.run(15)
     paused = world.operator.rollout()
-    assert (paused.state, [*paused.exposed], having(world, "new")) == (Phase.PAUSED, exposed, exposed)
+    assert (paused.state, [*paused.exposed], having(world, "new")) == (RolloutPhase.PAUSED, exposed, exposed)
 
 
 def test_a_resource_does_not_wait_for_the_paused_change_of_one_that_it_requires():
@@ -700,7 +717,7 @@ def test_a_change_after_the_canary_has_stopped_is_a_new_rollout():
         host.member.flush()
         host.due_at["app"] = world.now + 5
     world.settle()
-    assert (world.operator.rollout().state, having(world, "second")) == (Phase.BLOCKED, [])
+    assert (world.operator.rollout().state, having(world, "second")) == (RolloutPhase.BLOCKED, [])
 
 
 def test_a_refusal_before_any_test_is_not_answered_with_promote():
@@ -713,7 +730,9 @@ def test_a_refusal_before_any_test_is_not_answered_with_promote():
     disk.current, disk.files, disk.is_held_by_hand = before[first.name], before[first.name].files, True
     first.wake("app")
     world.settle()
-    assert world.operator.rollout().state == Phase.BLOCKED and " undo " in world.operator.rollout().next
+    assert (
+        world.operator.rollout().state == RolloutPhase.BLOCKED and " undo " in world.operator.rollout().next
+    )
 
 
 def test_the_status_names_a_host_of_the_group_whose_agent_has_stopped():
@@ -731,7 +750,7 @@ def test_a_host_does_not_keep_untested_files_when_it_refuses_the_next_change():
     world.put("/app/a", "invalid")
     first.start()
     world.settle()
-    assert len(having(world, "good")) == 3 and world.operator.rollout().state == Phase.BLOCKED
+    assert len(having(world, "good")) == 3 and world.operator.rollout().state == RolloutPhase.BLOCKED
 
 
 def test_the_same_value_does_not_end_an_undo_for_a_host_that_starts_after_it():
@@ -794,7 +813,7 @@ def test_an_exposed_host_that_has_died_still_counts():
     world.put("/app/a", "newer")
     world.run(60)
     blocked = world.operator.rollout()
-    assert (blocked.state, blocked.dead, having(world, "new")) == (Phase.BLOCKED, (first.name,), [])
+    assert (blocked.state, blocked.dead, having(world, "new")) == (RolloutPhase.BLOCKED, (first.name,), [])
     assert first.name in blocked.reason and "promote" in blocked.next
 
 
@@ -888,23 +907,23 @@ def test_the_clock_of_the_coordinator_does_not_matter():
         for host in world.hosts:
             host.clock_offset_s = offset_s
         world.run(8)
-        assert (world.operator.rollout().state, len(having(world, "new"))) == (Phase.IN_PROGRESS, 1)
+        assert (world.operator.rollout().state, len(having(world, "new"))) == (RolloutPhase.IN_PROGRESS, 1)
 
 
 def test_a_status_right_after_a_put_is_not_that_of_the_rollout_before():
     world = group(hosts=2)
     world.put("/services/a", "urgent")
-    assert world.operator.rollout().state == Phase.DONE
+    assert world.operator.rollout().state == RolloutPhase.DONE
     world.put("/app/a", "new")
     assert (world.operator.rollout().state, world.operator.rollout().reason_code) == (
-        Phase.IN_PROGRESS,
+        RolloutPhase.IN_PROGRESS,
         Reason.UNREPORTED,
     )
     until(world, lambda: having(world, "new"))
     world.hosts[0].is_alive = world.hosts[1].is_alive = False
     world.run(15)
     assert (world.operator.rollout().state, world.operator.rollout().reason_code) == (
-        Phase.BLOCKED,
+        RolloutPhase.BLOCKED,
         Reason.NO_COORDINATOR,
     )
 
@@ -947,7 +966,7 @@ FIELDS = ["by", "host", "revision", "ranges", "at", "parts", "policy", "waves", 
     lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(FIELDS), inner),
 ).map(lambda value: json.dumps(value).encode())))  # fmt: skip
 def test_any_value_can_be_read(value):
-    for kind in (HostStatus, Assignment, LastGood, Progress, Failure):
+    for kind in (HostStatus, Assignment, LastGood, Progress, HostFailure):
         assert load(kind, dump(load(kind, value)).encode()) == load(kind, value)
     assert load_halt(value).reason
 
@@ -967,7 +986,7 @@ def test_a_canary_that_has_not_accepted_a_restored_store_is_waited_for():
     world.put("/app/a", "new")
     world.run(60)
     assert (world.operator.rollout().state, world.operator.rollout().waiting, having(world, "new")) == (
-        Phase.BLOCKED,
+        RolloutPhase.BLOCKED,
         ("h0",),
         [],
     )
@@ -1012,7 +1031,7 @@ def test_a_new_host_with_own_keys_gets_files_during_a_halt():
     world.run(30)
     world.join(has_layer=True)
     world.run(5)
-    assert (world.operator.rollout().state, having(world, "own")) == (Phase.HALTED, ["h3"])
+    assert (world.operator.rollout().state, having(world, "own")) == (RolloutPhase.HALTED, ["h3"])
 
 
 def test_a_host_that_restarts_during_a_change_goes_back_if_another_one_rolls_it_back():
@@ -1025,7 +1044,7 @@ def test_a_host_that_restarts_during_a_change_goes_back_if_another_one_rolls_it_
     world.run(7)
     restarted.start()
     world.run(30)
-    assert (world.operator.rollout().state, having(world, "bad")) == (Phase.HALTED, [])
+    assert (world.operator.rollout().state, having(world, "bad")) == (RolloutPhase.HALTED, [])
 
 
 def test_urgent_keys_come_with_the_last_good_ones_if_those_in_force_are_gone():
@@ -1065,3 +1084,53 @@ def test_a_version_without_keys_needs_neither_history_nor_a_copy():
     world.compact()
     store = LastGoodStore(world.client, PATHS, "app", "/no/copies")
     assert store.values(Version(version_name({}), 2, subtree="/hosts/h0"), {}) == {}
+
+
+@pytest.mark.parametrize(
+    ("value", "reason", "wait_reason"),
+    [
+        ("new", Reason.STAGE_DONE, WaitReason.PAUSED),
+        ("bad", Reason.ROLLED_BACK, WaitReason.HALTED),
+        ("deadly", Reason.HOST_DIED, WaitReason.BLOCKED),
+    ],
+)
+def test_a_stopped_rollout_and_its_waiting_hosts_have_codes(value, reason, wait_reason):
+    world = group(hosts=3, waves=PAUSE, bake_s=5.0)
+    world.put("/app/a", value)
+    until(world, lambda: changing(world))
+    (first,) = changing(world)
+    other = next(host for host in world.hosts if host is not first)
+    world.run(2)
+    assert other.member.claim("app", 0).reason is WaitReason.STAGE
+    first.is_alive = value != "deadly"
+    world.run(30)
+    assert world.operator.rollout().reason_code == reason
+    assert other.member.tracked["app"].records.grant.reason_code == wait_reason
+
+
+@pytest.mark.parametrize(
+    ("fields", "needs_operator"),
+    [
+        ({"reason": "not on Fridays", "reason_code": "paused"}, True),
+        ({"reason": "halted hosts go first", "reason_code": "stage"}, False),
+        ({"reason": "something new", "reason_code": "of a later release"}, False),
+        ({"reason": "paused after wave 1 of 2"}, True),
+        ({"reason": "blocked: h1 died while it took the change"}, True),
+        ({"reason": "halted by ann"}, True),
+        ({"reason": "slot: 1 of 1 taken"}, False),
+    ],
+)
+def test_the_words_of_a_grant_count_only_if_it_has_no_code(fields, needs_operator):
+    world = World(1, Rollout("web"), 1, ("app",))
+    member = world.hosts[0].member
+    grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
+    world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 3, "turns": {"app": grant}}))
+    member.take_assignment(world.client.get(PATHS.assignment(member.id)))
+    notice = member.claim("app", 0)
+    assert (notice.text, notice.reason.needs_operator) == (fields["reason"], needs_operator)
+
+
+def test_the_former_module_of_the_records_forwards():
+    failure = records.load(records.Failure, b'{"host": "h1", "resource": "app", "revision": 7}')
+    assert records.rolled_back(failure) == "halted: app of revision 7 was rolled back on h1"
+    assert (records.By.AGENT, records.Verdict.GO, records.Phase.DONE) == ("agent", "go", "done")

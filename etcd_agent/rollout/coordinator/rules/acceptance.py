@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.tally import Tally
-from etcd_client._fleet.protocol.codes import Reason, Result
+from etcd_client._fleet.protocol.codes import Reason, RolloutResult
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.subtrees import KeySubtree, root_of
 from etcd_client._fleet.protocol.template_names import is_templates_root, templates_root
@@ -86,12 +86,14 @@ def finish(decision: Decision, tally: Tally) -> None:
 
     left_out = len(tally.failed) + len(tally.refusing) + len(tally.unfinished)
     if not is_completed:
-        decision.end_rollout(Result.WITHDRAWN, Reason.WITHDRAWN, "the files are the last good ones again")
+        decision.end_rollout(
+            RolloutResult.WITHDRAWN, Reason.WITHDRAWN, "the files are the last good ones again"
+        )
     elif left_out:
         text = f"{left_out} of {tally.affected} hosts did not apply it"
-        decision.end_rollout(Result.COMPLETED, Reason.HOSTS_LEFT_OUT, text)
+        decision.end_rollout(RolloutResult.COMPLETED, Reason.HOSTS_LEFT_OUT, text)
     else:
-        decision.end_rollout(Result.COMPLETED)
+        decision.end_rollout(RolloutResult.COMPLETED)
 
 
 def _forget_absent_hosts(decision: Decision) -> None:

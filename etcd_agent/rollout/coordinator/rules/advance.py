@@ -13,10 +13,17 @@ from etcd_agent.rollout.coordinator.rules import acceptance, failures, undo
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
-from etcd_agent.rollout.coordinator.rules.stage import Stage
+from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_agent.rollout.coordinator.rules.tally import DEPLOYMENT_S, Tally, count_members, with_counts
-from etcd_client._fleet.protocol.codes import HostState, Phase, Reason, Result, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import Request
+from etcd_client._fleet.protocol.codes import (
+    HostState,
+    Reason,
+    RolloutPhase,
+    RolloutResult,
+    WaitNotice,
+    WaitReason,
+)
+from etcd_client._fleet.protocol.records import RolloutRequest
 
 _MOST_CANARIES_NAMED = 3
 
@@ -31,7 +38,7 @@ class _Pause(NamedTuple):
 def advance(decision: Decision) -> None:
     """Set the stage and the phase of the open rollout, and choose the members that may take the change."""
     if _is_abandoned(decision):
-        decision.end_rollout(Result.ABANDONED, Reason.ABANDONED, "no living host has this resource")
+        decision.end_rollout(RolloutResult.ABANDONED, Reason.ABANDONED, "no living host has this resource")
         return
     if decision.progress.is_undone:
         undo.send_members_back(decision)
@@ -75,7 +82,7 @@ def _left_with_untested_files(observed: ObservedState, tally: Tally) -> set[str]
     }
 
 
-def _valid_promotion(decision: Decision) -> Request | None:
+def _valid_promotion(decision: Decision) -> RolloutRequest | None:
     """Return the operator's request for a promotion, unless it was meant for another rollout or stage."""
     request, progress = decision.stored.promotion, decision.progress
     if request is None or request.rollout != progress.number:
@@ -83,7 +90,7 @@ def _valid_promotion(decision: Decision) -> Request | None:
     return request if request.to_all or request.stage == progress.stage else None
 
 
-def _promote(decision: Decision, tally: Tally, request: Request) -> None:
+def _promote(decision: Decision, tally: Tally, request: RolloutRequest) -> None:
     """Begin the next stage, and excuse the dead hosts. A blocked rollout with nothing left to try ends."""
     observed, before = decision.observed, decision.progress
     for member in tally.lost:
@@ -92,30 +99,30 @@ def _promote(decision: Decision, tally: Tally, request: Request) -> None:
     decision.progress = before.promoted(
         to_all=request.to_all, living_hosts=observed.living_count, followers=tally.followers
     )
-    is_stuck = before.state == Phase.BLOCKED and not tally.ready and not tally.changing
+    is_stuck = before.state == RolloutPhase.BLOCKED and not tally.ready and not tally.changing
     can_later_stage_help = before.stage < before.last_stage and bool(tally.pending)
     if is_stuck and not can_later_stage_help and acceptance.can_finish(decision, tally):
         acceptance.finish(decision, tally)
 
 
-def _enter_due_stage(decision: Decision, tally: Tally) -> Stage:
+def _enter_due_stage(decision: Decision, tally: Tally) -> PresentStage:
     """Go past each stage that is over and has no pause after it, and return the one that is reached."""
-    stage = Stage(decision, tally)
+    stage = PresentStage(decision, tally)
     decision.canaries_to_look_up = stage.missing_canaries
     while _is_next_stage_due(stage) and _pause_after(decision, stage) is None:
         decision.progress = decision.progress.at_next_stage(living_hosts=decision.observed.living_count)
-        stage = Stage(decision, tally)
+        stage = PresentStage(decision, tally)
     return stage
 
 
-def _is_next_stage_due(stage: Stage) -> bool:
+def _is_next_stage_due(stage: PresentStage) -> bool:
     """Whether the stage is over without an obstacle, and further hosts need the change or may come back."""
     are_hosts_missing = stage.observed.living_count < stage.progress.known_hosts
     has_more_hosts = bool(stage.tally.unfinished) or are_hosts_missing
     return has_more_hosts and stage.is_over and find_obstacle(stage) is None
 
 
-def _pause_after(decision: Decision, stage: Stage) -> _Pause | None:
+def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
     """Return why the stage after this one must not begin by itself, or None if it may.
 
     Each decision asks again, so a pause ends with its cause. A promotion does not ask.
@@ -127,7 +134,7 @@ def _pause_after(decision: Decision, stage: Stage) -> _Pause | None:
     return None
 
 
-def _run_stage(decision: Decision, stage: Stage) -> None:
+def _run_stage(decision: Decision, stage: PresentStage) -> None:
     """Block, pause, continue or finish the rollout in its present stage."""
     if obstacle := find_obstacle(stage):
         _block(decision, stage, obstacle)
@@ -141,14 +148,16 @@ def _run_stage(decision: Decision, stage: Stage) -> None:
         _block(decision, stage, Obstacle(Reason.UNTESTED, "no living host has run all of the change"))
 
 
-def _block(decision: Decision, stage: Stage, obstacle: Obstacle) -> None:
+def _block(decision: Decision, stage: PresentStage, obstacle: Obstacle) -> None:
     """Show the obstacle, and admit no further members, except in the stage of the named canaries."""
     decision.admitted = stage.restarted
     if stage.has_named_canaries:
         decision.admitted += stage.admitted
     decision.wait_notice = WaitNotice(WaitReason.BLOCKED, f"blocked: {obstacle.text}")
     advice = decision.command("promote" if _would_promotion_help(stage.tally, obstacle) else "undo")
-    decision.set_phase(Phase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts)
+    decision.set_phase(
+        RolloutPhase.BLOCKED, obstacle.reason, obstacle.text, advice=advice, waiting=obstacle.hosts
+    )
 
 
 def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
@@ -160,14 +169,14 @@ def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
     return bool(tally.tested) and obstacle.reason is not Reason.UNTESTED
 
 
-def _pause(decision: Decision, stage: Stage, pause: _Pause) -> None:
+def _pause(decision: Decision, stage: PresentStage, pause: _Pause) -> None:
     """Keep the rollout at the end of its stage. The deadline does not run meanwhile."""
     decision.admitted = stage.restarted
     decision.wait_notice = WaitNotice(WaitReason.PAUSED, f"paused after {stage.title}")
-    decision.set_phase(Phase.PAUSED, pause.reason, pause.text, advice=decision.command("promote"))
+    decision.set_phase(RolloutPhase.PAUSED, pause.reason, pause.text, advice=decision.command("promote"))
 
 
-def _continue(decision: Decision, stage: Stage) -> None:
+def _continue(decision: Decision, stage: PresentStage) -> None:
     """Admit the stage's members. After the deadline the rollout shows as blocked, but they may still go."""
     policy = decision.policy
     decision.admitted = [*stage.restarted, *stage.admitted]
@@ -176,11 +185,15 @@ def _continue(decision: Decision, stage: Stage) -> None:
         decision.wait_notice = WaitNotice(WaitReason.STAGE, f"canary: {canaries}")
     else:
         decision.wait_notice = WaitNotice(WaitReason.STAGE, "wave: other hosts go first")
-    decision.set_phase(Phase.IN_PROGRESS, Reason.STAGE_RUNNING, stage.title, waiting=stage.awaited_hosts)
+    decision.set_phase(
+        RolloutPhase.IN_PROGRESS, Reason.STAGE_RUNNING, stage.title, waiting=stage.awaited_hosts
+    )
 
     has_progressed = decision.progress.mark != decision.stored.progress.mark
     limit_s = policy.deadline_s + policy.longest_bake_s
     if decision.stalled_s > limit_s and not has_progressed:
         text = f"no progress for {limit_s:g} s in {stage.title}"
         advice = decision.command("promote")
-        decision.set_phase(Phase.BLOCKED, Reason.DEADLINE, text, advice=advice, waiting=stage.awaited_hosts)
+        decision.set_phase(
+            RolloutPhase.BLOCKED, Reason.DEADLINE, text, advice=advice, waiting=stage.awaited_hosts
+        )

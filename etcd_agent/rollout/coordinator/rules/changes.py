@@ -11,7 +11,7 @@ from itertools import chain
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_client._fleet.protocol.codes import Result
+from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.subtrees import root_of
 from etcd_client._fleet.protocol.template_names import may_render_differently
@@ -98,7 +98,7 @@ def _begin(decision: Decision, asking: Sequence[str]) -> None:
     else:  # For example, only templates have changed.
         revision, author, note = decision.group.revision, "", ""
     if previous.is_open:
-        decision.end_rollout(Result.REPLACED)
+        decision.end_rollout(RolloutResult.REPLACED)
     decision.progress = previous.successor(
         decision.resource,
         revision=revision,

@@ -9,8 +9,8 @@ from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
 from etcd_client._fleet.protocol.codec import dump
-from etcd_client._fleet.protocol.codes import Phase, Reason, Result, WaitNotice
-from etcd_client._fleet.protocol.records import Exposure, Failure, Grant, LastGood, Version
+from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
+from etcd_client._fleet.protocol.records import Exposure, Grant, HostFailure, LastGood, Version
 from etcd_client._fleet.protocol.subtrees import root_of
 from etcd_client._fleet.state.group import Group
 
@@ -65,7 +65,7 @@ class Decision:
         """The rollout as it will be written."""
         self.halt = group.halt
         """The group's halt, or the one that this decision sets."""
-        self.failures: dict[str, Failure] = {}
+        self.failures: dict[str, HostFailure] = {}
         """The rollbacks that still count, by host."""
         self.admitted: list[str] = []
         """The members that may take the change as soon as a slot is free."""
@@ -132,14 +132,14 @@ class Decision:
         return f"etcd-py-agent rollout {verb} {self.paths.group} --resource {self.resource}"
 
     def set_phase(
-        self, phase: Phase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()
+        self, phase: RolloutPhase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()
     ) -> None:
         """Set what operators see of the open rollout. That stops no host: only ``admitted`` lets one go."""
         self.progress = self.progress.in_phase(
             phase, reason, text, advice=advice, waiting=waiting, now=self.context.now
         )
 
-    def end_rollout(self, result: Result, reason: Reason = Reason.NONE, text: str = "") -> None:
+    def end_rollout(self, result: RolloutResult, reason: Reason = Reason.NONE, text: str = "") -> None:
         """End the rollout, add it to the history, and drop the oldest one from there."""
         self.progress = self.progress.ended_with(
             result, reason, text, revision=self.group.revision, now=self.context.now

@@ -12,8 +12,14 @@ from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import is_of_present_version
 from etcd_agent.rollout.coordinator.rules.tally import Tally
 from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import HaltedBy, Phase, Reason, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import Failure, Halt, HostStatus, Request, describe_rollback
+from etcd_client._fleet.protocol.codes import HaltedBy, Reason, RolloutPhase, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.records import (
+    Halt,
+    HostFailure,
+    HostStatus,
+    RolloutRequest,
+    describe_rollback,
+)
 from etcd_client._fleet.protocol.template_names import text_hash
 
 
@@ -47,7 +53,7 @@ def _sort_out_failures(decision: Decision) -> None:
             decision.delete(decision.paths.failure(decision.resource, host), is_guarded=True)
 
 
-def _counts_without_its_host(decision: Decision, failure: Failure, others: Iterable[HostStatus]) -> bool:
+def _counts_without_its_host(decision: Decision, failure: HostFailure, others: Iterable[HostStatus]) -> bool:
     """Whether the failure of a dead or lagging host is of the latest rollout, or of another's version."""
     progress = decision.progress
     if failure.rollout and failure.rollout == progress.number and progress.is_open_or_completed:
@@ -79,7 +85,7 @@ def _halt_group(decision: Decision) -> None:
     decision.put(decision.paths.halt, decision.halt, is_guarded=True)
 
 
-def _latest_failure(decision: Decision) -> Failure:
+def _latest_failure(decision: Decision) -> HostFailure:
     """Return the newest of the failures that count. There must be one."""
     return max(decision.failures.values(), key=lambda failure: failure.at)
 
@@ -103,7 +109,7 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     cause = _latest_failure(decision) if decision.failures else decision.halt
     assert cause is not None
     if decision.policy.on_failure == "undo" and decision.stored.last_good:
-        request = Request(rollout=decision.progress.number, by="on_failure")
+        request = RolloutRequest(rollout=decision.progress.number, by="on_failure")
         decision.put(decision.paths.undo(decision.resource), request, is_guarded=True)
     # A host that has restarted during this change would otherwise stay with its untested files.
     idle = [*tally.ready, *tally.pending, *tally.refusing]
@@ -111,7 +117,7 @@ def stop_failed_rollout(decision: Decision, tally: Tally) -> None:
     text = describe_rollback(cause)
     decision.wait_notice = WaitNotice(WaitReason.HALTED, text)
     decision.set_phase(
-        Phase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
+        RolloutPhase.HALTED, Reason.ROLLED_BACK, f"{text}: {cause.error}", advice=decision.command("undo")
     )
 
 
@@ -119,4 +125,4 @@ def obey_halt(decision: Decision, halt: Halt) -> None:
     """Show the rollout as halted by an operator, or by the failures of another resource."""
     decision.wait_notice = WaitNotice(WaitReason.HALTED, halt.reason)
     advice = f"etcd-py-agent rollout resume {decision.paths.group}"
-    decision.set_phase(Phase.HALTED, Reason.GROUP_HALTED, halt.reason, advice=advice)
+    decision.set_phase(RolloutPhase.HALTED, Reason.GROUP_HALTED, halt.reason, advice=advice)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_client._fleet.protocol.codes import ApplyKind, GrantVerdict, HostState, WaitNotice, WaitReason
-from etcd_client._fleet.protocol.records import Failure, Grant, describe_rollback
+from etcd_client._fleet.protocol.records import Grant, HostFailure, describe_rollback
 
 
 def answer_members(decision: Decision) -> None:
@@ -70,7 +70,7 @@ def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: b
     return grant.deferred(WaitNotice(WaitReason.HALTED, decision.halt.reason))
 
 
-def _may_retry(decision: Decision, member: str, failure: Failure) -> bool:
+def _may_retry(decision: Decision, member: str, failure: HostFailure) -> bool:
     """Whether a member that has rolled back may try again. Only that can clear the change of the blame."""
     if not failure.retries or decision.progress.is_undo_in_force:
         return False

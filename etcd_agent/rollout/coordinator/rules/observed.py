@@ -9,7 +9,7 @@ from dataclasses import replace
 from etcd_client._fleet import legacy
 from etcd_client._fleet.protocol.codes import ApplyKind, HostState
 from etcd_client._fleet.protocol.policy import Rollout
-from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Failure, HostStatus, Version
+from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_client._fleet.protocol.subtrees import root_of
 from etcd_client._fleet.protocol.template_names import may_render_differently, text_hash
 from etcd_client._fleet.state.group import Group
@@ -178,7 +178,7 @@ class ObservedState:
         return is_of_present_version(self.exposures[member], self.statuses[member])
 
 
-def is_of_present_version(attempt: Exposure | Failure, status: HostStatus) -> bool:
+def is_of_present_version(attempt: Exposure | HostFailure, status: HostStatus) -> bool:
     """Whether an attempt was made with the staged keys and the templates that the member has now."""
     template = legacy.tried_template(attempt, status)
     return attempt.change == status.change and not may_render_differently(template, status.template)

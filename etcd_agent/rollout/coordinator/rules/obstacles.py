@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from etcd_agent.rollout.coordinator.rules.canaries import CanaryState
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_agent.rollout.coordinator.rules.stage import Stage
+from etcd_agent.rollout.coordinator.rules.stage import PresentStage
 from etcd_client._fleet.protocol.codes import Reason
 
 
@@ -24,7 +24,7 @@ class Obstacle:
     hosts: tuple[str, ...] = ()
 
 
-def find_obstacle(stage: Stage) -> Obstacle | None:
+def find_obstacle(stage: PresentStage) -> Obstacle | None:
     """Return the first obstacle that a check finds, or None."""
     checks = (
         _hosts_died,
@@ -41,7 +41,7 @@ def find_obstacle(stage: Stage) -> Obstacle | None:
     return None
 
 
-def _hosts_died(stage: Stage) -> Obstacle | None:
+def _hosts_died(stage: PresentStage) -> Obstacle | None:
     """Block if hosts died while they baked, because the change may be the cause.
 
     Once a host has passed, a later wave tolerates ``max_failures`` of them. The last stage tolerates any
@@ -57,14 +57,14 @@ def _hosts_died(stage: Stage) -> Obstacle | None:
     return Obstacle(Reason.HOST_DIED, f"{hosts[0]} died while it took the change", hosts)
 
 
-def _canary_refuses(stage: Stage) -> Obstacle | None:
+def _canary_refuses(stage: PresentStage) -> Obstacle | None:
     """Block the stage of the named canaries if one of them refuses the change."""
     if stage.has_named_canaries and (refusing := stage.canaries_among(stage.tally.refusing)):
         return _refusal(stage.observed, refusing, label="canary ")
     return None
 
 
-def _absent_canary_fails(stage: Stage) -> Obstacle | None:
+def _absent_canary_fails(stage: PresentStage) -> Obstacle | None:
     """Block if a canary that is no member reports a failure, or is dead while no other canary can test."""
     for host, state in stage.absent_canaries.items():
         if state is CanaryState.REFUSES:
@@ -75,7 +75,7 @@ def _absent_canary_fails(stage: Stage) -> Obstacle | None:
     return None
 
 
-def _most_hosts_gone(stage: Stage) -> Obstacle | None:
+def _most_hosts_gone(stage: PresentStage) -> Obstacle | None:
     """Block a rollout with several stages if more than half of its hosts have gone."""
     living, most = stage.tally.followers, stage.progress.followers
     if stage.progress.stages > 1 and 2 * living < most:
@@ -83,7 +83,7 @@ def _most_hosts_gone(stage: Stage) -> Obstacle | None:
     return None
 
 
-def _hosts_refuse(stage: Stage) -> Obstacle | None:
+def _hosts_refuse(stage: PresentStage) -> Obstacle | None:
     """Block if no host can go on and some refuse the change: more than ``max_failures`` once one passed."""
     tally = stage.tally
     can_go_on = tally.unfinished and not _is_stuck(stage)
@@ -93,7 +93,7 @@ def _hosts_refuse(stage: Stage) -> Obstacle | None:
     return None
 
 
-def _nobody_can_test(stage: Stage) -> Obstacle | None:
+def _nobody_can_test(stage: PresentStage) -> Obstacle | None:
     """Block if all places belong to exposed hosts that cannot test the change, such as dead ones."""
     if not _is_stuck(stage):
         return None
@@ -103,14 +103,14 @@ def _nobody_can_test(stage: Stage) -> Obstacle | None:
     return Obstacle(Reason.STAGE_FULL, text, hosts)
 
 
-def _nobody_alive(stage: Stage) -> Obstacle | None:
+def _nobody_alive(stage: PresentStage) -> Obstacle | None:
     """Block if no living member has the resource."""
     if stage.observed.statuses:
         return None
     return Obstacle(Reason.TOO_FEW_HOSTS, "no living host follows these keys")
 
 
-def _is_stuck(stage: Stage) -> bool:
+def _is_stuck(stage: PresentStage) -> bool:
     """Whether members wait for a place in a full stage in which no host has passed."""
     return bool(stage.tally.ready) and not stage.tally.has_passed and not stage.goes_by_name and stage.is_full
 

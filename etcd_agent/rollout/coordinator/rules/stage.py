@@ -12,7 +12,7 @@ from etcd_agent.rollout.coordinator.rules.waves import stages_of
 from etcd_client._fleet.state.group import Group
 
 
-class Stage:
+class PresentStage:
     """A view of the stage that ``decision.progress`` names when it is made. It changes nothing."""
 
     def __init__(self, decision: Decision, tally: Tally) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import stages_of
-from etcd_client._fleet.protocol.codes import HostState, Phase
+from etcd_client._fleet.protocol.codes import HostState, RolloutPhase
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import MOST_NAMES
 from etcd_client._fleet.protocol.template_names import text_hash
@@ -105,7 +105,7 @@ def _awaiting_deployment(decision: Decision) -> set[str]:
     """
     observed, policy = decision.observed, decision.policy
     patience_s = min(DEPLOYMENT_S, policy.deadline_s / 2) + policy.longest_bake_s
-    if decision.progress.state != Phase.PAUSED and decision.stalled_s >= patience_s:
+    if decision.progress.state != RolloutPhase.PAUSED and decision.stalled_s >= patience_s:
         return set()
     replaced_texts = set()
     for member, template in observed.new_templates.items():

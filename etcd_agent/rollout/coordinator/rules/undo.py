@@ -12,7 +12,7 @@ from dataclasses import replace
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_client._fleet import legacy
-from etcd_client._fleet.protocol.codes import Phase, Reason, Result, WaitNotice, WaitReason
+from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice, WaitReason
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
@@ -38,7 +38,7 @@ def begin_if_requested(decision: Decision) -> bool:
     decision.progress = _reopened(decision, dropped, request_revision)
     if request.keys:
         decision.progress = replace(decision.progress, keys=request.keys, has_all_keys=True)
-    decision.set_phase(Phase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
+    decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
     return True
 
 
@@ -120,7 +120,7 @@ def _show_returning(decision: Decision, cause: str, returning: Set[str]) -> None
     has_progressed = decision.progress.done != decision.stored.progress.done
     is_late = decision.stalled_s > decision.policy.deadline_s and not has_progressed
     decision.set_phase(
-        Phase.BLOCKED if is_late else Phase.IN_PROGRESS,
+        RolloutPhase.BLOCKED if is_late else RolloutPhase.IN_PROGRESS,
         Reason.UNDOING,
         f"{cause}; hosts on their way back: {len(returning)}",
         waiting=decision.observed.some_hosts(returning),
@@ -142,7 +142,7 @@ def _show_halted(decision: Decision, cause: str, stuck: Set[str]) -> None:
         advice = "deploy the old or corrected templates"
     else:
         advice = f"{decision.command('undo')} --keys"
-    decision.set_phase(Phase.HALTED, reason, text, advice=advice, waiting=observed.some_hosts(stuck))
+    decision.set_phase(RolloutPhase.HALTED, reason, text, advice=advice, waiting=observed.some_hosts(stuck))
 
 
 def _members_not_back(decision: Decision) -> set[str]:
@@ -189,7 +189,7 @@ def end_if_over(decision: Decision) -> bool:
     decision.progress = replace(
         decision.progress, done=len(away), dead=observed.some_hosts(observed.exposed_dead)
     )
-    decision.end_rollout(Result.UNDONE, Reason.UNDONE, f"undone by {request.by}")
+    decision.end_rollout(RolloutResult.UNDONE, Reason.UNDONE, f"undone by {request.by}")
     return True
 
 
