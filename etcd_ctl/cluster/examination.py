@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from threading import Event
 from typing import Any
-from urllib.parse import unquote
 
+from etcd_client._fleet.protocol.codes import State
+from etcd_client._fleet.protocol.reports import hosts_of
 from etcd_client.admin.gateway import Message, call
 from etcd_client.admin.users import Users
 from etcd_client.changeset import stored
@@ -25,7 +26,7 @@ from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import all_at_once, member_list, own_version
-from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS, record_of
+from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
 from etcd_ctl.commandline import Failure
@@ -37,6 +38,7 @@ _HASH_S = 60.0
 _ELECTION_S = 3.0
 _POLL_S = 0.1
 _PAGE_KEYS = 1000
+_FAILED = (State.FAILED, State.ROLLED_BACK)
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,17 +296,12 @@ def _below(client: Client, prefix: str, *, keys_only: bool = False) -> Iterator[
 
 
 def _agents(client: Client, prefix: str) -> dict[str, Agent]:
-    """The keys are those of etcd_agent/fleet/report.py: HOST with a lease, and HOST/RESOURCE without."""
-    running: set[str] = set()
-    failed: dict[str, list[str]] = {}
-    for key, kv in _below(client, prefix):
-        host, _, resource = key.partition("/")
-        resources = failed.setdefault(host, [])
-        if not resource:
-            running.add(host)
-        elif record_of(kv.value).get("state") in ("FAILED", "ROLLED_BACK"):
-            resources.append(unquote(resource))
-    return {unquote(host): Agent(host in running, resources) for host, resources in failed.items()}
+    """Read from the reports which agents run, and which of their resources have failed."""
+    agents = {}
+    for host in hosts_of(prefix.removesuffix("/"), (kv for _, kv in _below(client, prefix))):
+        failed = [name for name, report in host.resources.items() if report.get("state") in _FAILED]
+        agents[host.name] = Agent(host.is_alive, failed)
+    return agents
 
 
 def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:

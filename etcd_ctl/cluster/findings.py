@@ -6,15 +6,14 @@ tests/data/findings.json.
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import Any, NamedTuple
-from urllib.parse import unquote
+from typing import NamedTuple
 
+from etcd_client._fleet.operator.status import rollouts_of
+from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_common.display.sizes import size
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
@@ -368,33 +367,21 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
 
 
 def _rollouts(cluster: Cluster) -> Iterator[Finding]:
-    """The keys are those of etcd_agent/fleet/records.py."""
-    for key, value in cluster.rollouts.items():
-        part, kind, resource = [*key.split("/"), "", ""][:3]
-        group, record = unquote(part), record_of(value)
-        show = f"etcd-py-agent rollout status {shlex.quote(group)}"
-        state = record.get("state")
-        if state == "in progress" and f"{part}/coordinator" not in cluster.rollouts:
-            state, record = "blocked", {"reason": "no agent coordinates the group"}
-        if kind == "halt":
-            text = f"the group {group} is halted: {record.get('error') or 'by an operator'}"
-            fix = (
-                f"etcd-py-agent rollout resume {shlex.quote(group)}  # after removing the cause; see: {show}"
-            )
+    """Find halted groups, and in the others the rollouts that are blocked or halted."""
+    for group in cluster.groups:
+        name = group.paths.group
+        show = f"etcd-py-agent rollout status {shlex.quote(name)}"
+        if group.halt is not None:
+            text = f"the group {name} is halted: {group.halt.error or 'by an operator'}"
+            fix = f"etcd-py-agent rollout resume {shlex.quote(name)}  # after removing the cause; see: {show}"
             yield Finding(WARNING, "rollout", text, fix)
-        elif kind == "state" and state in ("blocked", "halted") and f"{part}/halt" not in cluster.rollouts:
-            text = f"the rollout of {unquote(resource)} in {group} is {state}: {record.get('reason')}"
-            yield Finding(WARNING, "rollout", text, show)
+            continue
+        for rollout in rollouts_of(group):
+            if rollout.state in (RolloutPhase.BLOCKED, RolloutPhase.HALTED):
+                text = f"the rollout of {rollout.resource} in {name} is {rollout.state}: {rollout.reason}"
+                yield Finding(WARNING, "rollout", text, show)
 
 
 def _listed(names: Sequence[str]) -> str:
     more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
     return ", ".join(names[:_MOST_NAMES]) + more
-
-
-def record_of(value: bytes) -> dict[str, Any]:
-    """A JSON object that an agent has written; empty if the value is anything else."""
-    with suppress(ValueError, RecursionError):
-        if isinstance(document := json.loads(value), dict):
-            return document
-    return {}

@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
+from urllib.parse import unquote
 
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.state.group import Group
 from etcd_client.admin.gateway import Message
+from etcd_client.types import KeyValue
 from etcd_common.member_errors import DISK_FULL, LOST_WRITES
 from etcd_ctl.cluster.survey import Seen, quorum_of
 
@@ -103,6 +107,16 @@ class Cluster:
     @property
     def revision(self) -> int:
         return max((int(status["header"]["revision"]) for _, status in self.running), default=0)
+
+    @property
+    def groups(self) -> list[Group]:
+        """The rollout groups, as far as `rollouts` shows them."""
+        groups: dict[str, Group] = {}
+        for key, value in self.rollouts.items():
+            part, _, path = key.partition("/")
+            group = groups.setdefault(part, Group(Paths("", unquote(part))))
+            group.take(KeyValue(f"{group.paths.top}{path}".encode(), value, 0, 0, 0))
+        return list(groups.values())
 
     def age_s(self, member: Seen, time_s: float) -> float:
         """The age of a time by the member's clock."""

@@ -12,6 +12,7 @@ import {
   standingOf,
   votersAmong,
 } from "./observed";
+import { asObserved } from "./rollouts";
 
 /** `fix`: a command line; its comment says where to run it, and the risk. */
 export interface Finding {
@@ -413,10 +414,7 @@ function* groups({ rollouts }: Facts): Findings {
     const [part = "", kind, resource = ""] = key.split("/");
     const group = nameOf(part);
     const show = `etcd-py-agent rollout status ${quoted(group)}`;
-    const isAbandoned = record.state === "in progress" && !(`${part}/coordinator` in rollouts);
-    const { state, reason } = isAbandoned
-      ? { state: "blocked", reason: "no agent coordinates the group" }
-      : record;
+    const { state, reason } = asObserved(record, `${part}/coordinator` in rollouts);
     if (kind === "halt") {
       const text = t("the group {group} is halted: {error}", {
         group,

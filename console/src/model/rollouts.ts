@@ -1,4 +1,4 @@
-/** The rollout groups, from their keys (etcd_agent/fleet/records.py). */
+/** The rollout groups, from their keys. etcd_client/_fleet/ has the same rules; both run tests/data/fleet.json. */
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
@@ -26,6 +26,8 @@ export interface Progress {
   reason: string;
   next: string;
   isUndone: boolean;
+  /** It is blocked only because no agent coordinates the group. */
+  lacksCoordinator?: boolean;
   hosts: number;
   done: number;
   keys: string[];
@@ -48,6 +50,7 @@ export interface Group {
   failures: Incident[];
   rollouts: Progress[];
   hasCoordinator: boolean;
+  hasUndoRequest: boolean;
   halt?: Incident;
 }
 
@@ -99,6 +102,7 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
       failures: [],
       rollouts: [],
       hasCoordinator: false,
+      hasUndoRequest: false,
     };
     groups.set(part, found);
     return found;
@@ -110,23 +114,34 @@ export function groupsOf(prefix: Bytes, pairs: Pair[], hosts: Host[]): Group[] {
     if (kind === "slot") group(part).slots.push(incidentOf(value));
     if (kind === "failed") group(part).failures.push(incidentOf(value));
     if (kind === "state") group(part).rollouts.push(progressOf(resource, value));
+    if (kind === "undo") group(part).hasUndoRequest = true;
     if (kind === "coordinator") group(part).hasCoordinator = true;
   }
-  // As `rollouts_of` in etcd_agent/fleet/status.py.
-  for (const { rollouts, hasCoordinator } of groups.values())
-    for (const rollout of rollouts)
-      if (rollout.state === "in progress" && !hasCoordinator)
-        Object.assign(rollout, {
-          state: "blocked",
-          reason: "no agent coordinates the group",
-          next: "etcd-py-agent fleet",
-        });
+  for (const found of groups.values())
+    found.rollouts = found.rollouts.map((rollout) => asObserved(rollout, found.hasCoordinator));
   return [...groups.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
-/** It does not go on without a person. */
-export const needsAttention = ({ halt, rollouts }: Group) =>
-  !!halt || rollouts.some(({ state }) => state !== "done" && state !== "in progress");
+/** A rollout, corrected by what its record cannot know: without a coordinator it does not go on. */
+export function asObserved<T extends { state?: unknown }>(rollout: T, hasCoordinator: boolean): T {
+  if (hasCoordinator || rollout.state !== "in progress") return rollout;
+  return {
+    ...rollout,
+    state: "blocked",
+    lacksCoordinator: true,
+    reason: "no agent coordinates the group",
+    next: "etcd-py-agent fleet",
+  };
+}
+
+/** The state of a whole group: the first of STATES that applies. */
+export function stateOf({ halt, rollouts }: Group): State {
+  if (halt) return "halted";
+  return STATES.find((state) => rollouts.some((rollout) => rollout.state === state)) ?? "done";
+}
+
+/** Whether the group does not go on without a person. */
+export const needsAttention = (group: Group) => !["done", "in progress"].includes(stateOf(group));
 
 /** An error may have been cut short where it is quoted, so its beginning tells it. */
 const ERROR_START = 200;

@@ -1,18 +1,24 @@
-/** One group of hosts. Its buttons write the same keys as `etcd-py-agent rollout` (etcd_agent/fleet/control.py). */
+/** One group of hosts. Its buttons write the same keys as `etcd-py-agent rollout`. */
 
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
-import { type Bytes, fromText } from "../../model/bytes";
 import { isChanging, isWell } from "../../model/fleet";
+import {
+  canPromote,
+  canUndo,
+  haltRecord,
+  promoteRequest,
+  resumeDeletions,
+  undoRequest,
+} from "../../model/rolloutActions";
 import {
   type Group,
   type Incident,
   type Progress,
-  STATES,
   type State,
+  stateOf,
   withoutErrors,
 } from "../../model/rollouts";
-import { below, rangeOf } from "../../model/spans";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { ask } from "../../ui/dialogs";
@@ -61,12 +67,8 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
         <StateBadge state={state} />
         {isUndone && <Badge tone="warn">{state === "in progress" ? t("being undone") : t("undone")}</Badge>}
         <span class="grow long">{reason}</span>
-        {(state === "paused" || state === "blocked") && (
-          <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>
-        )}
-        {state !== "done" && !isUndone && (
-          <button onClick={() => askToUndo(group, rollout)}>{t("Undo")}</button>
-        )}
+        {canPromote(rollout) && <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>}
+        {canUndo(rollout) && <button onClick={() => askToUndo(group, rollout)}>{t("Undo")}</button>}
       </div>
       {lists.map(
         ([title, names]) =>
@@ -94,8 +96,8 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
     time: duration(nowS - atS),
   });
   const isRunning = slots.length > 0 || hosts.some(isChanging);
-  const worst = halt ? "halted" : STATES.find((state) => rollouts.some((each) => each.state === state));
-  const state = worst && worst !== "done" ? worst : isRunning ? "in progress" : undefined;
+  const worst = stateOf(group);
+  const state = worst !== "done" ? worst : isRunning ? "in progress" : undefined;
   const isStopped = state === "halted";
   // One error stands in the halt, in the rollout's reason and in the host's rollback. It is shown once.
   const errors = [halt, ...failures.slice(0, SHOWN_INCIDENTS)].map((each) => each?.error ?? "");
@@ -169,17 +171,12 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
 
 const author = () => `${user().name || "someone"}@console`;
 
-function request(kind: string, { top }: Group, { part, number, stage }: Progress) {
-  const value = fromText(JSON.stringify({ rollout: number, stage, by: author() }));
-  return call("Put", { key: `${top}${kind}/${part}` as Bytes, value });
-}
-
 function askToPromote(group: Group, rollout: Progress) {
   ask({
     title: t("Promote the rollout of {name}?", { name: rollout.resource }),
     action: t("Promote"),
     children: <p>{t("It goes on with its next stage.")}</p>,
-    run: () => request("promote", group, rollout),
+    run: () => call("Put", promoteRequest(group, rollout, author())),
   });
 }
 
@@ -188,13 +185,13 @@ function askToUndo(group: Group, rollout: Progress) {
     title: t("Undo the rollout of {name}?", { name: rollout.resource }),
     action: t("Undo"),
     children: <p>{t("All hosts return to the last good state. The keys stay as they are.")}</p>,
-    run: () => request("undo", group, rollout),
+    run: () => call("Put", undoRequest(group, rollout, author())),
   });
 }
 
-function askToHalt({ name, top }: Group) {
+function askToHalt(group: Group) {
   ask({
-    title: t("Halt group {name}?", { name }),
+    title: t("Halt group {name}?", { name: group.name }),
     action: t("Halt"),
     children: (
       <>
@@ -204,25 +201,16 @@ function askToHalt({ name, top }: Group) {
         </Field>
       </>
     ),
-    run(field) {
-      const halt = {
-        by: "operator",
-        host: author(),
-        error: field("reason"),
-        at: Date.now() / 1000,
-      };
-      return call("Put", { key: `${top}halt` as Bytes, value: fromText(JSON.stringify(halt)) });
-    },
+    run: (field) => call("Put", haltRecord(group, author(), field("reason"), Date.now() / 1000)),
   });
 }
 
-function askToResume({ name, top, rollouts }: Group) {
-  const forgotten = [{ key: `${top}halt` as Bytes }, rangeOf(below(`${top}failed/` as Bytes))];
-  if (rollouts.some((each) => each.isUndone)) forgotten.push(rangeOf(below(`${top}undo/` as Bytes)));
+function askToResume(group: Group) {
+  const success = resumeDeletions(group).map((request_delete_range) => ({ request_delete_range }));
   ask({
-    title: t("Resume group {name}?", { name }),
+    title: t("Resume group {name}?", { name: group.name }),
     action: t("Resume"),
     children: <p>{t("The waiting hosts apply the present keys. Recorded rollbacks are forgotten.")}</p>,
-    run: () => call("Txn", { success: forgotten.map((request_delete_range) => ({ request_delete_range })) }),
+    run: () => call("Txn", { success }),
   });
 }

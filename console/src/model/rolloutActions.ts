@@ -1,0 +1,37 @@
+/** What an operator's actions write, as in etcd_client/_fleet/operator/. Both run tests/data/fleet.json. */
+
+import { type Bytes, fromText } from "./bytes";
+import type { Pair } from "./files";
+import type { Group, Progress } from "./rollouts";
+import { below, rangeOf } from "./spans";
+
+function record({ top }: Group, path: string, fields: object): Pair {
+  return { key: `${top}${path}` as Bytes, value: fromText(JSON.stringify(fields)) };
+}
+
+export const canPromote = ({ state, isUndone, lacksCoordinator }: Progress) =>
+  !isUndone && !lacksCoordinator && (state === "paused" || state === "blocked");
+
+export const canUndo = ({ state, isUndone }: Progress) => !isUndone && state !== "done";
+
+/** The key that keeps all hosts of the group from starting a change. */
+export const haltRecord = (group: Group, by: string, reason: string, nowS: number) =>
+  record(group, "halt", { by: "operator", host: by, error: reason, at: nowS });
+
+/** The key that asks the coordinator to end the present stage. */
+export const promoteRequest = (group: Group, { part, number, stage }: Progress, by: string) =>
+  record(group, `promote/${part}`, { rollout: number, stage, by });
+
+/** The key that asks for an undo. It has no `to`, so the coordinator ignores it if a newer rollout has begun. */
+export const undoRequest = (group: Group, { part, number, stage }: Progress, by: string) =>
+  record(group, `undo/${part}`, { rollout: number, stage, by });
+
+/** The ranges whose deletion ends a halt and each undo, and forgets the failures. */
+export function resumeDeletions({ top, hasUndoRequest }: Group): { key: Bytes; range_end?: Bytes }[] {
+  // The roles of 0.1.0 do not include undo/, so it is left alone while it is empty.
+  const folders = hasUndoRequest ? ["failed", "undo"] : ["failed"];
+  return [
+    { key: `${top}halt` as Bytes },
+    ...folders.map((folder) => rangeOf(below(`${top}${folder}/` as Bytes))),
+  ];
+}

@@ -1,0 +1,68 @@
+import { expect, test } from "vitest";
+import shared from "../../tests/data/fleet.json";
+import { type Bytes, fromText } from "../src/model/bytes";
+import type { Pair } from "../src/model/files";
+import { documentOf, hostsOf, isWell } from "../src/model/fleet";
+import {
+  canPromote,
+  canUndo,
+  haltRecord,
+  promoteRequest,
+  resumeDeletions,
+  undoRequest,
+} from "../src/model/rolloutActions";
+import { type Group, groupsOf, stateOf } from "../src/model/rollouts";
+
+const TOP = "/fleet/web/" as Bytes;
+const { by, reason, now } = shared.operator;
+
+const pairsOf = (keys: object): Pair[] =>
+  Object.entries(keys).map(([key, value]) => ({
+    key: fromText(TOP + key),
+    value: fromText(JSON.stringify(value)),
+  }));
+
+const groupOf = (keys: object) => groupsOf("/fleet/" as Bytes, pairsOf(keys), [])[0]!;
+
+/** What is put if each button of this action is pressed. */
+function putsOf(action: string, group: Group): Pair[] {
+  const { rollouts } = group;
+  if (action === "halt") return [haltRecord(group, by, reason, now)];
+  if (action === "promote")
+    return rollouts.filter(canPromote).map((rollout) => promoteRequest(group, rollout, by));
+  if (action === "undo") return rollouts.filter(canUndo).map((rollout) => undoRequest(group, rollout, by));
+  return [];
+}
+
+test.each(shared.states)("state: $name", (given) => {
+  const group = groupOf(given.keys);
+  expect(stateOf(group)).toBe(given.state);
+  expect(Object.fromEntries(group.rollouts.map(({ resource, state }) => [resource, state]))).toEqual(
+    given.rollouts,
+  );
+});
+
+test.each(shared.actions)("action: $name", (given) => {
+  const group = groupOf(given.keys);
+  const puts = Object.fromEntries(
+    putsOf(given.action, group).map(({ key, value }) => [key.slice(TOP.length), documentOf(value)]),
+  );
+  expect(Object.keys(puts)).toEqual(Object.keys(given.puts));
+  expect(puts).toMatchObject(given.puts);
+
+  const ranges = given.action === "resume" ? resumeDeletions(group) : [];
+  const isDeleted = (path: string) =>
+    ranges.some(({ key, range_end = `${key}\0` }) => key <= TOP + path && TOP + path < range_end);
+  expect(Object.keys(given.keys).filter(isDeleted).sort()).toEqual(given.deletes);
+});
+
+test.each(shared.reports)("reports: $name", (given) => {
+  const hosts = hostsOf(TOP, pairsOf(given.keys)).map((host) => ({
+    name: host.name,
+    is_alive: host.isAlive,
+    group: host.group,
+    resources: host.resources.map(({ name }) => name),
+    is_well: isWell(host),
+  }));
+  expect(hosts).toEqual(given.hosts);
+});
