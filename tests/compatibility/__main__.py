@@ -23,7 +23,8 @@ PARTS = {
     "rollouts": "*/test_fleet_* */test_rollout_*",
     "agent": "*/agent/* */convert/* */test_agent_* *_nginx.py* */test_backends_* */test_layers.py*",
     "library": "*/client/* */test_client* */certificates/* */test_changeset.py* */test_load_balancers.py*",
-    "commands": "*/test_ctl_* */test_doctor* */test_proposal* */test_environ* */test_history* */test_docs*",
+    "commands": "*/test_ctl_* */test_doctor* */test_proposal* */test_environ* */test_history* */test_docs* "
+    "*/test_apply_* */test_changes.py* */test_causes_* */test_terminal_* */test_second_day*",
     "server": "*",
 }
 """A test belongs to the first part that has a pattern for it."""
@@ -48,8 +49,10 @@ ABOUT_THE_SOURCE = """
 *::test_the_index_lists_every_document *::test_releases_are_named_by_version *_links_to_its_test
 *::test_every_hook_has_a_test_here* *::test_the_excerpts_are_those_of_logrotate
 *::test_no_other_module_creates_verbatim_text
+*::test_help_lists_every_command *::test_the_commands_of_the_agent *::test_every_setting_of_*
 """
-"""These import nothing private, but they examine the repository or the inside of a program."""
+"""These import nothing private, but they examine the repository or the inside of a program, or demand that
+the release's manual has all that exists today."""
 
 
 def lay_out(commit: str, folder: Path) -> None:

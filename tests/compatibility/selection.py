@@ -78,10 +78,11 @@ class Suite:
 def references(module: str, source: str) -> dict[str, set[str]]:
     """For each top-level name of a module, the dotted names that its definition mentions."""
     found: dict[str, set[str]] = {}
+    imported: dict[str, str] = {}
     for statement in ast.parse(source).body:
         match statement:
             case ast.Import() | ast.ImportFrom():
-                found |= {name: {origin} for name, origin in _imported(statement).items()}
+                imported |= _imported(statement)
             case (
                 ast.FunctionDef(name)
                 | ast.AsyncFunctionDef(name)
@@ -89,8 +90,8 @@ def references(module: str, source: str) -> dict[str, set[str]]:
                 | ast.AnnAssign(ast.Name(name))
                 | ast.Assign([ast.Name(name), *_])
             ):
-                found[name] = set(_mentioned(module, statement))
-    return found
+                found[name] = set(_mentioned(module, statement, imported))
+    return {name: {origin} for name, origin in imported.items()} | found
 
 
 def _imported(statement: ast.Import | ast.ImportFrom) -> dict[str, str]:
@@ -98,11 +99,13 @@ def _imported(statement: ast.Import | ast.ImportFrom) -> dict[str, str]:
     return {alias.asname or alias.name.partition(".")[0]: prefix + alias.name for alias in statement.names}
 
 
-def _mentioned(module: str, definition: ast.stmt) -> Iterator[str]:
+def _mentioned(module: str, definition: ast.stmt, imported: dict[str, str]) -> Iterator[str]:
     for node in ast.walk(definition):
         match node:
             case ast.Name(name) | ast.arg(name):  # an argument may name a fixture
                 yield f"{module}.{name}"
+            case ast.Attribute(ast.Name(helper), name) if imported.get(helper, "").startswith("tests."):
+                yield f"{imported[helper]}.{name}"
             case ast.Import() | ast.ImportFrom():
                 yield from _imported(node).values()
             case ast.Call(ast.Attribute(attr="setattr" | "import_module"), [ast.Constant(str(dotted)), *_]):

@@ -9,6 +9,7 @@ from tests.compatibility.selection import Suite
 SOURCE = """
 from etcd_client import Client
 from etcd_server.raft.node import Node
+from tests import helpers
 from tests.helpers import inner, outer
 
 def node(): return Node()
@@ -16,6 +17,7 @@ def test_public(): Client(outer())
 def test_private(): Node()
 def test_by_a_fixture(node): pass
 def test_by_a_helper(): inner()
+def test_by_a_module(): helpers.inner()
 def test_by_a_patch(monkeypatch): monkeypatch.setattr("etcd_ctl.times._warn", print)
 """
 
