@@ -27,6 +27,7 @@ from etcd_agent.config.toml_edit import literal
 from etcd_agent.daemon import logs
 from etcd_agent.errors import AgentError, CheckError, ConfigError
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store
 from etcd_common.connection_options import name_and_password
 from etcd_common.display.questions import NoTerminal, is_confirmed
 from etcd_common.display.streams import styled
@@ -102,7 +103,7 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     if config.backend.type == "etcd":
         raise ConfigError('adopt writes keys of v3: expected another backend than "etcd"')
     with store_of(config) as store:
-        _adopt(draft, Adopter(draft, store, _request(name, options)), options)
+        _adopt(draft, store, _request(name, options), options)
 
 
 def _as_user(config: AgentConfig, user: str | None) -> AgentConfig:
@@ -131,7 +132,8 @@ def _request(name: str, options: Mapping[str, Any]) -> Request:
     )
 
 
-def _adopt(draft: Draft, adopter: Adopter, options: Mapping[str, Any]) -> None:
+def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, Any]) -> None:
+    adopter = Adopter(draft, store, request)
     with progress("reading the keys and the service's files"):
         plan = adopter.plan()
     _show(plan)
@@ -139,6 +141,9 @@ def _adopt(draft: Draft, adopter: Adopter, options: Mapping[str, Any]) -> None:
         show_denials(adopter.denials(plan))
         echo("There is nothing to adopt. Nothing was changed.")
         return
+    keys = [plan.resource.prefix + key for key in plan.adoption.watched]
+    remedy = "; if that is another application, give this host keys of its own with --prefix"
+    preview.warn_of_other_readers(draft.config, store, keys, remedy)
     with progress("checking"):
         found = adopter.preview(plan)
     _section(

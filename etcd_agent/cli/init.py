@@ -114,6 +114,7 @@ def init(context: click.Context, /, **options: Any) -> None:
         _ask(options, place, store_known=any(dns.values()))
     sample = _plugins()[options["plugin"]]
     name = options["name"] or (sample.prefix[1:] if options["plugin"] == _NO_PLUGIN else options["plugin"])
+    preparation = sample.preparation(options["target"] or sample.target)
     sample = sample.adapted(options["prefix"] or sample.prefix, options["target"] or sample.target)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns), undo, force=True)]
@@ -137,7 +138,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
     echo("", styled("Next:", bold=True))
-    for line in _next_steps(place, resource, examples, failed=status != 0):
+    for line in _next_steps(place, resource, examples, preparation, failed=status != 0):
         echo(f"  {line}")
     sys.exit(status)
 
@@ -226,7 +227,12 @@ def _first_plan(
 
 
 def _next_steps(
-    place: AgentPlace, resource: Resource, examples: Mapping[str, str], *, failed: bool
+    place: AgentPlace,
+    resource: Resource,
+    examples: Mapping[str, str],
+    preparation: list[str],
+    *,
+    failed: bool,
 ) -> Iterator[str]:
     """Yield the commands to run next, as lines for a shell."""
     if failed:
@@ -237,4 +243,5 @@ def _next_steps(
             yield f"    {shlex.quote(f'{key}={value}')}" + (" \\" if number < len(examples) else "")
     elif failed:
         yield f"{place.command} plan"
+    yield from preparation
     yield from place.start_commands()

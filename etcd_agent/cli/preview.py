@@ -38,6 +38,7 @@ from etcd_agent.errors import (
 )
 from etcd_agent.model.results import ActionKind
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.operations.other_readers import other_readers
 from etcd_agent.operations.previews import preview_all
 from etcd_agent.operations.put import Put, affected_resources, check_unread_values
 from etcd_agent.store.follower import Store
@@ -45,6 +46,7 @@ from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
 
+_MOST_HOSTS = 5
 _SHOW_SECRETS = click.option("--show-secrets", is_flag=True, help="do not mask what is declared secret")
 _STYLES: dict[str, dict[str, Any]] = {
     "--- /": {"bold": True},
@@ -202,6 +204,20 @@ def _document(preview: Preview) -> dict[str, Any]:
     }
 
 
+def warn_of_other_readers(config: AgentConfig, store: Store, keys: Sequence[str], remedy: str = "") -> None:
+    """Name the groups and hosts outside this host's group that read the keys, or say that this is unknown."""
+    found = other_readers(config, store.client, keys)
+    names = [f"group {group}" for group in sorted(found.groups)]
+    names += (f"host {host}" for host in sorted(found.hosts)[:_MOST_HOSTS])
+    if len(found.hosts) > _MOST_HOSTS:
+        names.append(counted(len(found.hosts) - _MOST_HOSTS, "more host"))
+    if names:
+        warning = f"warning: these keys are also read by {', '.join(names)}{remedy}"
+        echo(styled(printable(warning), fg="yellow"), err=True)
+    if found.unreadable:
+        echo(f"Other groups may read these keys: {' and '.join(found.unreadable)} cannot be read.", err=True)
+
+
 def _warn_of_unread(config: AgentConfig, change: Change) -> list[str]:
     """Name the keys that no resource reads, and return them."""
     keys = [key for key in change.keys if not readers(config, key)]
@@ -338,6 +354,7 @@ def put(
         _warn_of_unread(config, change)
         if planned:
             show(found)
+            warn_of_other_readers(config, store, change.keys)
         else:
             _show_errors(found)
         status = exit_status(found)
@@ -360,6 +377,7 @@ def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool
         pending = _prepare(store, change, guarded=asks)
         if asks:
             echo(*map(str, pending.changes), err=True)
+            warn_of_other_readers(config, store, change.keys)
         _write(store, pending, note, (), asks=asks)
 
 

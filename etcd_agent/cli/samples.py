@@ -2,7 +2,8 @@
 
 The packages install the samples in ``conf.d``, and ``init`` adapts one of them. A sample is a valid resource
 file. Its second line describes it, and comment lines of the form ``#   /KEY=VALUE`` are keys to try it with.
-A line ``# The agent's unit needs: DIRECTIVE=VALUE`` goes into the drop-in.
+A line ``# The agent's unit needs: DIRECTIVE=VALUE`` goes into the drop-in. The indented lines after
+``# Before the agent starts:`` are for a shell.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ _FOLDER = resources.files("etcd_agent") / "samples"
 _SUFFIX = ".toml.sample"
 _EXAMPLE = re.compile(r"^#   (/[^=\n]*)=(.*)$", re.MULTILINE)
 _DIRECTIVE = re.compile(r"^# The agent's unit needs: (.*)$", re.MULTILINE)
+_PREPARATION = re.compile(r"^# Before the agent starts:\n((?:#   .*\n)+)", re.MULTILINE)
 _FORMATS = {".yaml": "yaml", ".yml": "yaml", ".toml": "toml", ".ini": "ini", ".env": "env"}
 """The template of the plugin "files", by the suffix of the destination."""
 OWN_TEMPLATE = "template"
@@ -68,6 +70,13 @@ class Sample:
         """The unit of the plugin "systemd", which has no default; None for other plugins."""
         unit: str | None = tomllib.loads(self.text).get("plugins", {}).get("systemd", {}).get("unit")
         return unit
+
+    def preparation(self, target: str) -> list[str]:
+        """Lines for a shell that make the service read ``target``; for another folder only their comments."""
+        lines = [line.removeprefix("#   ") for line in "".join(_PREPARATION.findall(self.text)).splitlines()]
+        if os.path.dirname(target) == os.path.dirname(self.target):
+            return lines
+        return [line for line in lines if line.startswith("#")]
 
     def with_unit(self, unit: str, path: str) -> str:
         """The text with the unit to reload. Raises ConfigError, which names ``path``."""

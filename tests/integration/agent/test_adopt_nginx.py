@@ -335,3 +335,23 @@ def test_registered_instances_reach_an_adopted_address(new_host, client: Client,
     assert host.command("rollout", "halt")[0] == 0
     client.put(f"/services/{name}/a", json.dumps({"Op": 0, "Addr": backends.address("two")}))
     host.wait_for("two")
+
+
+def test_adopt_and_put_name_the_other_readers_of_the_keys(
+    new_host, client: Client, backends: Backends
+) -> None:
+    first, second = new_host("a"), new_host("b")
+    assert first.adopt("--yes", "--group", "sales")[0] == 0
+    first.agent.start()
+    wait_until(
+        lambda: len(client.get_prefix("/_agents/rollout/sales/good/nginx/%2F").kvs) == 2, first.agent.tail
+    )
+    first.agent.close()
+    for host, keys in (("solo", ["/demo/nginx"]), ("mail", ["/demo/ng"]), ("odd", 7)):
+        client.put(f"/_agents/status/{host}", "{}")
+        client.put(f"/_agents/status/{host}/web", json.dumps({"keys": keys}))
+    assert "also read by" not in second.adopt("--dry-run", "--group", "wiki", "--prefix", "/wiki")[1]
+    assert "also read by group sales, host solo; if" in second.adopt("--yes", "--group", "wiki")[1]
+    put = ("put", "--plan", "--yes", f"{KEY}={backends.address('two')}")
+    assert "also read by group sales, host solo\n" in second.command(*put)[1]
+    assert "also read by host solo\n" in first.command(*put)[1]

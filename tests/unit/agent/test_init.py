@@ -185,3 +185,9 @@ def test_a_group_pauses_templates_unless_the_file_says_otherwise(
     options = ("--plugin", "files", "--target", f"{tmp_path}/a.json", "--group", "web", "--no-plan")
     assert run("--config", str(path), "init", *options)[0] == 0
     assert agent_file.load(str(path)).rollout.pause_templates is expected
+
+
+def test_the_commands_that_prepare_a_service_are_printed_only_for_their_folder() -> None:
+    sample = samples()["haproxy"]
+    assert "-f /etc/haproxy/conf.d" in "\n".join(sample.preparation(sample.target))
+    assert [line[0] for line in sample.preparation("/srv/a.cfg")] == ["#"]
