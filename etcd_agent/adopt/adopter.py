@@ -27,7 +27,7 @@ from etcd_agent.apply.preview import Preview
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.toml_edit import with_settings
 from etcd_agent.daemon.passes import applier_of, builtin_plugins
-from etcd_agent.errors import AgentError, ConfigError, GuardError, StoreError
+from etcd_agent.errors import AgentError, ConfigError, GuardError, HealthError, StoreError
 from etcd_agent.hooks.adoption import Adoption
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Snapshot
@@ -285,7 +285,10 @@ class Adopter:
             remove_rendered(new)
 
         with self._one_apply(plan) as apply:
-            return apply.run(plan.stored, plan.values).detail or "the service has these files already"
+            outcome = apply.run(plan.stored, plan.values)
+        if outcome.findings.unhealthy:  # each later change would be reported as failed
+            raise HealthError(f"the service was unhealthy before, and still is: {outcome.findings.unhealthy}")
+        return outcome.detail or "the service has these files already"
 
     def _write_keys(self, plan: AdoptionPlan) -> str:
         """Create the keys. Hosts that adopt at the same time write the same ones; the first wins."""

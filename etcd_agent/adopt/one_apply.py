@@ -11,14 +11,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from etcd_agent.apply.applier import ResourceApplier, exit_status, snapshot_with
+from etcd_agent.apply.applier import ResourceApplier, snapshot_with
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.preview import Change, Preview, preview_of
 from etcd_agent.daemon.passes import builtin_plugins, make_applier
 from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.hooks.specs import Adapted, hookimpl
-from etcd_agent.model.results import NO_KEYS, PassOutcome, Snapshot
+from etcd_agent.model.results import HELD, NO_KEYS, ROLLED_BACK, PassOutcome, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Rollout, Template
 
 
@@ -52,7 +52,7 @@ class OneApply:
     def run(self, stored: Snapshot = NO_KEYS, values: Mapping[str, bytes] | None = None) -> PassOutcome:
         """Apply the files. Raises an AgentError if the files are as before."""
         outcome = self.applier.run(self.resource, snapshot_with(stored, values or {}))
-        if exit_status(outcome):
+        if outcome.kind in (ROLLED_BACK, HELD):
             raise ReloadError(outcome.error)
         return outcome
 
@@ -66,6 +66,7 @@ def one_apply(
     resource = replace(
         resource,
         templates=(*templates, *own),  # in this order, so that no file includes a missing one
+        allow_no_keys=True,  # an undo has none
         trigger=None,
         requires=(),
         rollout=Rollout(),

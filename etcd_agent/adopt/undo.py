@@ -21,6 +21,7 @@ from etcd_agent.apply.preview import Preview
 from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import state_lock
 from etcd_agent.errors import AgentError, ConfigError
+from etcd_agent.model.results import PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 
 
@@ -47,11 +48,11 @@ class Undo:
         with one_apply(self._config, self.resource, (), old_service_files(self.backup)) as apply:
             return apply.preview()
 
-    def carry_out(self, warn: Callable[[str], None]) -> str:
-        """Restore all files. Returns what the reload said."""
+    def carry_out(self, warn: Callable[[str], None]) -> PassOutcome:
+        """Restore all files."""
         backup = self.backup
         with changing(self._config):
-            detail = restore_service(self._config, self.resource, backup)
+            outcome = restore_service(self._config, self.resource, backup)
             for path, old in self.old_settings_files().items():
                 _restore(path, old)
             try:
@@ -61,7 +62,7 @@ class Undo:
             # Without an edit of ours the administrator's files included these before.
             remove_rendered(list(backup.rendered_files) if backup.service_files else [])
             backup.remove()
-        return detail
+        return outcome
 
 
 def old_service_files(backup: Backup) -> dict[str, bytes]:
@@ -69,10 +70,10 @@ def old_service_files(backup: Backup) -> dict[str, bytes]:
     return {path: old for path, old in backup.originals(backup.service_files).items() if old is not None}
 
 
-def restore_service(config: AgentConfig, resource: Resource, backup: Backup) -> str:
-    """Apply the administrator's old files. Returns what the reload said."""
+def restore_service(config: AgentConfig, resource: Resource, backup: Backup) -> PassOutcome:
+    """Apply the administrator's old files."""
     with one_apply(config, resource, (), old_service_files(backup)) as apply:
-        return apply.run().detail or "the service has the old files already"
+        return apply.run()
 
 
 def _restore(path: str, content: bytes | None) -> None:

@@ -25,7 +25,7 @@ from etcd_agent.config import converters
 from etcd_agent.config.agent_file import load
 from etcd_agent.config.toml_edit import literal
 from etcd_agent.daemon import logs
-from etcd_agent.errors import AgentError, CheckError, ConfigError
+from etcd_agent.errors import AgentError, CheckError, ConfigError, HealthError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_common.connection_options import name_and_password
@@ -199,9 +199,11 @@ def _undo(undo: Undo, options: Mapping[str, Any]) -> None:
     _show_diff(found)
     _ask("Restore these files?", options)
     with progress("restoring"):
-        detail = undo.carry_out(_warn)
-    echo("", f"Restored: {detail}")
+        outcome = undo.carry_out(_warn)
+    echo("", f"Restored: {outcome.detail or 'the service has the old files already'}")
     echo(f"The keys below {undo.resource.prefix} stay, because other hosts may follow them.")
+    if outcome.findings.unhealthy:
+        raise HealthError(outcome.findings.service_problem)
 
 
 def _show(plan: AdoptionPlan) -> None:

@@ -28,7 +28,7 @@ def directives(
             read.add(path)
         elif access.use in (Use.LOG, Use.PID_FILE, Use.STORE):
             read.add(os.path.dirname(path.rstrip("/")))  # a check tests that it exists
-        elif access.use is Use.BIND_SOCKET:
+        elif access.use is Use.BIND_SOCKET and not path.startswith("/run/"):  # the unit has that already
             written.add(os.path.dirname(path))
     lines = [f"ReadWritePaths={_optional(folder)}" for folder in sorted(written) if folder.isprintable()]
     if hides_homes and any(_entries_in(HOMES, (*written, *read, *files))):
