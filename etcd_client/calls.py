@@ -148,7 +148,7 @@ class BaseClient(Scope, Generic[W]):
 
     @property
     def cluster_id(self) -> int:
-        """Of the cluster that has answered last; 0 before the first answer."""
+        """The ID of the cluster that has answered last; 0 before the first answer."""
         return self._session.history.position.cluster_id
 
     async def _close(self) -> None:
@@ -236,7 +236,9 @@ class BaseClient(Scope, Generic[W]):
         *,
         note: str = "",
     ) -> TxnResult:
-        """If every comparison holds, does `success`, else `failure`, at one revision.
+        """Run a transaction.
+
+        If every comparison holds, does `success`, else `failure`, at one revision.
 
         See etcd_client.compare and etcd_client.ops. A txn that only reads is repeated like a read.
         """
@@ -390,7 +392,10 @@ class BaseClient(Scope, Generic[W]):
         timeout_s: float | None = None,
         note: str = "",
     ) -> T:
-        """`linearizable`: the answer shows everything that was committed before the call."""
+        """Send a request, check the header of its answer, and parse it.
+
+        `linearizable`: the answer shows everything that was committed before the call.
+        """
         if note != "":
             check_note(note)
         before = self._session.history.position

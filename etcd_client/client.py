@@ -116,7 +116,8 @@ class Client(BaseClient["Watch"], With):
     def double_barrier(
         self, name: str, count: int, *, ttl_s: int = 60, timeout_s: float | None = None
     ) -> DoubleBarrier:
-        """For `with`: `count` programs begin the block together, and continue when all have ended it.
+        """A double barrier for `with`: `count` programs begin the block together, and continue when all have
+        ended it.
 
         ttl_s as for `lock`. timeout_s: how long each of the two waits may take.
         """
@@ -131,8 +132,11 @@ class Client(BaseClient["Watch"], With):
         return Queue(self, name)
 
     def transaction(self) -> Transaction:
-        """For `with`: its writes are made together at the end of the block, if nothing that it has read has
-        changed; otherwise Conflict is raised. `transact` also tries again."""
+        """A transaction for `with`: its writes are made together at the end of the block, if nothing that it
+        has read has changed; otherwise Conflict is raised.
+
+        `transact` also tries again.
+        """
         from etcd_client.recipes.transaction import Transaction
 
         return Transaction(self)

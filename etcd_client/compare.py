@@ -118,5 +118,5 @@ def exists(key: BytesLike) -> Compare:
 
 
 def missing(key: BytesLike) -> Compare:
-    """The key does not exist."""
+    """The condition that the key does not exist."""
     return create_revision(key) == 0

@@ -199,11 +199,14 @@ class CheckedWatch(ForkAware):
 
     @property
     def _reached(self) -> int:
-        """Up to this revision the caller has all changes."""
+        """The revision up to which the caller has all changes."""
         return max(self._watch.next_revision - 1, self._checked[0])
 
     async def _read_revision(self) -> int:
-        """If a comparison is likely to follow, this read makes it, and a check of equal keys is over."""
+        """Read the store's revision.
+
+        If a comparison is likely to follow, this read makes it, and a check of equal keys is over.
+        """
         reached, (checked, count) = self._reached, self._checked
         if self._is_store_written and checked == reached:
             found = await self._puts_after(reached)

@@ -84,7 +84,7 @@ async def readable_layers(
 
 
 async def _first_key(client: BaseClient[Any], start: str, end: str = "") -> str | None:
-    """Without `end`, `start` is a prefix."""
+    """The first key of a range, or None. Without `end`, `start` is a prefix."""
     range_end = end or prefix_range_end(start)
     kvs = (await client._range(start, range_end, limit=1, keys_only=True, serializable=True)).kvs
     return kvs[0].key.decode("utf-8", "surrogateescape") if kvs else None
@@ -149,7 +149,7 @@ class LayeredFollow:
             each.cancel()
 
     async def stop(self) -> None:
-        """After `cancel`: waits for the end of the watches."""
+        """Wait for the end of the watches, after `cancel`."""
         for watcher in self._watchers:
             await watcher.stop()
 

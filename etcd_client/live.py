@@ -208,8 +208,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
 
     @property
     def healthy(self) -> bool:
-        """It is following: a change in the store will be seen. False also while the store has been replaced
-        and the values are still those of the old one.
+        """Whether it is following: a change in the store will be seen.
+
+        False also while the store has been replaced and the values are still those of the old one.
         """
         return self.last_error is None and not self._ended and not self._outdated
 

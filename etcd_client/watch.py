@@ -233,7 +233,7 @@ class BaseWatch(Scope, ForkAware):
         return None
 
     def _close_stream(self) -> None:
-        """The caller holds the lock."""
+        """Close the present stream. The caller holds the lock."""
         self._notice_fork()
         stream, self._stream = self._stream, None
         self.connected = False

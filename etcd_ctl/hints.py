@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_client import errors
+from etcd_client.connection.auth import CommonNameRefused
 from etcd_client.errors import EtcdError
 from etcd_common.member_errors import DISK_FULL
 
@@ -18,7 +19,7 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.NotFound, "member not found", "`etcd-pyctl member list` shows the members"),
     (errors.PermissionDenied, "", "`etcd-pyctl auth can USER read KEY`, or write, shows what a user may do"),
     (errors.Unauthenticated, "user name is empty", "give --user NAME, or ETCDCTL_USER"),
-    (errors.Unauthenticated, "common name", ""),
+    (CommonNameRefused, "", ""),
     (errors.Unauthenticated, "", "check --user and --password"),
     (errors.FailedPrecondition, "root user does not exist", "`etcd-pyctl user add root`"),
     (errors.Unsupported, "", "the server's version has no such call"),

@@ -76,11 +76,11 @@ class Protocols:
         return response
 
     def send_all(self, request: Request, bodies: Sequence[Json], gap_s: float) -> list[Json | None]:
-        """See GrpcTransport."""
+        """Send several requests over gRPC; see GrpcTransport."""
         return self._grpc.send_all(request, bodies, gap_s)
 
     def request_progress(self, tell: Callable[[Json], None]) -> int:
-        """See GrpcTransport."""
+        """Ask the open watches for their progress; see GrpcTransport."""
         return self._grpc.request_progress(tell)
 
     def close(self) -> None:
@@ -88,7 +88,10 @@ class Protocols:
             transport.close()
 
     def _gateway(self, request: Request) -> Response:
-        """Raises OtherProtocol if the server has no gateway, or that has no such method."""
+        """Send a request to the JSON gateway.
+
+        Raises OtherProtocol if the server has no gateway, or that has no such method.
+        """
         endpoint = request.url.partition("/v3/")[0]
         if endpoint in self._with_http:
             answer = self._whole(request)

@@ -9,11 +9,12 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from etcd_agent.cli.person import as_person, client_of
+from etcd_agent.cli.person import as_person
 from etcd_agent.cli.support import CHANGES
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.errors import StoreError
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.operations.client import client_of
 from etcd_client import Client
 from etcd_client._fleet.operator import actions
 from etcd_client._fleet.operator.queries import read_hosts

@@ -32,9 +32,7 @@ from etcd_agent.model.settings import (
     Rollout,
     Safety,
 )
-from etcd_agent.operations.client import check_permissions
-from etcd_agent.operations.client import client_of as client_of
-from etcd_agent.operations.client import error_of as error_of
+from etcd_agent.operations.client import check_permissions, client_of
 from etcd_client import PermissionDenied, Unauthenticated
 from etcd_common.connection_options import endpoint_url, name_and_password, variable_of
 

@@ -12,12 +12,13 @@ from functools import partial
 import click
 
 from etcd_agent.cli.fleet import redraws, watch_option
-from etcd_agent.cli.person import as_person, author, client_of
+from etcd_agent.cli.person import as_person, author
 from etcd_agent.cli.support import CHANGES
 from etcd_agent.cli.terminal import counted, echo, is_confirmed, is_interactive, json_option, progress
 from etcd_agent.config.toml_table import duration
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import AgentConfig
+from etcd_agent.operations.client import client_of
 from etcd_client import Client, PermissionDenied
 from etcd_client._fleet.operator import actions
 from etcd_client._fleet.operator.errors import NotApplicable

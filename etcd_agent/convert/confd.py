@@ -23,14 +23,24 @@ _DEFAULT_INTERVAL_S = 600
 # confd accepts files that are not valid TOML, such as lists with two commas, so tomlkit cannot edit them.
 _SRC = re.compile(r"""^([ \t]*)(src[ \t]*=[ \t]*)(?:"[^"\n]*"|'[^'\n]*')""", re.MULTILINE | re.IGNORECASE)
 _SAME_SETTINGS = (
-    "client_cakeys", "client_cert", "client_key", "keep_stage_file", "noop", "srv_domain", "srv_record",
-    "sync_only", "username",
-)  # fmt: skip
+    "client_cakeys",
+    "client_cert",
+    "client_key",
+    "keep_stage_file",
+    "noop",
+    "srv_domain",
+    "srv_record",
+    "sync_only",
+    "username",
+)
 _LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "warning": "warning"}
 
 
 def convert(directory: str) -> Conversion:
-    """Raises ConfigError if the folder has no resources, or confd.toml cannot be read."""
+    """Convert a folder of confd.
+
+    Raises ConfigError if the folder has no resources, or confd.toml cannot be read.
+    """
     conversion = Conversion()
     found = conversion.files_below(f"{directory}/conf.d")
     paths = [path for path in found if path.endswith("toml")]  # confd asks for no dot before it

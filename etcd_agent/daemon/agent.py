@@ -219,7 +219,7 @@ class Agent:
                 signal.signal(number, handler)
 
     def reload(self) -> None:
-        """As SIGHUP, from any thread."""
+        """Reload the configuration as SIGHUP does; from any thread."""
         self._inbox.put(signal.SIGHUP)
 
     def _answer_plans(self) -> None:
@@ -239,7 +239,7 @@ class Agent:
             self._watch_groups.expect({current.cluster_id: current.revision})
 
     def stop(self) -> None:
-        """As SIGTERM, from any thread."""
+        """Stop the agent as SIGTERM does; from any thread."""
         self._inbox.put(signal.SIGTERM)
 
     def give(self, order: Order) -> None:
@@ -253,7 +253,10 @@ class Agent:
         self._inbox.put(_Written(name))
 
     def _watch_services(self) -> None:
-        """In a thread, because a plugin may run a command to see its service."""
+        """Report services that start or stop.
+
+        This runs in a thread, because a plugin may run a command to see its service.
+        """
         while not self._stopping.wait(service_watch.INTERVAL_S):
             for resource in self._applier.changed_services():
                 self._inbox.put(_ServiceChanged(resource))
@@ -506,8 +509,8 @@ class Agent:
         return bool(self._written) and (self._scheduler.passed(self._written) or now >= self._grace_ends_at)
 
     def _may_be_ready(self) -> bool:
-        """After the first complete pass of all resources; without the store, if all files are
-        as last applied.
+        """Whether the agent may report that it is ready: after the first complete pass of all resources;
+        without the store, if all files are as last applied.
         """
         if self._scheduler.passed():
             return True

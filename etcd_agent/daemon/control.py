@@ -63,7 +63,10 @@ class Endpoints:
         self._control: Listener | None = None
 
     def open(self, config: AgentConfig) -> None:
-        """Raises ConfigError if an address cannot be listened on."""
+        """Open the control socket and the HTTP endpoints.
+
+        Raises ConfigError if an address cannot be listened on.
+        """
         self.open_control(config)
         self.change(config)
 

@@ -35,7 +35,7 @@ _MOST_TOTAL_BYTES = 1024 * 1024
 
 
 class Variables(NamedTuple):
-    """``left_out``: the keys whose variables could load code."""
+    """The environment that keys give to a child. ``left_out``: the keys whose variables could load code."""
 
     values: dict[bytes, bytes]
     left_out: tuple[str, ...]

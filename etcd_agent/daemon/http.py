@@ -94,7 +94,7 @@ class _Server(socketserver.ThreadingMixIn, socketserver.TCPServer):
             self._free.release()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Strangers cannot fill the log by broken requests."""
+        """Log a broken request at debug level only, so that strangers cannot fill the log."""
         logger.debug("HTTP: a request failed: %r", sys.exception())
 
 

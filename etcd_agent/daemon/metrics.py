@@ -87,7 +87,7 @@ class Metrics:
         registry.register(_Rollouts(rollouts))
 
     def passed(self, name: str, result: PassOutcome | AgentError, duration_s: float) -> None:
-        """A pass has ended."""
+        """Count a pass that has ended."""
         if isinstance(result, AgentError):
             self._passes.labels("failed").inc()
             self._failures.labels(name).inc()
@@ -101,13 +101,13 @@ class Metrics:
             self._duration.observe(duration_s)
 
     def changed(self, status: ResourceStatus) -> None:
-        """The status of a resource has changed."""
+        """Update the gauges of a resource."""
         self._revision.labels(status.name).set(status.revision)
         self._pending.labels(status.name).set(status.reload_pending)
         self._drift.labels(status.name).set(len(status.drift))
 
     def forget(self, name: str) -> None:
-        """The resource is no longer configured."""
+        """Remove the metrics of a resource that is no longer configured."""
         for each in (
             self._failures,
             self._reloads,

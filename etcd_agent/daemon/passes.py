@@ -98,7 +98,9 @@ def run(
     order: Order | None,
     report: Callable[[Finished], None],
 ) -> None:
-    """One pass with the keys that ``read`` returns. Never raises: ``report`` gets the result in any case.
+    """Run one pass with the keys that ``read`` returns.
+
+    Never raises: ``report`` gets the result in any case.
 
     ``defer``: it is too early for a reload. ``order``: the pass was ordered, and the order gets an answer.
     """

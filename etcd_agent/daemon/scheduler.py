@@ -66,17 +66,17 @@ class Pacer:
     warned: int = 0
 
     def changed(self, now: float) -> None:
-        """A key of the resource may have changed."""
+        """Schedule a pass, because a key of the resource may have changed."""
         if self.first_change_at is None:
             self.first_change_at = now
         self.last_change_at = now
 
     def wake(self) -> None:
-        """The slot that the resource waited for is available."""
+        """Note that the slot that the resource waited for is available."""
         self.woken = True
 
     def started(self, now: float) -> bool:
-        """A pass starts with the present keys; later changes need another pass.
+        """Note that a pass starts with the present keys; later changes need another pass.
 
         Returns whether it is too early for a reload.
         """
@@ -90,7 +90,7 @@ class Pacer:
         return self.is_deferred
 
     def started_settling(self) -> None:
-        """A pass starts that only does pending work; changes wait for another pass."""
+        """Note that a pass starts that only does pending work; changes wait for another pass."""
         self.retry_at = None
         self.woken = self.is_deferred = False
 
@@ -235,7 +235,7 @@ class Scheduler:
             self._push(name)
 
     def changed(self, resource: Resource, now: float) -> None:
-        """A key of the resource may have changed."""
+        """Schedule a pass, because a key of the resource may have changed."""
         pacer = self._pacers[resource.name]
         pacer.changed(now)
         self._push(resource.name)
@@ -243,13 +243,18 @@ class Scheduler:
         self._note(pacer, now, State.PENDING if state in (State.APPLIED, State.NOT_RUNNING) else state)
 
     def service_changed(self, resource: Resource, now: float) -> None:
-        """The service of the resource has started or stopped. There are no keys that have to settle."""
+        """Schedule a pass at once, because the service of the resource has started or stopped.
+
+        There are no keys that have to settle.
+        """
         if resource.name in self._pacers:
             self.changed(resource, now)
             self.wake(resource.name)
 
     def set_unseen(self, names: frozenset[str], now: float) -> None:
-        """The keys of these resources cannot be followed at present, so they are not known to be APPLIED."""
+        """Note that the keys of these resources cannot be followed at present, so they are not known to be
+        APPLIED.
+        """
         back, self._unseen = self._unseen - names, names
         for name, pacer in self._pacers.items():
             if name in names:
@@ -263,7 +268,8 @@ class Scheduler:
             self._put(replace(self.statuses[name], state=State.APPLYING))
 
     def wake(self, name: str, *, goes_back: bool = False) -> None:
-        """The slot that the resource waited for is available, or it has an order.
+        """Make a resource due, because the slot that the resource waited for is available, or it has an
+        order.
 
         ``goes_back``: the order is a rollback, which does not wait for required resources.
         """
@@ -299,7 +305,7 @@ class Scheduler:
         return list(found.values())
 
     def put_back(self, resource: Resource) -> None:
-        """The resource was due but could not be started."""
+        """Note that the resource was due but could not be started."""
         self._push(resource.name)
 
     def next_at(self) -> float:
@@ -307,7 +313,7 @@ class Scheduler:
         return self._heap[0][0] if self._heap else NEVER
 
     def started(self, resource: Resource, now: float) -> bool:
-        """A pass starts. Returns whether it is too early for a reload."""
+        """Note that a pass starts. Returns whether it is too early for a reload."""
         self._running[resource.name] = now
         self._going_back.discard(resource.name)
         if resource.name in self.settling:
@@ -329,8 +335,9 @@ class Scheduler:
         pending: bool,
         complete: bool = True,
     ) -> None:
-        """A pass has ended. ``pending``: a reload is still pending; ``complete``: the pass had
-        the store's keys.
+        """Record the result of a pass, and schedule what follows.
+
+        ``pending``: a reload is still pending; ``complete``: the pass had the store's keys.
         """
         self._running.pop(resource.name, None)
         pacer = self._pacers.get(resource.name)
@@ -372,7 +379,10 @@ class Scheduler:
             self._unblock(resource.name)
 
     def _share_reload(self, reload: str, now: float) -> None:
-        """``min_interval`` of a named reload holds for all of its resources together."""
+        """Count a reload for all resources that share it.
+
+        ``min_interval`` of a named reload holds for all of its resources together.
+        """
         for name, pacer in self._pacers.items():
             if pacer.resource.reload.name == reload:
                 pacer.reloaded_at = now

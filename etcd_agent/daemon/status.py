@@ -32,8 +32,10 @@ _GAP_FOR_EACH_S = 0.001  # a long file is written less often, because it delays 
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """``store_error`` is "" while the store answers; ``started`` and ``written`` are in seconds since the
-    epoch (Unix time).
+    """The state of the agent and its resources at one moment.
+
+    ``store_error`` is "" while the store answers; ``started`` and ``written`` are in seconds since the epoch
+    (Unix time).
     """
 
     pid: int
@@ -189,7 +191,7 @@ class StatusFile:
         self._is_failing = False
 
     def touch(self) -> None:
-        """The status has changed."""
+        """Note that the status has changed."""
         self._news = True
 
     def due_in_s(self, now: float) -> float:

@@ -86,7 +86,10 @@ class Child:
             logger.error("%s cannot be sent to the child: %s", number.name, error.strerror)
 
     def status(self) -> int | None:
-        """None while it runs; 128 + N after signal N. Also reaps the orphans that a process 1 inherits."""
+        """The child's exit status.
+
+        None while it runs; 128 + N after signal N. Also reaps the orphans that a process 1 inherits.
+        """
         while True:
             pid, status = os.waitpid(-1 if os.getpid() == 1 else self.pid, os.WNOHANG)
             if pid == 0:
@@ -103,7 +106,7 @@ class Child:
             return False
 
     def group_lives(self) -> bool:
-        """After its end: whether processes that it has started are left in its group."""
+        """Whether processes are left in the group of a child that has ended."""
         with contextlib.suppress(ChildProcessError):
             while os.waitpid(-self.pid, os.WNOHANG)[0]:
                 continue
@@ -250,7 +253,10 @@ class Supervisor:
                 self._kill_at = now + self._options.kill_timeout_s
 
     def _variables(self, snapshot: Snapshot) -> dict[bytes, bytes]:
-        """Raises GuardError; the guards of ``[safety]`` hold as they do for files."""
+        """The child's variables for these keys.
+
+        Raises GuardError; the guards of ``[safety]`` hold as they do for files.
+        """
         before, safety, options = self._accepted, self._config.safety, self._options
         backend = self._config.backend
         if before is not None:

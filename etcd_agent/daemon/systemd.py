@@ -35,14 +35,16 @@ class Notifier:
         self._send("READY=1")
 
     def status(self, text: str) -> None:
-        """One line; sent only if it differs from the last one."""
+        """Send a line of status, unless it equals the last one."""
         line = " ".join(text.encode("ascii", "replace").decode("ascii").split())
         if line != self._status:
             self._status = line
             self._send(f"STATUS={line}")
 
     def reloading(self, monotonic_s: float) -> None:
-        """The start of a reload, in one datagram with CLOCK_MONOTONIC, as Type=notify-reload requires."""
+        """Announce the start of a reload, in one datagram with CLOCK_MONOTONIC, as Type=notify-reload
+        requires.
+        """
         self._send(f"RELOADING=1\nMONOTONIC_USEC={int(monotonic_s * 1e6)}")
 
     def stopping(self) -> None:
@@ -53,14 +55,16 @@ class Notifier:
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}")
 
     def progress(self, now_s: float) -> None:
-        """Called in each iteration of the main loop: sends a ping if one is due."""
+        """Ping the watchdog if that is due. The main loop calls this in each iteration."""
         if self._watchdog_s is not None and now_s - self._pinged_s >= self._watchdog_s:
             self._pinged_s = now_s
             self._send("WATCHDOG=1")
 
 
 def watchdog_interval_s(environment: Mapping[str, str]) -> float | None:
-    """Half of WATCHDOG_USEC in seconds, if it is meant for this process."""
+    """The interval of the watchdog's pings: half of WATCHDOG_USEC in seconds, if it is meant for this
+    process.
+    """
     usec, pid = environment.get("WATCHDOG_USEC", ""), environment.get("WATCHDOG_PID", "")
     if not usec.isdigit() or int(usec) == 0 or (pid and pid != str(os.getpid())):
         return None

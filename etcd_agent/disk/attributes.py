@@ -26,7 +26,10 @@ _OWNER, _GROUP, _MASK, _OTHERS = 0x01, 0x04, 0x10, 0x20
 
 
 def read(file: int | str) -> dict[str, bytes]:
-    """Those of an open file, or of a path without following a link. Empty if there is no such file."""
+    """Read the kept attributes of an open file, or of a path without following a link.
+
+    Empty if there is no such file.
+    """
     follow = isinstance(file, int)  # Python refuses False for a descriptor
     try:
         names = os.listxattr(file, follow_symlinks=follow)

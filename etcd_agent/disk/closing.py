@@ -22,7 +22,10 @@ _File = tuple[int, Callable[[], None]]
 
 
 class Closing:
-    """At the end of the context all files are closed. An error of a ``before`` is raised there at last."""
+    """A context that collects files and closes them together.
+
+    At the end of the context all files are closed. An error of a ``before`` is raised there at last.
+    """
 
     def __init__(self) -> None:
         self._files: list[_File] = []

@@ -63,7 +63,7 @@ class FileSystem:
     """The real file system. All methods raise FilesError: one line with the path and the reason."""
 
     def step(self, what: str, path: str) -> None:
-        """Called before each change; ``what`` names it."""
+        """A hook that is called before each change; ``what`` names it."""
 
     def read(self, path: str, *, with_attributes: bool = False) -> FileState | None:
         """The regular file at ``path``, or None if there is none, or only another user's link."""
@@ -241,7 +241,10 @@ class FileSystem:
         os.rename(temporary_path(place.name), place.name, src_dir_fd=directory, dst_dir_fd=directory)
 
     def _overwrite(self, place: paths.Place, state: FileState) -> None:
-        """Readers that are to lose their access lose it before the new content is written."""
+        """Write a file in place.
+
+        Readers that are to lose their access lose it before the new content is written.
+        """
         self._allow_writing(place)
         with _opened(place, os.O_WRONLY | os.O_NONBLOCK) as descriptor:
             status = os.fstat(descriptor)
@@ -256,7 +259,10 @@ class FileSystem:
             self._sync(descriptor, place.path)
 
     def _allow_writing(self, place: paths.Place) -> None:
-        """An agent that is not root may own a file with a mode such as 0400."""
+        """Give the owner the permission to write.
+
+        An agent that is not root may own a file with a mode such as 0400.
+        """
         with _opened(place, os.O_RDONLY | os.O_NONBLOCK) as descriptor:
             status = os.fstat(descriptor)
             if status.st_uid == os.geteuid() != 0 and not status.st_mode & stat.S_IWUSR:
@@ -297,7 +303,7 @@ class FileSystem:
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def _label_new(self, file: int | str, path: str) -> None:
-        """``path`` is the final one. Without SELinux this does nothing."""
+        """Give a new file its SELinux label. ``path`` is the final one. Without SELinux this does nothing."""
         labels.label_new(file, path, lambda: self.step("attribute", path))
 
     def _write(self, descriptor: int, path: str, content: bytes) -> None:
@@ -335,7 +341,10 @@ class FileSystem:
             os.fchmod(descriptor, mode)
 
     def _set_acl(self, descriptor: int, path: str, acl: bytes, mode: int) -> None:
-        """The present ACL is removed even if the wanted one cannot be set: the file gains no reader."""
+        """Give the file this ACL, or none.
+
+        The present ACL is removed even if the wanted one cannot be set: the file gains no reader.
+        """
         if acl and self._set_attribute(descriptor, path, attributes.ACL, attributes.acl_with_mode(acl, mode)):
             return
         if attributes.read(descriptor).get(attributes.ACL):
@@ -343,7 +352,10 @@ class FileSystem:
             os.removexattr(descriptor, attributes.ACL)
 
     def _set_label(self, descriptor: int, path: str, label: bytes, *, labels_new_files: bool) -> None:
-        """With another label the service may not read the file, but only where SELinux enforces it."""
+        """Set the file's SELinux label.
+
+        With another label the service may not read the file, but only where SELinux enforces it.
+        """
         self.step("attribute", path)
         try:
             os.setxattr(descriptor, attributes.LABEL, label)
@@ -499,7 +511,10 @@ class FileSystem:
         os.rmdir(path)
 
     def _sync_directory(self, path: str, opened: int | None = None) -> None:
-        """``opened``: a descriptor of the directory, used instead of its path."""
+        """Make the entries of a directory durable.
+
+        ``opened``: a descriptor of the directory, used instead of its path.
+        """
         self.step("sync directory", path)
         name = path if opened is None else "."
         descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=opened)
@@ -510,7 +525,7 @@ class FileSystem:
 
 
 def _signatures(place: paths.Place, above: str, files: Iterable[str]) -> Iterator[tuple[str, Signature]]:
-    """Of those files in the folder ``above``, which is that of ``place``, that have one."""
+    """The signatures of those files in the folder ``above``, which is that of ``place``, that have one."""
     folder, directory, start = os.path.dirname(place.path), place.directory, len(above) + 1
     now_ns = time.time_ns()
     for path in files:
@@ -526,7 +541,7 @@ def _signatures(place: paths.Place, above: str, files: Iterable[str]) -> Iterato
 
 
 def _own_status(path: str) -> os.stat_result | None:
-    """That of ``lstat``; None unless the file exists and belongs to the agent's user."""
+    """The result of ``lstat``; None unless the file exists and belongs to the agent's user."""
     try:
         status = os.lstat(path)
     except OSError:
@@ -549,7 +564,10 @@ def _opened(place: paths.Place, flags: int) -> Iterator[int]:
 
 
 def _check_overwritable(place: paths.Place, status: os.stat_result) -> None:
-    """Unlike a rename, a write reaches all names of a file. Another user must not choose which file it is."""
+    """Refuse a file that is unsafe to write in place.
+
+    Unlike a rename, a write reaches all names of a file. Another user must not choose which file it is.
+    """
     if not stat.S_ISREG(status.st_mode):
         raise OSError(errno.EINVAL, "not a regular file")
     folder = os.fstat(place.directory)

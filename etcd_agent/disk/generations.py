@@ -59,7 +59,7 @@ class Generations:
         self._files.write_private(f"{self._directory}/{generation.number}{_SUFFIX}", b"".join(parts))
 
     def read(self, number: int) -> Generation:
-        """Raises FilesError if the generation is missing or damaged."""
+        """Read a saved generation. Raises FilesError if the generation is missing or damaged."""
         path = f"{self._directory}/{number}"
         saved = self._files.read(path + _SUFFIX)
         rest = io.BytesIO(saved.content if saved else b"")

@@ -96,7 +96,10 @@ class Content:
 
     @cached_property
     def as_json(self) -> bytes:
-        """Kept, because it grows with the keys and is saved six times in two applies."""
+        """The content as JSON.
+
+        It is cached, because it grows with the keys and is saved six times in two applies.
+        """
         # By hand, because `json.dumps` takes four times as long with a call for each record.
         files = [
             f'{quoted(dest)}: {{"sha256": {quoted(each.sha256)}, "mode": {each.mode}, "uid": {each.uid}, '
@@ -117,7 +120,9 @@ def changed_keys(before: Content, after: Content) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """``current`` is the acknowledged content: it changes only when an apply has succeeded.
+    """The stored state of one resource.
+
+    ``current`` is the acknowledged content: it changes only when an apply has succeeded.
 
     ``target`` is the content that SWAPPING, WRITTEN and RELOADING apply, None when idle. ``removed`` and
     ``changed`` are the destinations that the present apply removes and changes. ``generation`` is the number

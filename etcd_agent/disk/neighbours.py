@@ -27,7 +27,10 @@ _PLAIN = re.compile(r"[A-Za-z0-9_.-]+")
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """``paths``: the place of each staged file below ``root``, by destination."""
+    """A folder that has the staged files among their neighbours.
+
+    ``paths``: the place of each staged file below ``root``, by destination.
+    """
 
     root: str
     paths: Mapping[str, str]

@@ -19,7 +19,10 @@ from etcd_agent.model.results import Action, FileState
 
 
 class SavedAcls:
-    """``path``: the file in the state directory; it exists only once a destination has had an ACL."""
+    """The saved ACLs of one resource.
+
+    ``path``: the file in the state directory; it exists only once a destination has had an ACL.
+    """
 
     def __init__(self, files: FileSystem, path: str) -> None:
         self._files = files

@@ -71,7 +71,7 @@ class StateFolder:
         return manifest
 
     def stored_manifest(self) -> Manifest:
-        """A damaged manifest is set aside, and its replacement requires a reload."""
+        """Read the manifest. A damaged manifest is set aside, and its replacement requires a reload."""
         path = f"{self._path}/{_MANIFEST}"
         state = self._files.read(path)
         if state is None:

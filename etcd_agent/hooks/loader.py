@@ -41,7 +41,7 @@ _API = re.compile(r">=(\d+),<(\d+)")
 _VETOES = ("agent_check_settings", "agent_adapt", "agent_validate", "agent_health")
 # A star may import any hook.
 _MAY_VETO = re.compile("|".join((*_VETOES, r"import\s*\*")).encode())
-_OURS = "entry point etcd_agent_plugins."
+_OUR_PACKAGE = "etcd_agent_plugins."
 _end_process = os._exit
 _here = threading.local()
 
@@ -61,6 +61,9 @@ class PluginRecord:
     last_error: str = ""
     slowest_s: float = 0.0
     instance: Any = field(default=None, repr=False)
+    is_ours: bool = False
+    """It comes with the agent: it is built in, or a first-party plugin."""
+    is_builtin: bool = False
 
 
 class PluginSet:
@@ -77,10 +80,14 @@ class PluginSet:
         os._exit = _exit
         self.records: list[PluginRecord] = []
         for name, instance in builtins:
-            self._add(PluginRecord(name, "built-in"), lambda instance=instance: instance)
+            self._add(
+                PluginRecord(name, "built-in", is_ours=True, is_builtin=True),
+                lambda instance=instance: instance,
+            )
         for entry_point in _entry_points():
             version = entry_point.dist.version if entry_point.dist else ""
             record = PluginRecord(entry_point.name, f"entry point {entry_point.value}", version)
+            record.is_ours = entry_point.value.startswith(_OUR_PACKAGE)
             self._add(record, entry_point.load)
         for record, path in _plugin_files(config.dir):
             self._add(record, lambda path=path, name=record.name: _load_file(name, path))
@@ -94,7 +101,7 @@ class PluginSet:
         return frozenset(record.name for record in self.records if record.state == LOADED)
 
     def require_vetoes(self) -> None:
-        """ConfigError for a broken plugin that could have refused a change: none may pass without it."""
+        """Raise ConfigError for a broken plugin that could refuse a change: none may pass without it."""
         if lost := self._lost_vetoes():
             raise ConfigError(lost[0])
 
@@ -182,15 +189,13 @@ class PluginSet:
         checking = (record for record in self.records if record.instance and "agent_health" in record.hooks)
         unasked = (record for record in checking if not _allows_early_health(record))
         return (
-            None
-            if any(record.name in resource.plugins or not _is_ours(record) for record in unasked)
-            else True
+            None if any(record.name in resource.plugins or not record.is_ours for record in unasked) else True
         )
 
     def has_foreign(self, hook: str, resource: Resource) -> bool:
         """Whether the hook may run code for this resource whose effect the agent does not know."""
         return "exec" in resource.plugins or any(
-            hook in record.hooks and not _is_ours(record) for record in self.records
+            hook in record.hooks and not record.is_ours for record in self.records
         )
 
     def _refusals(self, hook: str, calls: Iterable[tuple[PluginRecord, Any]]) -> list[Problem]:
@@ -280,7 +285,7 @@ class PluginSet:
         return tuple(adapted), tuple(warnings)
 
     def check_settings(self, resource: Resource) -> None:
-        """ConfigError for a plugin that is attached but not loaded, or whose settings a plugin refuses."""
+        """Raise ConfigError for a plugin that is attached but not loaded, or whose settings are refused."""
         for name in resource.plugins:
             if name not in self.names():
                 reasons = [record.reason for record in self.records if record.name == name]
@@ -350,10 +355,13 @@ def _exit(status: int) -> NoReturn:
 
 
 def _may_veto(record: PluginRecord) -> bool:
-    """By its hooks if they are known, else by the text of its file. In doubt it may."""
+    """Whether a plugin may refuse files, judged by its hooks if they are known, else by the text of its file.
+
+    In doubt it may.
+    """
     if record.hooks:
         return any(hook in _VETOES for hook in record.hooks)
-    if record.source.startswith(_OURS):
+    if record.is_ours and not record.is_builtin:
         return False  # it acts only on resources that attach it, and those are refused at the start
     if not os.path.isfile(record.source):
         return True
@@ -364,13 +372,9 @@ def _may_veto(record: PluginRecord) -> bool:
         return True
 
 
-def _is_ours(record: PluginRecord) -> bool:
-    return record.source == "built-in" or record.source.startswith(_OURS)
-
-
 def _allows_early_health(record: PluginRecord) -> bool:
     """Whether ``agent_health`` may be called before an apply. Some take it as the sign of a reload."""
-    return bool(getattr(record.instance, "HEALTH_BEFORE_APPLY", _is_ours(record)))
+    return bool(getattr(record.instance, "HEALTH_BEFORE_APPLY", record.is_ours))
 
 
 def _entry_points() -> list[importlib.metadata.EntryPoint]:

@@ -24,7 +24,10 @@ class Use(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """``target``: a port, an absolute path, or the name of a limit. ``where``: FILE:LINE, or a setting."""
+    """One thing that a service uses on its host.
+
+    ``target``: a port, an absolute path, or the name of a limit. ``where``: FILE:LINE, or a setting.
+    """
 
     use: Use
     target: int | str

@@ -11,7 +11,7 @@ _CAPABILITY_BITS = {"CAP_KILL": 5, "CAP_SETGID": 6, "CAP_SETUID": 7, "CAP_NET_BI
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class ProcessUser:
     """The real user and the groups of a process, and the mask of its effective capabilities."""
 
     uid: int
@@ -47,7 +47,10 @@ def pids() -> Iterator[int]:
 
 
 def is_alive(pid: int) -> bool:
-    """A process that has ended is not alive, even if its parent has not yet waited for it."""
+    """Whether the process runs.
+
+    A process that has ended is not alive, even if its parent has not yet waited for it.
+    """
     return _stat(pid)[:1] not in ([], ["Z"], ["X"])
 
 
@@ -87,13 +90,13 @@ def executable(pid: int) -> str:
         return ""
 
 
-def credentials(pid: int) -> Credentials | None:
+def credentials(pid: int) -> ProcessUser | None:
     """Who the process runs as; None if it has ended."""
     status = _status(pid)
     if "Uid" not in status:
         return None
     uid, gid = (int(status[name].split()[0]) for name in ("Uid", "Gid"))
-    return Credentials(uid, gid, tuple(map(int, status["Groups"].split())), int(status["CapEff"], 16))
+    return ProcessUser(uid, gid, tuple(map(int, status["Groups"].split())), int(status["CapEff"], 16))
 
 
 def parent(pid: int) -> int:

@@ -18,7 +18,9 @@ _here = threading.local()
 
 
 class Workers:
-    """``working``: the number of passes that may work at once; ``most``: the number of all passes, including
+    """The threads that run passes.
+
+    ``working``: the number of passes that may work at once; ``most``: the number of all passes, including
     those that wait.
     """
 

@@ -27,7 +27,7 @@ from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
 from etcd_agent.model.syntax import PluginTemplates
 from etcd_agent.render.render_cache import Basis, ItemName, Offer, Output, Rendered, files_of
-from etcd_agent.render.sandbox import ADDRESS, Item, Sandbox, printed
+from etcd_agent.render.sandbox import ADDRESS, Item, TemplateSandbox, printed
 from etcd_agent.render.template_check import mistakes
 from etcd_agent.store.keyspace import View
 from etcd_agent.templates import binary, reads
@@ -118,7 +118,7 @@ class Renderer:
         self._loader = jinja2.ChoiceLoader([*loaders, own])
         self._own_names = own.list_templates if sources is None else sources.keys
         self._references = lru_cache(_MOST_PARSED)(_references)
-        self._environment = Sandbox(
+        self._environment = TemplateSandbox(
             loader=self._loader,
             undefined=jinja2.StrictUndefined,
             keep_trailing_newline=True,
@@ -128,12 +128,12 @@ class Renderer:
             finalize=checked,
             extensions=["jinja2.ext.loopcontrols"],
         )
-        self._compiled = cache(Sandbox.from_string)  # the texts are those of the configuration
-        self._delimited: dict[tuple[str, ...], Sandbox] = {(): self._environment}
+        self._compiled = cache(TemplateSandbox.from_string)  # the texts are those of the configuration
+        self._delimited: dict[tuple[str, ...], TemplateSandbox] = {(): self._environment}
         self._environment.globals.update(FUNCTIONS)
         self._environment.filters.update(FILTERS)
 
-    def _environment_of(self, template: Template) -> Sandbox:
+    def _environment_of(self, template: Template) -> TemplateSandbox:
         """The shared environment, or a copy with the template's own delimiters."""
         found = self._delimited.get(template.delimiters)
         if found is None:
@@ -320,7 +320,7 @@ class Renderer:
             raise RenderError(f"{_position(src, error)}: {type(error).__name__}: {error}") from error
 
 
-def _references(environment: Sandbox, text: str, name: str | None) -> tuple[str | None, ...]:
+def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:
     """The templates that a text includes, imports or extends; None for a computed name."""
     return tuple(meta.find_referenced_templates(environment.parse(text, name)))
 

@@ -68,7 +68,7 @@ class _Template(jinja2.Template):
         return super()._get_default_module(ctx)
 
 
-class Sandbox(SandboxedEnvironment):
+class TemplateSandbox(SandboxedEnvironment):
     """The environment of all templates; takes the arguments of Jinja2's environment.
 
     ``finalize`` must call ``printed`` and use ``pass_context``; otherwise Jinja2 evaluates constants

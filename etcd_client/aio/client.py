@@ -74,7 +74,7 @@ class Client(BaseClient[Watch], AsyncWith):
     def double_barrier(
         self, name: str, count: int, *, ttl_s: int = 60, timeout_s: float | None = None
     ) -> DoubleBarrier:
-        """For `async with`: `count` programs begin the block together, and end it together."""
+        """A double barrier for `async with`: `count` programs begin and end the block together."""
         return DoubleBarrier(self, name, count, ttl_s=ttl_s, timeout_s=timeout_s)
 
     def queue(self, name: str) -> Queue:
@@ -82,7 +82,7 @@ class Client(BaseClient[Watch], AsyncWith):
         return Queue(self, name)
 
     def transaction(self) -> Transaction:
-        """For `async with`: commits at the end of the block, or raises Conflict."""
+        """A transaction for `async with`: commits at the end of the block, or raises Conflict."""
         return Transaction(self)
 
     async def transact(

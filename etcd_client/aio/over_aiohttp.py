@@ -33,7 +33,9 @@ _FAILURES = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError)
 
 
 class AiohttpTransport(ForkAware):
-    """For the event loop that first uses it. Proxy settings and .netrc of the environment are not used.
+    """A transport over aiohttp, for the event loop that first uses it.
+
+    Proxy settings and .netrc of the environment are not used.
 
     aiohttp repeats no POST by itself. Raises ValueError for TLS files that cannot be used.
     """

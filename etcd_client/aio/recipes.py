@@ -46,7 +46,7 @@ class Election(BaseElection):
     leader = BaseElection._leader
 
     def campaign(self, value: BytesLike, *, ttl_s: int = 60, timeout_s: float | None = None) -> Leadership:
-        """For `async with`: waits until this program leads, with `value`."""
+        """A campaign for `async with`: waits until this program leads, with `value`."""
         return Leadership(self._client, self.name, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
 
     def observe(self) -> Leaders:

@@ -39,7 +39,10 @@ def describe(
     revoked: Iterable[x509.CertificateRevocationList],
     now: datetime.datetime,
 ) -> Description:
-    """`known`: certificates of possible issuers; `revoked`: the revocation lists to look into."""
+    """Describe a certificate, with its chain and its state.
+
+    `known`: certificates of possible issuers; `revoked`: the revocation lists to look into.
+    """
     chain, is_complete = chain_of(certificate, known)
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     if any(_is_in(certificate, each) for each in revoked):

@@ -87,7 +87,7 @@ def _is_trusted_for_servers(settings: x509.CertificateAux) -> bool:
 
 
 def parse(der: bytes) -> Certificate:
-    """Raises ValueError."""
+    """Read the fields of a certificate in DER. Raises ValueError."""
     try:
         return _fields(der)
     except _MALFORMED:
@@ -95,7 +95,7 @@ def parse(der: bytes) -> Certificate:
 
 
 def readable(certificates: Iterable[bytes]) -> Iterator[Certificate]:
-    """Those that can be parsed."""
+    """The certificates that can be parsed."""
     for der in certificates:
         with suppress(ValueError):
             yield parse(der)

@@ -51,7 +51,7 @@ class Folder:
     now: datetime.datetime
 
     def create_authorities(self, days: int, *, force: bool = False) -> Iterator[Written]:
-        """Both CAs. Raises CertificateError if one exists, unless `force` replaces it."""
+        """Create both CAs. Raises CertificateError if one exists, unless `force` replaces it."""
         existing = [name for name in AUTHORITIES if self._file(name, "key").exists()]
         if existing and not force:
             raise CertificateError(

@@ -26,7 +26,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def read_revocation_list(path: Path) -> x509.CertificateRevocationList:
-    """Raises CertificateError."""
+    """Read a revocation list from a PEM file. Raises CertificateError."""
     content = content_of(path)
     try:
         return x509.load_pem_x509_crl(content)
@@ -35,7 +35,7 @@ def read_revocation_list(path: Path) -> x509.CertificateRevocationList:
 
 
 def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
-    """Raises CertificateError."""
+    """Read an ECDSA key from a PEM file. Raises CertificateError."""
     content = content_of(path)
     try:
         key = serialization.load_pem_private_key(content, password=None)
@@ -47,7 +47,7 @@ def read_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def content_of(path: Path) -> bytes:
-    """Raises CertificateError."""
+    """Read the bytes of a PEM file. Raises CertificateError."""
     try:
         refuse_wide(content := path.read_bytes())
     except OSError as error:
@@ -58,7 +58,7 @@ def content_of(path: Path) -> bytes:
 
 
 def write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
-    """The key in PEM, with mode 0600."""
+    """Write the key in PEM, with mode 0600."""
     form = serialization.PrivateFormat.PKCS8
     content = key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
     replace_file(path, content, mode=0o600)

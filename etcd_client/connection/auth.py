@@ -155,3 +155,7 @@ def is_about_the_token(error: EtcdError) -> bool:
 def header_of(token: str) -> dict[str, str]:
     """The HTTP header that etcd's gateway takes a token from."""
     return {"Authorization": token} if token else {}
+
+
+class CommonNameRefused(Unauthenticated):
+    """The JSON gateway refuses the client's certificate, because it has a common name."""

@@ -24,7 +24,10 @@ Find = Callable[[float], Iterable[str]]
 
 
 class Endpoints:
-    """Thread-safe. `known` is empty until DNS has answered."""
+    """The endpoints of a client, and which of them have failed.
+
+    Thread-safe. `known` is empty until DNS has answered.
+    """
 
     def __init__(self, known: tuple[str, ...], find: Find | None, clock: Callable[[], float]) -> None:
         self.known = known
@@ -42,7 +45,7 @@ class Endpoints:
         return known[at:] + known[:at]
 
     def answered(self) -> None:
-        """An endpoint has answered."""
+        """Forget earlier failures, because an endpoint has answered."""
         if self._failed:
             self._failed.clear()
 

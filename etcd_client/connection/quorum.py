@@ -32,7 +32,10 @@ async def diagnose(fetch: Fetch) -> str:
 
 
 async def _members(fetch: Fetch) -> list[Member]:
-    """Empty if the member does not tell them. Only the list of v3 marks learners."""
+    """The members, as one of them lists them.
+
+    Empty if the member does not tell them. Only the list of v3 marks learners.
+    """
     try:
         listed = json.loads(await fetch("/v3/cluster/member/list", {}))["members"]
         return [Member.from_json(each) for each in listed]
@@ -49,7 +52,10 @@ def _members_of_v2(content: bytes) -> list[Member]:
 
 
 def describe(members: Sequence[Member], connected: Collection[int]) -> str:
-    """connected: the IDs of the member that was asked, and of those to which it has a link."""
+    """Say why the cluster has no leader, and what to do.
+
+    connected: the IDs of the member that was asked, and of those to which it has a link.
+    """
     voters = [member for member in members if not member.is_learner]
     missing = [member for member in voters if member.member_id not in connected]
     if not voters or not connected:
@@ -70,6 +76,6 @@ def describe(members: Sequence[Member], connected: Collection[int]) -> str:
 
 
 def _named(member: Member) -> str:
-    """A member has no name until its first start."""
+    """A member's name and address, for a message. A member has no name until its first start."""
     place = f"{member.member_id:x} at {' '.join(member.peer_urls)}"
     return f"{member.name} ({place})" if member.name else f"{place} (added, never started)"

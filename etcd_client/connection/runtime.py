@@ -195,7 +195,7 @@ class Condition:
         changed.set()
 
     async def wait_for(self, is_true: Callable[[], bool], timeout_s: float | None) -> bool:
-        """False if the time is over first."""
+        """Wait until `is_true` holds. False if the time is over first."""
         began_s = monotonic()
         while True:
             changed = self._changed

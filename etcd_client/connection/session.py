@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from etcd_client.arguments import all_of
-from etcd_client.connection.auth import Tokens, header_of, is_about_the_token
+from etcd_client.connection.auth import CommonNameRefused, Tokens, header_of, is_about_the_token
 from etcd_client.connection.endpoints import Endpoints, Find
 from etcd_client.connection.history import History
 from etcd_client.connection.runtime import THREADS, Runtime, blocking, finish
@@ -180,7 +180,7 @@ class BaseSession:
         return self._closing.is_set()
 
     async def close_async(self) -> None:
-        """No further calls; waits between attempts end now."""
+        """Close the session: no further calls; waits between attempts end now."""
         self._closing.set()
         await self._transport.close()
 
@@ -280,7 +280,7 @@ class BaseSession:
         return text
 
     async def _probe(self, endpoint: str, path: str, body: Json | None) -> bytes:
-        """See `quorum.Fetch`."""
+        """Fetch a page that may explain a failure; see `quorum.Fetch`."""
         request = Request(
             url=endpoint + path,
             body=b"" if body is None else _encoded(body),
@@ -617,7 +617,7 @@ def _error_answer(status: int, content: bytes, endpoint: str, *, repeatable: boo
             "with authentication on, the JSON gateway refuses client certificates that have a common name: "
             "use one without, such as `etcd-pyctl cert client` creates"
         )
-        return from_status(16, text, endpoint=endpoint, repeatable=repeatable)
+        return CommonNameRefused(text, code=16, endpoint=endpoint)
     text = f"HTTP status {status}: {words}"
     if status in (404, 405):
         return from_status(UNIMPLEMENTED, text, endpoint=endpoint, repeatable=repeatable)

@@ -82,7 +82,7 @@ def _full_names(record: str) -> list[str]:
 
 
 def _targets(record: str, answer: dns.resolver.Answer) -> tuple[Target, ...]:
-    """Raises NoTarget."""
+    """The hosts and ports in an answer of DNS. Raises NoTarget."""
     from dns.rdtypes.IN.SRV import SRV
 
     assert answer.rrset is not None

@@ -27,8 +27,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """ca_file: CAs (PEM) trusted instead of the system's. cert: `(certificate, key)`, PEM files.
-    server_name: what the server's certificate must be for, instead of the host in its URL.
+    """The TLS settings of a client.
+
+    ca_file: CAs (PEM) trusted instead of the system's. cert: `(certificate, key)`, PEM files. server_name:
+    what the server's certificate must be for, instead of the host in its URL.
     """
 
     ca_file: str | None = None

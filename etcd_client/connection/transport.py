@@ -98,7 +98,7 @@ class Response(Protocol):
         ...
 
     def abort(self) -> None:
-        """From any thread: ends the body now; a blocked `chunks` returns or raises ConnectionLost."""
+        """End the body now, from any thread; a blocked `chunks` returns or raises ConnectionLost."""
         ...
 
     def close(self) -> None:
@@ -111,7 +111,7 @@ class BinarySnapshot(Protocol):
     """A Response whose snapshot does not arrive as JSON. A detour through JSON would double its time."""
 
     def snapshot_frames(self) -> Iterator[dict[str, Any]]:
-        """In place of `chunks`: the decoded lines, with each `blob` as bytes. Raises as `chunks`."""
+        """The decoded lines, with each `blob` as bytes; used in place of `chunks`. Raises as `chunks`."""
         ...
 
 
@@ -132,10 +132,10 @@ class Answer:
         return iter([self._content] if self._content else [])
 
     def abort(self) -> None:
-        """There is nothing to wait for."""
+        """Do nothing: there is nothing to wait for."""
 
     def close(self) -> None:
-        """It has no connection."""
+        """Do nothing: it has no connection."""
 
 
 class Transport(Protocol):

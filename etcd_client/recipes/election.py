@@ -126,7 +126,10 @@ class Election(BaseElection):
     leader = blocking(BaseElection._leader)
 
     def campaign(self, value: BytesLike, *, ttl_s: int = 60, timeout_s: float | None = None) -> Leadership:
-        """For `with`: waits until this program leads, with `value`. ttl_s and timeout_s as for a lock."""
+        """A campaign for `with`: waits until this program leads, with `value`.
+
+        ttl_s and timeout_s as for a lock.
+        """
         return Leadership(self._client, self.name, value=value, ttl_s=ttl_s, timeout_s=timeout_s)
 
     def observe(self) -> Leaders:

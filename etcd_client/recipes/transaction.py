@@ -86,7 +86,10 @@ class BaseTransaction(Scope):
         self._written[to_bytes(key)] = None, write
 
     def require(self, *comparisons: Compare) -> None:
-        """The commit raises FailedPrecondition unless these are true, such as the `fence` of a lock."""
+        """Add conditions to the commit.
+
+        The commit raises FailedPrecondition unless these are true, such as the `fence` of a lock.
+        """
         required = all_of("comparisons", comparisons, Compare, "comparisons, made with etcd_client.compare")
         self._check_open()
         self._required += required

@@ -55,7 +55,7 @@ class Node:
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> Node:
-        """From the JSON of the server."""
+        """Read a node from the JSON of the server."""
         return cls(
             key=fields.get("key", ""),
             value=fields.get("value", ""),

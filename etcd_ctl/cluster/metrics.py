@@ -19,7 +19,7 @@ def values(settings: Settings, endpoint: str) -> dict[str, float]:
 
 
 def read(settings: Settings, endpoint: str, parse: Callable[[str], dict[str, float]]) -> dict[str, float]:
-    """Raises Failure."""
+    """Fetch and parse the metrics of an endpoint. Raises Failure."""
     from etcd_client.connection.over_requests import RequestsTransport  # most commands do without
 
     url = f"{settings.url(endpoint)}/metrics"
@@ -45,7 +45,10 @@ def parsed(text: str) -> dict[str, float]:
 
 
 def series(text: str) -> dict[str, float]:
-    """By name with labels, which are sorted and not escaped: `name{a="1",b="2"}`. Raises ValueError."""
+    """The samples of a page, by name with labels, which are sorted and not escaped: `name{a="1",b="2"}`.
+
+    Raises ValueError.
+    """
     from prometheus_client.parser import text_string_to_metric_families  # most commands do without
 
     found = {}

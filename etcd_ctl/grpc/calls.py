@@ -36,7 +36,10 @@ _ALL_WATCHES = "-1"
 
 
 class GrpcTransport:
-    """Each call has a connection to itself, which later calls use again. Thread-safe."""
+    """Makes the requests of the JSON gateway as gRPC calls.
+
+    Each call has a connection to itself, which later calls use again. Thread-safe.
+    """
 
     def __init__(self, tls: Tls, verifier: LiveVerifier, options: Options) -> None:
         self._tls = tls
@@ -49,7 +52,7 @@ class GrpcTransport:
         self._closed = False
 
     def send(self, request: Request) -> Response:
-        """Raises OtherProtocol, too."""
+        """Make the request as a gRPC call. Raises OtherProtocol, too."""
         path = urlsplit(request.url).path
         name, endpoint = _NAMES[path], request.url.removesuffix(path)
         try:

@@ -48,7 +48,10 @@ _Inbox = deque[bytes | End]
 
 
 class Options(NamedTuple):
-    """ping_interval_s: of silence before a ping, while a call waits; 0: no pings. A size of 0: no limit."""
+    """The keepalive and the size limits of a connection.
+
+    ping_interval_s: of silence before a ping, while a call waits; 0: no pings. A size of 0: no limit.
+    """
 
     ping_interval_s: float
     ping_timeout_s: float
@@ -175,7 +178,7 @@ class Connection:
             self._call = self._channel.open(deque(), path, metadata, request, is_last=is_last)
 
     def send(self, request: bytes) -> None:
-        """A further, small request of the call. The thread that receives notices if it fails."""
+        """Send a further, small request of the call. The thread that receives notices if it fails."""
         with self._lock, suppress(OSError):
             self._channel.send(self._call, request)
             self._write()
@@ -202,7 +205,8 @@ class Connection:
         gap_s: float,
         timeout_s: float,
     ) -> list[bytes | None]:
-        """Many calls, each sent without waiting for the earlier ones: the response of each that was begun.
+        """Make many calls, each sent without waiting for the earlier ones: the response of each that was
+        begun.
 
         It raises nothing: a call that fails has None, and the caller repeats it in the usual way.
         gap_s: the least time between two calls. timeout_s: of a silence.
@@ -240,7 +244,10 @@ class Connection:
             self._socket.close()
 
     def _keep(self, call: Call[_Inbox], item: bytes | End) -> None:
-        """A response counts as taken at once, because nothing is read while the caller has one."""
+        """Put an item into the inbox of its call.
+
+        A response counts as taken at once, because nothing is read while the caller has one.
+        """
         call.owner.append(item)
         if isinstance(item, bytes):
             self._channel.taken(call)
@@ -311,5 +318,5 @@ class Connection:
 
 
 def _response(inbox: _Inbox) -> bytes | None:
-    """That of a unary call that has succeeded."""
+    """The response of a unary call that has succeeded."""
     return inbox[0] if len(inbox) == 2 and isinstance(inbox[0], bytes) and inbox[1] is None else None

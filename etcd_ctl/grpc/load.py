@@ -79,7 +79,7 @@ class Calls:
         self.use(token)
 
     def use(self, token: str) -> None:
-        """The token of further calls."""
+        """Set the token of further calls."""
         self.token = token
         headers = request_headers(self.url, path_of("Put"), [("token", token)] if token else [])
         # Without the dynamic table the bytes are the same for each call.
@@ -96,7 +96,10 @@ class Calls:
         self._next_id += 2
 
     def receive(self, data: bytes) -> Iterator[tuple[float, str]]:
-        """For each call that ends: when it began, and its error or "". Raises ConnectionLost."""
+        """Parse received bytes, and yield for each call that ends: when it began, and its error or "".
+
+        Raises ConnectionLost.
+        """
         data, at, data_bytes = self._unparsed + data, 0, 0
         while len(data) - at >= _HEAD.size:
             head, flags, stream_id = _HEAD.unpack_from(data, at)
@@ -186,7 +189,9 @@ class Load:
         self._renewed_s: dict[str, float] = {}
 
     def run(self, due: Callable[[float, int], int | None]) -> Measured:
-        """Raises Unreachable if no endpoint accepts a connection.
+        """Send puts as they become due, and measure them.
+
+        Raises Unreachable if no endpoint accepts a connection.
 
         due: from the seconds that have passed and the puts that have begun, how many should have begun by
         now; None at the end.

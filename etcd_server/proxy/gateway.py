@@ -111,7 +111,7 @@ class _Gateway:
             await checking
 
     def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """For example, no descriptor is left for a further client."""
+        """Log an error of the event loop. For example, no descriptor is left for a further client."""
         self._log.write(logging.WARNING, context["message"], {"error": str(context.get("exception", ""))})
 
     async def _join(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -126,7 +126,7 @@ class Pages:
         exchange.respond(HttpAnswer(200, [("Content-Type", METRICS_CONTENT_TYPE)], page))
 
     def collect(self) -> Iterator[Metric]:
-        """For prometheus_client."""
+        """The proxy's metrics, for prometheus_client."""
         for name, measure in METRICS.items():
             family = GaugeMetricFamily if measure.type == "gauge" else CounterMetricFamily
             yield family(name, measure.help, measure.value(self._relay, self._pool))

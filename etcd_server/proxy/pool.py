@@ -46,7 +46,10 @@ class Security(NamedTuple):
 
 @dataclass(slots=True)
 class _Member:
-    """is_wanted: set when it may need a further connection. failed_checks: in a row."""
+    """The connections to one member, and its health.
+
+    is_wanted: set when it may need a further connection. failed_checks: in a row.
+    """
 
     connections: list[Connection] = field(default_factory=list)
     is_wanted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -213,7 +216,10 @@ class Pool:
             await asyncio.sleep(pause_s)
 
     async def _keep_checking(self, endpoint: Endpoint, member: _Member) -> None:
-        """A member whose disk hangs keeps its connections and answers pings, but no call."""
+        """Check a member's health at intervals.
+
+        A member whose disk hangs keeps its connections and answers pings, but no call.
+        """
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
             connection = next((each for each in member.connections if each.has_room), None)
@@ -228,7 +234,10 @@ class Pool:
                     each.abort()
 
     async def _passes_check(self, connection: Connection) -> bool:
-        """The check needs no user, and leaves no line in the member's logs."""
+        """Whether the member passes a health check on this connection.
+
+        The check needs no user, and leaves no line in the member's logs.
+        """
         number = next(self._check_numbers)
         answer = self._checks[number] = self._loop.create_future()
         connection.open(Open(number, _CHECK, "", requires_leader=False, request=b"", is_last=True))
@@ -246,7 +255,7 @@ class Pool:
         return item != _NOT_SERVING and not is_unavailable
 
     async def _connect(self, endpoint: Endpoint, member: _Member) -> Connection:
-        """Raises OSError, ConfigError."""
+        """Open a connection to a member. Raises OSError, ConfigError."""
         verifier = await asyncio.to_thread(self._security.verifier) if endpoint.is_tls else None
 
         async def attempt(

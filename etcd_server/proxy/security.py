@@ -56,7 +56,7 @@ def is_wanted_to_members(values: Values) -> bool:
 
 
 def to_members(values: Values) -> Security:
-    """Raises ConfigError."""
+    """The TLS settings for connections to members. Raises ConfigError."""
     if bool(values["cert"]) != bool(values["key"]):
         raise ConfigError("--cert, --key: expected both or none")
     if values["insecure-skip-tls-verify"]:

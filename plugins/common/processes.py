@@ -77,7 +77,10 @@ def new_errors(pid: int, logs: Iterable[str], error: re.Pattern[str]) -> Callabl
 
 
 def _size(path: str) -> int | None:
-    """None for all but regular files: reading a pipe or a terminal would take its data away."""
+    """The size of a file.
+
+    None for all but regular files: reading a pipe or a terminal would take its data away.
+    """
     try:
         return os.path.getsize(path) if os.path.isfile(path) else None
     except OSError:

@@ -45,7 +45,10 @@ class Records(Reader):
 
 
 def _text_or_json(convert: Callable[[Any], Any]) -> Callable[[str], Any]:
-    """A key has no type: its value is a text if the field takes that text, and otherwise JSON."""
+    """Make a converter accept the text of a key.
+
+    A key has no type: its value is a text if the field takes that text, and otherwise JSON.
+    """
 
     def convert_text(text: str) -> Any:
         try:

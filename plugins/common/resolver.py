@@ -70,7 +70,10 @@ def _answer(found: tuple[str, ...] | OSError | None, last: tuple[str, ...]) -> A
 
 
 def _all_at_once(names: Sequence[str], timeout_s: float) -> dict[str, tuple[str, ...] | OSError]:
-    """getaddrinfo has no time limit and cannot be cancelled, so daemon threads call it."""
+    """Resolve the names in parallel, within a time limit.
+
+    getaddrinfo has no time limit and cannot be cancelled, so daemon threads call it.
+    """
     found: dict[str, tuple[str, ...] | OSError] = {}
     remaining = iter(names)
     deadline_s = time.monotonic() + timeout_s

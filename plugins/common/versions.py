@@ -19,7 +19,10 @@ _TIMEOUT_S = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """``name`` is for messages. Both methods raise RenderError if the program is there, but fails."""
+    """An installed program, which can be asked for its version.
+
+    ``name`` is for messages. Both methods raise RenderError if the program is there, but fails.
+    """
 
     name: str
     binary: str

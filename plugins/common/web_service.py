@@ -71,13 +71,16 @@ def ports(address: str) -> Sequence[int]:
 
 
 def path_access(use: Use, path: str, where: str) -> Iterator[Access]:
-    """Nothing for a path that is only known when the service runs."""
+    """The access to a path. Nothing for a path that is only known when the service runs."""
     if path.startswith("/") and "$" not in path and "\0" not in path:
         yield Access(use, path, where)
 
 
 def destinations(resource: Resource, plugin: str) -> Iterator[Access]:
-    """The service is to read the files of the plugin's templates, also those that are not written yet."""
+    """The accesses to the resource's files.
+
+    The service is to read the files of the plugin's templates, also those that are not written yet.
+    """
     for template in resource.templates:
         if not template.for_each and template.src.startswith(f"{plugin}:"):
             yield Access(Use.READ, template.dest)

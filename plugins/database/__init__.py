@@ -174,7 +174,7 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 @hookimpl
 def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
-    """pgbouncer shows the marker of the file that it has read."""
+    """Report the state of pgbouncer. pgbouncer shows the marker of the file that it has read."""
     settings = settings_of(resource)
     if settings is None or not settings.pgbouncer:
         return None
@@ -223,7 +223,7 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
 
 @hookimpl
 def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """pgbouncer has read the files that are on disk, and runs as they say."""
+    """Check that pgbouncer has read the files that are on disk, and runs as they say."""
     settings = settings_of(resource)
     if settings is None or not settings.pgbouncer:
         return None

@@ -84,7 +84,9 @@ def _users(entries: Mapping[str, str], running: Sequence[Row], is_whole: bool) -
 
 
 def _settings(entries: Mapping[str, str], running: Sequence[Row], is_whole: bool) -> Iterator[str]:
-    """Only those that need a restart: the marker shows that the others have been read."""
+    """The settings that differ from the running ones; only those that need a restart: the marker shows that
+    the others have been read.
+    """
     for row in running:
         name = row["key"]
         wanted = entries.get(name, row.get("default") if is_whole and name in _DEFAULTED else None)
@@ -93,7 +95,10 @@ def _settings(entries: Mapping[str, str], running: Sequence[Row], is_whole: bool
 
 
 def _same(written: str, shown: str) -> bool:
-    """The console shows numbers in decimal, a default for a negative one, and modes in small letters."""
+    """Whether a written value equals the one that pgbouncer shows.
+
+    The console shows numbers in decimal, a default for a negative one, and modes in small letters.
+    """
     if re.fullmatch(r"0[0-7]+", written) and shown in (str(int(written, 8)), str(int(written))):
         return True
     if re.fullmatch(r"(?i)session|transaction|statement", written) and written.lower() == shown:

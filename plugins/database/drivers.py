@@ -23,7 +23,9 @@ _MYSQL2_CHECK = (
 
 
 def go_dsn(database: Database) -> str:
-    """For pgx and lib/pq, go-sql-driver/mysql (its README, "DSN"), go-redis, or MongoDB's driver."""
+    """The connection string for pgx and lib/pq, go-sql-driver/mysql (its README, "DSN"), go-redis, or
+    MongoDB's driver.
+    """
     if database.engine == POSTGRESQL:
         return formats.libpq_dsn(database, postgresql_drivers.GO)
     if database.engine == REDIS:
@@ -42,7 +44,9 @@ def go_dsn(database: Database) -> str:
 
 
 def dotnet_string(database: Database) -> str:
-    """For Npgsql or MySqlConnector, quoted for ADO.NET's ``DbConnectionStringBuilder``; MongoDB's URL."""
+    """The connection string for Npgsql or MySqlConnector, quoted for ADO.NET's ``DbConnectionStringBuilder``;
+    MongoDB's URL.
+    """
     if database.engine == MONGODB:
         return formats.mongodb_url(database, "dotnet")
     database.need("dotnet_string", POSTGRESQL, MYSQL)
@@ -101,7 +105,10 @@ def rails_yaml(database: Database, environment: str) -> str:
 
 
 def yaml_text(text: str) -> str:
-    """Rails runs the file through ERB first, where ``<%`` starts Ruby code. So ``<`` is escaped."""
+    """Quote a text for database.yml.
+
+    Rails runs the file through ERB first, where ``<%`` starts Ruby code. So ``<`` is escaped.
+    """
     import yaml  # slow to import
 
     return yaml.safe_dump(text, default_style='"', width=math.inf).strip().replace("<", "\\x3C")

@@ -42,7 +42,7 @@ _DEFAULT_SOCKET_FOLDERS = ("/tmp", "/run/postgresql", "/var/run/postgresql")
 
 
 def encoded(text: str) -> str:
-    """Percent-encoded, for any part of a URL."""
+    """The text, percent-encoded, for any part of a URL."""
     return quote(text, safe="")
 
 

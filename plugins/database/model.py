@@ -106,7 +106,7 @@ class Database:
         return replace(self, hosts=tuple((host or "localhost", port) for host, port in self.hosts))
 
     def need(self, form: str, *engines: str) -> None:
-        """RenderError if the format is for other engines."""
+        """Raise RenderError if the format is for other engines."""
         if self.engine not in engines:
             self.refuse(f"{form} is for {' and '.join(engines)}, not for {self.engine}")
 

@@ -40,7 +40,7 @@ def _milliseconds(name: str) -> Translation:
 
 
 def _utf8_only(value: str) -> Mapping[str, str] | None:
-    """For drivers whose character set is utf8mb4, which includes utf8."""
+    """Accept only UTF-8, for drivers whose character set is utf8mb4, which includes utf8."""
     return {} if value.lower() in ("utf8mb4", "utf8mb3", "utf8") else None
 
 

@@ -226,7 +226,10 @@ def _parameters(engine: str, driver: Driver, name: str, value: str) -> Mapping[s
 
 
 def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:
-    """No refusal, because a later version of the driver may know the option."""
+    """Warn of an option that the driver is not known to have.
+
+    No refusal, because a later version of the driver may know the option.
+    """
     if not re.fullmatch(driver.known_others, name):
         near = tables.nearest(
             name, list(POSTGRESQL_OPTIONS if database.engine == POSTGRESQL else MYSQL_OPTIONS)

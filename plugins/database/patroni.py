@@ -51,7 +51,7 @@ def _object(view: View, key: str) -> Mapping[str, Any]:
 
 
 def _takes_reads(member: Mapping[str, Any]) -> bool:
-    """The condition of Patroni's own page ``/replica``."""
+    """Whether a member serves reads, by the condition of Patroni's own page ``/replica``."""
     tags = member.get("tags")
     excluded = isinstance(tags, dict) and tags.get("noloadbalance")
     return member.get("state") == "running" and member.get("role") == "replica" and not excluded

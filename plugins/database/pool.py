@@ -102,7 +102,10 @@ def _refuse_unknown(where: str, settings: Iterable[str], known: Sequence[str]) -
 
 
 def _connection(database: Database) -> str:
-    """Without ``dbname`` or ``user``, pgbouncer uses those of each client."""
+    """The connection string of a database in pgbouncer.ini.
+
+    Without ``dbname`` or ``user``, pgbouncer uses those of each client.
+    """
     ports = {port for _, port in database.hosts}
     if len(ports) != 1:
         database.refuse("pgbouncer knows one port for all hosts")

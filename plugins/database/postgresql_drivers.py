@@ -32,7 +32,7 @@ def _on_libpq(title: str, group: str, known_others: str) -> Driver:
 
 
 def with_implied_mode(database: Database) -> Database:
-    """With the ``sslmode`` that libpq derives from ``sslrootcert``, for drivers that do not."""
+    """The database with the ``sslmode`` that libpq derives from ``sslrootcert``, for drivers that do not."""
     options = standard(database, database.options, set())
     authority, mode = options.get("sslrootcert"), options.get("sslmode")
     if authority == "system" and mode in (None, "require"):

@@ -82,7 +82,10 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         return list(model.leaves(view, settings.top if top is None else top))
 
     def environment(view: View, top: str | None = None) -> str:
-        """Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace."""
+        """Write the keys below ``top`` as an environment file.
+
+        Only secrets must be exact: in another value, ${NAME} may be meant for dotenv to replace.
+        """
         is_sensitive = any(template.sensitive for template in view.resource.templates)
 
         def is_exact(name: str) -> bool:

@@ -111,7 +111,10 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Adapted | None:
-    """Neither a backend without keys nor a host name that does not resolve may stop the other servers."""
+    """Adapt the files to missing backends and unresolved names.
+
+    Neither a backend without keys nor a host name that does not resolve may stop the other servers.
+    """
     settings = settings_of(resource)
     return None if settings is None else references.adapt(resource, settings.conf, files, previous)
 
@@ -231,7 +234,9 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
 
 @hookimpl
 def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """The running process has read the files on disk, and its servers are in the states that they give."""
+    """Check that the running process has read the files on disk, and its servers are in the states that they
+    give.
+    """
     settings = settings_of(resource)
     if settings is None or not settings.socket:
         return None

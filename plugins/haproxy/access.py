@@ -26,7 +26,7 @@ _DATAGRAMS = re.compile(r"(quic|udp)[46]?@|dgram\+")
 
 
 def accesses(conf: Sequence[str], files: Mapping[str, bytes], removed: Collection[str]) -> Iterator[Access]:
-    """``files`` are future contents by destination."""
+    """The ports and paths that HAProxy would use. ``files`` are future contents by destination."""
     staged = {os.path.realpath(dest): content for dest, content in files.items()}
     gone = set(map(os.path.realpath, removed))
     folders: dict[str, str] = {}

@@ -83,7 +83,9 @@ def _check(value: Any) -> str:
 
 
 def _either(true: str, false: str) -> Callable[[bool], list[Directive]]:
-    """For a parameter that a server must be able to turn off again after ``default-server``."""
+    """A writer with one word for true and one for false, for a parameter that a server must be able to turn
+    off again after ``default-server``.
+    """
     return lambda value: [line(true if value else false)]
 
 

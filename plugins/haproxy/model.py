@@ -131,7 +131,9 @@ def _http_check(keys: Keys, release: Release, top: str, values: Values) -> Itera
 
 
 def _old_http_check(request: tuple[str, str], values: Values) -> Iterator[Directive]:
-    """Before 2.2, ``status`` takes no range or list, and headers follow the version of HTTP.
+    """The directives of an HTTP check for old releases.
+
+    Before 2.2, ``status`` takes no range or list, and headers follow the version of HTTP.
 
     The template writes that version and the header's name before the host: their escapes are no value.
     """

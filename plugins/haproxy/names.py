@@ -43,7 +43,10 @@ def _methods(answers: Mapping[str, resolver.Answer], last: Mapping[str, str]) ->
 
 
 def _with_methods(text: str, methods: Mapping[str, str]) -> str:
-    """Only a reload makes HAProxy look again, so the methods are part of the structure."""
+    """Add to each named server the methods that find its address.
+
+    Only a reload makes HAProxy look again, so the methods are part of the structure.
+    """
     used = [methods[name] for name in _NAMED.findall(text)]
     text = _NAMED.sub(lambda found: f"{found[0]} init-addr {methods[found[1]]}", text)
     if wanted := runtime.wanted(text):

@@ -33,7 +33,10 @@ _LASTING = re.compile(r"^ +(?:mode|stick-table) .*\n", re.MULTILINE)
 
 @dataclass(slots=True)
 class _Uses:
-    """``named`` has the mode of the section that names a backend. ``patterns`` match computed names."""
+    """The backends that a configuration defines and names.
+
+    ``named`` has the mode of the section that names a backend. ``patterns`` match computed names.
+    """
 
     defined: set[str] = field(default_factory=set)
     named: dict[str, str] = field(default_factory=dict)

@@ -19,7 +19,10 @@ _RESOLVED = re.compile(rf"{_COMMENT.pattern}((?:\n.*)*?)\n# end$", re.MULTILINE)
 def adapt(
     files: Mapping[str, bytes], previous: Mapping[str, bytes], dnsmasq: Collection[str], timeout_s: float
 ) -> Adapted:
-    """``dnsmasq``: the destinations that are dnsmasq's configuration; the others are hosts files."""
+    """Resolve the host names in the files.
+
+    ``dnsmasq``: the destinations that are dnsmasq's configuration; the others are hosts files.
+    """
     texts = {dest: text for dest, text in resolver.texts(files).items() if _COMMENT.search(text)}
     names = (name for text in texts.values() for _, name in _COMMENT.findall(text))
     answers = resolver.resolve(names, _known(previous), timeout_s)

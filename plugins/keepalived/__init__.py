@@ -72,5 +72,8 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
-    """A reload keeps the state of each instance, so no address moves unless the new file requires it."""
+    """Reload keepalived.
+
+    A reload keeps the state of each instance, so no address moves unless the new file requires it.
+    """
     return service.reload(settings_of(resource), resource, applied, units.RELOAD)

@@ -29,7 +29,10 @@ _SCRIPTS = ("firstaction", "prerotate", "postrotate", "lastaction")
 
 
 def logs(view: View, folder: str, scripts: Mapping[str, Lines]) -> dict[str, Record]:
-    """By name: ``paths``, ``directives`` as lists of words, and ``scripts``. RenderError for a wrong key."""
+    """The logs to rotate, by name: ``paths``, ``directives`` as lists of words, and ``scripts``.
+
+    RenderError for a wrong key.
+    """
     fields: Fields = {
         "paths": several(path_below(folder, "[*?]")),
         "frequency": choice(("hourly", "daily", "weekly", "monthly", "yearly")),

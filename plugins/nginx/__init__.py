@@ -151,7 +151,10 @@ def _unloaded_edits(settings: Settings, files: Mapping[str, bytes]) -> list[str]
 
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
-    """nginx tests a copy of the whole configuration with the staged files, and says which it has read."""
+    """Check the staged files.
+
+    nginx tests a copy of the whole configuration with the staged files, and says which it has read.
+    """
     settings = settings_of(resource)
     if settings is None or not settings.check:
         return None

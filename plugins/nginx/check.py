@@ -35,7 +35,7 @@ def check(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -
         raise CheckError(f"nginx would not read {unread[0]}: {why}")
 
 
-def _run(copy: tree.Tree, invocation: Invocation, user: procfs.Credentials | None, timeout_s: float) -> str:
+def _run(copy: tree.Tree, invocation: Invocation, user: procfs.ProcessUser | None, timeout_s: float) -> str:
     """Return the output of ``nginx -T``. Raises CheckError."""
     command = [invocation.binary, "-c", copy.main, "-T", "-q"]
     if invocation.prefix:
@@ -58,7 +58,7 @@ def _run(copy: tree.Tree, invocation: Invocation, user: procfs.Credentials | Non
     return os.fsdecode(dump.read_bytes())
 
 
-def _other_user(invocation: Invocation) -> procfs.Credentials | None:
+def _other_user(invocation: Invocation) -> procfs.ProcessUser | None:
     """Return the master's user, unless that is the agent's, or the agent may not switch users."""
     user, own = invocation.user, procfs.credentials(os.getpid())
     if user is None or own is None or user.uid == own.uid:
@@ -66,7 +66,7 @@ def _other_user(invocation: Invocation) -> procfs.Credentials | None:
     return user if own.has("CAP_SETUID") and own.has("CAP_SETGID") else None
 
 
-def _hand_over(directory: str, user: procfs.Credentials) -> None:
+def _hand_over(directory: str, user: procfs.ProcessUser) -> None:
     """Let only this user read the copy. Its top stays the agent's, so the user cannot replace entries."""
     for folder, folders, files in os.walk(directory):
         for path in (Path(folder, name) for name in (*folders, *files)):
@@ -76,7 +76,7 @@ def _hand_over(directory: str, user: procfs.Credentials) -> None:
     os.chmod(directory, 0o711)
 
 
-def _switch_to(user: procfs.Credentials | None) -> list[str]:
+def _switch_to(user: procfs.ProcessUser | None) -> list[str]:
     """Return the words that run a command as this user."""
     if user is None:
         return []

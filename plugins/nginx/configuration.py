@@ -22,7 +22,9 @@ _WILDCARDS = frozenset("*?[")
 
 @dataclass(slots=True, eq=False)
 class File:
-    """``path`` is the name by which nginx first reads the file; ``real`` is that without symlinks.
+    """One parsed file of the configuration.
+
+    ``path`` is the name by which nginx first reads the file; ``real`` is that without symlinks.
 
     ``includes`` has the files of each ``include``, unless it names a missing file. The text keeps every byte.
     """
@@ -85,11 +87,14 @@ class Configuration:
         self.main = self._load(conf, ())
 
     def directives(self) -> Iterator[Directive]:
-        """In nginx's order. Those of a file that is included twice come twice."""
+        """All directives, in nginx's order. Those of a file that is included twice come twice."""
         return self._walk(self.main, ())
 
     def path(self, word: str) -> str:
-        """nginx looks for included files and certificates relative to its main file."""
+        """The path that a word of a directive names.
+
+        nginx looks for included files and certificates relative to its main file.
+        """
         return os.path.join(self.folder, word)
 
     def _walk(self, file: File, outer: tuple[Directive, ...]) -> Iterator[Directive]:

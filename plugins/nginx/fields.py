@@ -54,7 +54,7 @@ _RETRY = ("error", "timeout", "invalid_header", "http_500", "http_502", "http_50
 
 
 def _fail_timeout(value: Any) -> str:
-    """nginx also takes 0, and several units as in "1m30s"."""
+    """Convert the value of ``fail_timeout``. nginx also takes 0, and several units as in "1m30s"."""
     return _any_time(str(value) if type(value) is int else value)
 
 
@@ -84,7 +84,10 @@ def _access(verb: str, networks: tuple[str, ...]) -> Iterator[Directive]:
 
 
 def map_entry(match: str, value: str) -> Directive:
-    """nginx takes some words for parameters of the map, also in quotes; "include" would read any file."""
+    """One entry of a ``map``.
+
+    nginx takes some words for parameters of the map, also in quotes; "include" would read any file.
+    """
     special = match in ("default", "hostnames", "include", "volatile") or match.startswith("\\")
     return line("{} {}", syntax.Quoted(f"\\{match}" if special else match), value)
 

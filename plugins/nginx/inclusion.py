@@ -23,7 +23,10 @@ _SERVERS = re.compile(rb".*\n# The servers of (\S+)\n")
 
 @dataclass(frozen=True, slots=True)
 class Unread:
-    """``is_fault``: nginx serves something else than the keys say."""
+    """A written file that nginx does not read.
+
+    ``is_fault``: nginx serves something else than the keys say.
+    """
 
     message: str
     is_fault: bool
@@ -36,7 +39,10 @@ def servers_key(content: bytes) -> str | None:
 
 
 def unread(conf: str, files: Mapping[str, bytes]) -> Iterator[Unread]:
-    """``files`` are those of a resource. A configuration that cannot be read is for the check to report."""
+    """Find the written files that nginx does not include.
+
+    ``files`` are those of a resource. A configuration that cannot be read is for the check to report.
+    """
     ours = {dest: content for dest, content in files.items() if content.startswith(resolver.HEADER)}
     if not ours:
         return

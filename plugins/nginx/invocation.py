@@ -29,7 +29,7 @@ class Invocation:
     binary: str
     prefix: str = ""
     directives: str = ""
-    user: procfs.Credentials | None = None
+    user: procfs.ProcessUser | None = None
 
     def path(self, word: str) -> str:
         """Return the absolute path of a log, a pid file or a folder, which may be relative to the prefix."""

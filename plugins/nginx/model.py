@@ -227,7 +227,10 @@ class _Http:
 
 
 def _sticky_maps(cookie: str) -> list[Directive]:
-    """A new client is hashed by the ID of its first request, and gets this ID as its cookie."""
+    """The maps that keep a client at one server by a cookie.
+
+    A new client is hashed by the ID of its first request, and gets this ID as its cookie.
+    """
     sent = syntax.Quoted(f"$cookie_{cookie}")
     return [
         line("map {} {}", sent, syntax.Quoted(variable)).around(

@@ -51,7 +51,7 @@ def _with_addresses(text: str, answers: Mapping[str, resolver.Answer]) -> str:
 
 
 def with_new_marker(text: str) -> str:
-    """The marker must differ if the file does."""
+    """The text with a marker that is computed from it. The marker must differ if the file does."""
     if marker := MARKER.search(text):
         digest = hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()[:16]
         return text.replace(marker[1], digest)

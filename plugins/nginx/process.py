@@ -160,7 +160,10 @@ class Nginx:
         return self._resolved(pid, conf)
 
     def _resolved(self, pid: int, path: str) -> str | None:
-        """nginx takes a relative path from its prefix, and a relative prefix from its working directory."""
+        """The absolute path that this process means.
+
+        nginx takes a relative path from its prefix, and a relative prefix from its working directory.
+        """
         if not os.path.isabs(path):
             prefix = option(pid, "p") or built_prefix(self._binary_of(pid))
             path = os.path.join(prefix, path)

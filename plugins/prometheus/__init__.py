@@ -89,7 +89,10 @@ def agent_check_settings(resource: Resource) -> None:
 
 @hookimpl
 def agent_observe(resource: Resource) -> ServiceState | None:
-    """Prometheus follows its files, so it only has to run. It is never taken for starting."""
+    """Report whether Prometheus runs.
+
+    Prometheus follows its files, so it only has to run. It is never taken for starting.
+    """
     settings = settings_of(resource)
     if settings is None or not settings.api:
         return None
@@ -111,7 +114,7 @@ def agent_reload(resource: Resource) -> str | None:
 
 @hookimpl
 def agent_health(resource: Resource, applied: Applied) -> Problem | None:
-    """Prometheus has loaded every target of the files on disk.
+    """Check that Prometheus has loaded every target of the files on disk.
 
     If it cannot be reached, the files are not at fault, so this is no problem.
     """

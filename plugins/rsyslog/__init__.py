@@ -32,7 +32,10 @@ _LEVELS = ("/", "/inputs/*", "/files/*", "/rules/*", "/rules/*/file", "/rules/*/
 
 
 def _escaped(text: str) -> str:
-    """The template has the quotes. Octal escapes are the only ones that all of rsyslog's strings have."""
+    """Escape a text for a string of rsyslog.
+
+    The template has the quotes. Octal escapes are the only ones that all of rsyslog's strings have.
+    """
     return re.sub(r"""["'$\\]""", lambda found: f"\\{ord(found[0]):03o}", text)
 
 
@@ -81,5 +84,8 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
 
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
-    """rsyslogd reads its configuration only at its start; SIGHUP only reopens the log files."""
+    """Restart rsyslog.
+
+    rsyslogd reads its configuration only at its start; SIGHUP only reopens the log files.
+    """
     return service.reload(settings_of(resource), resource, applied, units.RESTART)

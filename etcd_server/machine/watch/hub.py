@@ -122,7 +122,7 @@ class WatchHub:
         return len(self._streams)
 
     def open_stream(self, stream_id: int) -> None:
-        """A Watch call has begun."""
+        """Register a new Watch call."""
         self._streams[stream_id] = Stream(stream_id)
 
     def close_stream(self, stream_id: int) -> None:
@@ -355,7 +355,9 @@ class WatchHub:
         self._pending_events += len(fields) * audience.count
 
     def _leave_to_history(self, audience: Audience) -> None:
-        """Too much is pending: `catch_up` sends these watchers the current revision and those after it."""
+        """Let an audience fall behind, because too much is pending: `catch_up` sends these watchers the
+        current revision and those after it.
+        """
         for watcher in [watcher for members in audience.members.values() for watcher in members.values()]:
             self._groups.leave(watcher)
             watcher.position = self._groups.revision
