@@ -267,8 +267,7 @@ class ResourceApplier:
             timing = Timing.NOW
         if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) and step.snapshot is not None:
             resource = replace(resource, rollout=Rollout())  # the pass then asks for no slot
-        override = Override.ALL if step.force else Override.GUARDS if step.skips_guards else Override.NONE
-        one_pass = self._pass(resource, step.snapshot, timing, override)
+        one_pass = self._pass(resource, step.snapshot, timing, _override_of(step))
         return self._announced(
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )
@@ -283,10 +282,17 @@ class ResourceApplier:
             current.revision,
             is_unfinished=manifest.target is not None,
             is_missing=is_repaired and not all(map(os.path.lexists, current.files)),
+            is_service_stopped=lambda: self._context.begin(resource).service.is_stopped(current),
             is_held_by_hand=bool(
                 bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision
             ),
         )
+
+
+def _override_of(step: ApplyStep) -> Override:
+    if step.force:
+        return Override.BAKE if step.only_bakes else Override.ALL
+    return Override.GUARDS if step.skips_guards else Override.NONE
 
 
 def snapshot_with(snapshot: Snapshot, values: Mapping[str, bytes], removed: Iterable[str] = ()) -> Snapshot:

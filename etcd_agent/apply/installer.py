@@ -89,7 +89,7 @@ class Installer:
     def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
         """Apply a plan made from the present manifest. After an AgentError, nothing has changed."""
         manifest, revision = self.state.manifest(), plan.target.revision
-        if override is not Override.ALL:
+        if not override.is_forced:
             if not plan.actions:
                 return self._keep(manifest, plan, snapshot, timing)
             if manifest.bad is not None and manifest.refuses(plan.target):
@@ -111,7 +111,10 @@ class Installer:
             if timing is Timing.LATER:
                 self._replace_files(plan, manifest, then=Phase.WRITTEN)
                 return PassOutcome(WRITTEN, revision, plan.changed, hash=plan.target.hash)
-            return self.bring_into_force(self._replace_files(plan, manifest, then=Phase.RELOADING), APPLIED)
+            swapped = self._replace_files(plan, manifest, then=Phase.RELOADING)
+            if override is Override.BAKE and not plan.actions:
+                self.state.reloaded.write(b"yes")
+            return self.bring_into_force(swapped, APPLIED)
 
     def settle(self, timing: Timing = Timing.NOW) -> PassOutcome | None:
         """Finish the work left by a crash, a failure or a delay; None if there is none. Needs no store.

@@ -21,3 +21,9 @@ class Override(enum.Enum):
     """The guards about content: the rollout group has accepted this version before."""
     ALL = enum.auto()
     """``apply --force``: those guards, a trigger and a hold. It also reloads if no file has changed."""
+    BAKE = enum.auto()
+    """As ALL, for a bake time that is repeated. The service is reloaded only if a file has changed."""
+
+    @property
+    def is_forced(self) -> bool:
+        return self in (Override.ALL, Override.BAKE)

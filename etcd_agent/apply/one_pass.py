@@ -112,7 +112,7 @@ class Pass:
             timing = Timing.NOW  # no running service is to be spared, and none must start with untested files
         try:
             plan = self._plan(snapshot)
-            if not plan.actions and failure is not None and self.override is not Override.ALL:
+            if not plan.actions and failure is not None and not self.override.is_forced:
                 raise failure
             outcome = self.installer.apply(plan, snapshot, timing, self.override)
         except AgentError:
@@ -149,7 +149,7 @@ class Pass:
         return self.installer.settle(self.timing) or unchanged(self.installer.state.manifest())
 
     def _awaits_trigger(self, snapshot: Snapshot, manifest: Manifest) -> bool:
-        return self.override is not Override.ALL and awaits_trigger(self.resource, snapshot, manifest)
+        return not self.override.is_forced and awaits_trigger(self.resource, snapshot, manifest)
 
     def _still_written(self, snapshot: Snapshot, manifest: Manifest) -> PassOutcome | None:
         is_too_early = self.timing is Timing.LATER and manifest.phase is Phase.WRITTEN

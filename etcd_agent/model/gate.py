@@ -28,6 +28,8 @@ class ApplyStep:
     is_present: bool = False
     skips_guards: bool = False
     force: bool = False
+    only_bakes: bool = False
+    """The service runs the files already, so the forced step does not reload it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,8 @@ class HostFiles:
     is_unfinished: bool = False
     is_missing: bool = False
     is_held_by_hand: bool = False
+    is_service_stopped: Callable[[], bool] = field(default=lambda: False, compare=False)
+    """Asks whether the service is stopped, which may run a command."""
 
 
 class Gate(Protocol):

@@ -165,7 +165,7 @@ class Reconciler:
         if self._must_repeat_bake and not is_postponed(result) and is_healthy(result):
             # The files were in place already. Only a forced step asks for a slot and bakes them.
             kind = ApplyKind.CHANGE
-            result = yield from self.runner.apply(kind, present, force=True)
+            result = yield from self.runner.apply(kind, present, force=True, only_bakes=True)
         # The urgent keys were to come with this step, so the files that stay may lack them.
         if has_kind(result, ROLLED_BACK) or (had_grant and failure_text(result, present.resource)):
             yield from self._apply_plan(self._plan_urgent_keys())

@@ -46,20 +46,23 @@ class StepRunner:
         """Whether no return to the last good state has failed lately."""
         return self._clock() >= self.retry_restore_at
 
-    def apply(self, kind: ApplyKind, version: HostVersion, *, force: bool = False) -> Steps:
+    def apply(
+        self, kind: ApplyKind, version: HostVersion, *, force: bool = False, only_bakes: bool = False
+    ) -> Steps:
         """Yield the step that applies a version, and record its result unless it is postponed."""
-        self.kind = kind
+        self.kind = ApplyKind.FIRST_FILES if self._restores_stopped_service(kind) else kind
         self._version = version
-        if kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
+        if self.kind in (ApplyKind.FIRST_FILES, ApplyKind.URGENT) or self._records.attempt:
             self.save_target()  # Any other step does so when it takes its slot.
         resource, snapshot = self._versions.inputs_for(version)
         result = yield ApplyStep(
             resource,
             snapshot,
-            kind,
+            self.kind,
             is_present=version is self._versions.present,
             skips_guards=self._skips_guards(kind, version),
             force=force,
+            only_bakes=only_bakes,
         )
         self._versions.see_files(self.observe())
         if not is_postponed(result):
@@ -84,6 +87,14 @@ class StepRunner:
         """Tell the records which files the step would write, if it is one of the present version."""
         if self._version is not None and self._version is self._versions.present:
             self._records.note_rendered(self._version, files_hash)
+
+    def _restores_stopped_service(self, kind: ApplyKind) -> bool:
+        """Whether the step brings the last good state to a stopped service, as at a boot.
+
+        That disturbs nobody, and the service must not start with old files while the host waits for a slot.
+        """
+        needs_slot = kind is ApplyKind.RESTORE and self._records.attempt is None
+        return needs_slot and self._versions.files.is_service_stopped()
 
     def _skips_guards(self, kind: ApplyKind, version: HostVersion) -> bool:
         """Whether the guards about content, such as against vanished keys, would misjudge the step."""
