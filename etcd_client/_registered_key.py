@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from etcd_client import compare, ops
+from etcd_client._discovery.formats import is_override
 from etcd_client.calls import BaseClient
 from etcd_client.connection.session import Backoff
 from etcd_client.errors import Closed, EtcdError, FailedPrecondition, NotFound, PermissionDenied, RequestError
@@ -29,6 +30,12 @@ _HANDOVER_TTL_S = 2
 _HANDOVER_WAIT_S = 1.0
 _RESTORE_DELAY_S = 1.0
 """Avoids a busy loop with a program that keeps deleting the key."""
+_TAKEN = "another program holds this key; give each endpoint its own key"
+_OVERRIDDEN = "a value without a lease overrides the registration until that key is deleted"
+
+
+def _is_override(stored: KeyValue) -> bool:
+    return not stored.lease and is_override(stored.value.decode(errors="replace"))
 
 
 class RegisteredKey:
@@ -36,6 +43,7 @@ class RegisteredKey:
 
     is_same_endpoint: whether a stored value is that of a worker of the same server.
     report: is called after each attempt, with the reason why the key is not registered, or None.
+    last_ttl_s: how long the key stays after `leave`, if at all.
     """
 
     def __init__(
@@ -49,6 +57,7 @@ class RegisteredKey:
         report: Callable[[EtcdError | None], None],
     ) -> None:
         self.was_registered = False
+        self.last_ttl_s: int | None = None
         self._client = client
         self._runtime = client._runtime
         self._key = key
@@ -102,7 +111,13 @@ class RegisteredKey:
         return self._lease
 
     async def _write(self, lease: BaseLease) -> None:
-        """Replaces whatever the key has: an earlier run of this program may have left it."""
+        """Replaces the key, which an earlier run may have left, unless an administrator has overridden it."""
+        with suppress(PermissionDenied):
+            found = await self._client._range(self._key)
+            if found.kvs and _is_override(found.kvs[0]):
+                self._report(FailedPrecondition(_OVERRIDDEN))
+                await self._wait_for_change(found.revision, _VERIFY_TTLS * self._ttl_s)
+                return
         try:
             try:
                 written = await self._client._put(self._key, self._value, lease=lease, prev_kv=True)
@@ -132,7 +147,7 @@ class RegisteredKey:
         [stored] = found.kvs
         is_standing_by = self._is_of_other_worker(stored, lease)
         self._is_stored = is_standing_by or stored.lease == lease.lease_id
-        conflict = FailedPrecondition("another program holds this key; give each endpoint its own key")
+        conflict = FailedPrecondition(_OVERRIDDEN if _is_override(stored) else _TAKEN)
         self._report(None if self._is_stored else conflict)
         if is_standing_by:
             self._is_shared = True
@@ -186,6 +201,9 @@ class RegisteredKey:
         self._is_stored = False
         if self._lease is None:
             return
+        if self.last_ttl_s is not None:
+            await self._leave_behind(self._lease, self.last_ttl_s)
+            return
         if self._is_shared:
             try:
                 await self._hand_over(self._lease)
@@ -193,6 +211,17 @@ class RegisteredKey:
                 logger.info("%s: not handed to another worker: %s", self._key, error)
         await self._lease._give_up(repeatable=True)
         logger.info("%s: no longer registered by this process", self._key)
+
+    async def _leave_behind(self, lease: BaseLease, ttl_s: int) -> None:
+        """Attaches the key to a new lease that nobody renews."""
+        await lease._stop_keeping_alive()
+        try:
+            stored = await self._client._get(self._key)
+            if stored is not None and stored.lease == lease.lease_id:
+                last = BaseLease(self._client._session, *await self._client._grant(ttl_s, repeatable=True))
+                await self._attach(last, stored.mod_revision)
+        except EtcdError as error:
+            logger.warning("%s: stays only until its lease expires: %s", self._key, error)
 
     async def _hand_over(self, lease: BaseLease) -> None:
         """Offers the key to the workers that stand by. If none takes it, it is deleted."""

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_client._background import Background
+from etcd_client._discovery import drain, formats
 from etcd_client._fork import ProcessLock
 from etcd_client._registered_key import RegisteredKey
 from etcd_client.arguments import check, check_given
@@ -87,16 +88,10 @@ def dump(address: str, metadata: Mapping[str, Any]) -> str:
 
 
 def parse(name: str, value: BytesLike) -> Endpoint:
-    """The endpoint in a key's value: clientv3/naming's JSON, or `host:port` alone. Raises ValueError."""
+    """The endpoint in a key's value: `host:port`, or JSON in a known format. Raises ValueError."""
     check(name=name, value=value)
-    text = _text(to_bytes(value)).strip()
-    if not text.startswith("{"):
-        return Endpoint(name, check_address(text))
-    document = json.loads(text)
-    address, metadata = document.get("Addr"), document.get("Metadata")
-    if not isinstance(address, str):
-        raise ValueError('expected {"Addr": "host:port", ...}')
-    return Endpoint(name, check_address(address), metadata if isinstance(metadata, dict) else {})
+    address, metadata = formats.decode(_text(to_bytes(value)))
+    return Endpoint(name, check_address(address), metadata)
 
 
 class BaseRegistration(Scope):
@@ -104,10 +99,11 @@ class BaseRegistration(Scope):
 
     Its lease of `ttl_s` seconds is kept alive in the background. Lease and key are made again when they
     are lost, deleted, or forgotten by the store. `stop` takes the key away. `registered`: it stands there
-    as far as is known; `last_error`: why not.
+    as far as is known; `last_error`: why not. `value` is stored instead of etcd's format.
 
     An existing key is replaced (an earlier run of this program may have left it). While another program
-    holds the key, it is left to that program, and registered again when that program is gone.
+    holds the key, it is left to that program, and registered again when that program is gone. The same
+    holds for an administrator's override.
 
     Registrations with the same key and address share it: it stays until the last one stops. One that was
     started before a fork stays the parent's; the child can `start` its own share.
@@ -121,14 +117,16 @@ class BaseRegistration(Scope):
         metadata: Mapping[str, Any] | None = None,
         *,
         ttl_s: int = DEFAULT_TTL_S,
+        value: str | None = None,
     ) -> None:
         self._runtime = runtime_of(client, self)
         check(key=key, address=address, ttl_s=ttl_s)
-        check_given(metadata=metadata)
+        check_given(metadata=metadata, value=value)
+        check_address(address)
         self.key = key
         self.last_error: EtcdError | None = None
         self._client = client
-        self._value = dump(check_address(address), metadata or {})
+        self._value = dump(address, metadata or {}) if value is None else value
         self._ttl_s = ttl_s
         self._address = address
         self._background = Background(self._runtime, f"register {key}")
@@ -159,8 +157,14 @@ class BaseRegistration(Scope):
             lambda: self._run is not None and self._run.was_registered, timeout_s
         )
 
-    async def _stop(self) -> None:
-        """Takes the key away; takes at most as long as a request may. Otherwise the lease does it."""
+    async def _stop(self, *, ttl_s: int | None = None) -> None:
+        """Takes the key away; takes at most as long as a request may. Otherwise the lease does it.
+
+        With `ttl_s` the key stays for so long, for a successor to take it over.
+        """
+        check_given(ttl_s=ttl_s)
+        if self._run is not None:
+            self._run.last_ttl_s = ttl_s
         await self._background.stop_gracefully(self._client.timeout_s)
 
     async def _enter(self) -> None:
@@ -191,6 +195,15 @@ class Registration(BaseRegistration, With):
     stop = blocking(BaseRegistration._stop)
 
 
+@dataclass(frozen=True, slots=True)
+class _Parsed:
+    """The endpoints in one snapshot of the keys. serving: those that `pick` returns."""
+
+    values: Mapping[str, str]
+    endpoints: tuple[Endpoint, ...]
+    serving: tuple[Endpoint, ...]
+
+
 class BaseService(Scope):
     """The endpoints below `prefix` (end it with "/"), kept current by a thread or task until `close`.
 
@@ -214,7 +227,7 @@ class BaseService(Scope):
         self._on_change = on_change
         self._lock = ProcessLock()
         self._next = client.random.randrange(1 << 16)
-        self._parsed: tuple[Mapping[str, str], tuple[Endpoint, ...]] = ({}, ())
+        self._parsed = _Parsed({}, (), ())
         self._reported: tuple[Endpoint, ...] | None = None  # the last argument of `on_change`
         self._live = BaseLiveConfig(client, prefix, self._changed, idle_timeout_s=idle_timeout_s)
         self._constructed()
@@ -224,13 +237,16 @@ class BaseService(Scope):
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """All endpoints, by name."""
-        values = self._live.snapshot().values
-        parsed_values, endpoints = self._parsed
-        if values is not parsed_values:
+        """All endpoints that are not drained, by name."""
+        return self._parse().endpoints
+
+    def _parse(self) -> _Parsed:
+        values, parsed = self._live.snapshot().values, self._parsed
+        if values is not parsed.values:
             endpoints = _endpoints(values)
-            self._parsed = (values, endpoints)
-        return endpoints
+            serving = tuple(endpoint for endpoint in endpoints if formats.weight_of(endpoint.metadata) != 0)
+            parsed = self._parsed = _Parsed(values, endpoints, serving)
+        return parsed
 
     @property
     def healthy(self) -> bool:
@@ -238,8 +254,8 @@ class BaseService(Scope):
         return self._live.healthy
 
     def pick(self) -> Endpoint:
-        """The next endpoint, one after the other. Raises NoEndpoint."""
-        endpoints = self.endpoints
+        """The next endpoint, one after the other, but none with the weight 0. Raises NoEndpoint."""
+        endpoints = self._parse().serving
         if not endpoints:
             raise NoEndpoint(f"no endpoint under {self.prefix}")
         with self._lock:
@@ -307,12 +323,15 @@ def endpoints_in(kvs: tuple[KeyValue, ...], prefix: str) -> tuple[Endpoint, ...]
 
 def _endpoints(values: Mapping[str, str]) -> tuple[Endpoint, ...]:
     made: list[Endpoint] = []
-    for name in sorted(values):
+    marks = drain.marks_in(values.items())
+    for name in sorted(name for name in values if not drain.is_mark(name)):
         try:
             made.append(parse(name, values[name]))
-        except (ValueError, AttributeError) as error:
+        except ValueError as error:
             logger.warning("%s: not an endpoint: %s", name, error)
-    return tuple(made)
+    return tuple(
+        endpoint for endpoint in made if not drain.is_drained(endpoint.name, endpoint.address, marks)
+    )
 
 
 def _text(value: bytes) -> str:

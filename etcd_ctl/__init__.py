@@ -44,6 +44,7 @@ FAMILIES = {
         "proposal": "data.proposals:proposal",
         "grep": "data.grep:grep",
         "secret": "data.secrets:secret",
+        "service": "data.services:service",
     },
     "Cluster": {
         "endpoint": "cluster.endpoints:endpoint",

@@ -18,6 +18,7 @@ from etcd_agent.errors import GuardError, ReplacedStoreError
 from etcd_agent.model.results import Action, ActionKind, FileState, RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Safety
 from etcd_agent.store.history import ACCEPT, replaced
+from etcd_client._discovery import drain
 from etcd_common.textfiles.differences import unified_diff
 
 NEW_FILE_MODE = 0o644
@@ -238,7 +239,7 @@ def vanished(known: Collection[str], snapshot: Snapshot, max_ratio: float) -> st
 
     Each new key makes up for one that is gone, so servers may be replaced by others.
     """
-    gone = sum(key not in snapshot.entries for key in known)
+    gone = sum(key not in snapshot.entries and not drain.is_mark(key) for key in known)
     if gone <= _FEW_KEYS:
         return ""
     before = set(known)

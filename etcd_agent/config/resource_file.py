@@ -119,7 +119,7 @@ def _resource(root: Table, path: str, defaults: ResourceDefaults) -> Resource:
     root.expect_tables(*_RESOURCE_TABLES)
     head = root.table("resource")
     name = head.take("name", converters.name, stem)
-    resource_prefix = head.take("prefix", tables.key_path, "")
+    resource_prefix = head.take("prefix", tables.key_path if defaults.prefix else _whole_prefix, "")
     layers: tuple[str, ...] = head.take("layers", _layers, ())
     keys = ("",) if layers and "keys" not in head else _keys(head)
     absolute_keys: tuple[str, ...] = head.take("absolute_keys", _absolute_keys, ())
@@ -294,6 +294,12 @@ def _check_destinations(root: Table, resource: Resource) -> None:
         if template.dest in seen:
             raise root.error(f"two templates write {template.dest}", "template")
         seen.add(template.dest)
+
+
+@tables.accepts(type="string", description="The beginning of the resource's keys.")
+def _whole_prefix(value: Any) -> str:
+    """It needs no leading slash: go-zero and Kitex register their services without one."""
+    return tables.string(value).rstrip("/")
 
 
 def _keys(table: Table) -> tuple[str, ...]:

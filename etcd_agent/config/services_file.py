@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+from dataclasses import replace
 from typing import Any
 
 from etcd_agent.config import converters
@@ -12,7 +13,7 @@ from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
-from etcd_client.registry import check_address
+from etcd_client.registry import Endpoint, check_address
 
 
 def load_services(confdir: str, host: str) -> tuple[ServiceConfig, ...]:
@@ -28,7 +29,7 @@ def load_services(confdir: str, host: str) -> tuple[ServiceConfig, ...]:
 
 
 def load_service(path: str, host: str) -> ServiceConfig:
-    """One file; ``%H`` in ``address`` and ``key`` is the host's id. Raises ConfigError."""
+    """One file; ``%H`` in addresses, ``key`` and ``value`` is the host's id. Raises ConfigError."""
     root = read_toml(path)
     root.expect_tables("service", "check")
     table = root.table("service")
@@ -43,16 +44,18 @@ def load_service(path: str, host: str) -> ServiceConfig:
         metadata=table.take("metadata", tables.string_map, {}),
         ttl_s=round(table.take("ttl", converters.ttl, 15.0)),
         check=_check(root.table("check"), host),
+        keep_on_stop=table.take("keep_on_stop", tables.boolean, False),
     )
+    stored = table.take("value", lambda value: _rendered(value, service, host), None)
     table.finish()
     root.finish()
-    return service
+    return replace(service, value=stored)
 
 
 def _check(table: Table, host: str) -> ServiceCheck:
     check = ServiceCheck(
         tcp=table.take("tcp", lambda value: _address(value, host), None),
-        http=table.take("http", converters.url, None),
+        http=table.take("http", lambda value: converters.url(tables.string(value).replace("%H", host)), None),
         expect=table.take("expect", tables.integer(100, 599), 200),
         cmd=table.take("cmd", tables.command, None),
         interval_s=table.take("interval", converters.positive_duration, 5.0),
@@ -69,7 +72,27 @@ def _address(value: Any, host: str) -> str:
 
 
 def _key(value: Any, host: str) -> str:
-    key = tables.key_path(tables.string(value).replace("%H", key_part(host)))
-    if not key:
+    key = tables.string(value).replace("%H", key_part(host)).rstrip("/")
+    if "/" not in key:
         raise ValueError("expected a key such as /services/web/%H")
     return key
+
+
+def _rendered(value: Any, service: ServiceConfig, host: str) -> str:
+    """Render the template of a service's value."""
+    from jinja2 import StrictUndefined, TemplateError  # slow to import
+    from jinja2.sandbox import SandboxedEnvironment
+
+    endpoint = Endpoint(service.name, service.address)
+    variables = {
+        "name": service.name,
+        "address": service.address,
+        "host": endpoint.host,
+        "port": endpoint.port,
+        "metadata": dict(service.metadata),
+    }
+    source = tables.string(value).replace("%H", host)
+    try:
+        return SandboxedEnvironment(undefined=StrictUndefined).from_string(source).render(variables)
+    except (TemplateError, TypeError, ArithmeticError) as error:
+        raise ValueError(f"{error}; expected a template with {', '.join(variables)}") from None

@@ -5,6 +5,9 @@ stored under a key with a lease. The key is deleted when the check fails or the 
 dies, the lease expires. `HealthState` decides, purely, from the sequence of results. A thread for each
 service runs the check and acts on it through `etcd_client.registry.Registration`, which survives lost leases
 and an unreachable store.
+
+When the agent restarts or a service's file changes, the old thread leaves the key in the store, and the new
+one takes it over.
 """
 
 from __future__ import annotations
@@ -19,12 +22,15 @@ from dataclasses import dataclass
 from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_agent.process import commands
-from etcd_client import Client
-from etcd_client.registry import Registration
+from etcd_agent.systemd import own_unit
+from etcd_client import Client, EtcdError
+from etcd_client.registry import Registration, parse
 
 logger = logging.getLogger(__name__)
 
 NOT_CHECKED = "not checked yet"
+RESTART_TTL_S = 60
+"""How long at least a key waits for the next thread or run of the agent."""
 
 
 # --- checking ---------------------------------------------------------------------------------------------
@@ -89,13 +95,18 @@ class Watcher(threading.Thread):
         super().__init__(name=f"service {service.name}", daemon=True)
         self.service = service
         self.reason: str | None = NOT_CHECKED
-        self._client = client
+        self.client = client
         self._run_check = run_check
         self._health = HealthState(
             service.check.rise if service.check.configured else 1, service.check.fall, well=well
         )
         self._stopping = threading.Event()
         self._registration: Registration | None = None
+        self._last_ttl_s: int | None = None
+
+    @property
+    def is_healthy(self) -> bool:
+        return self._health.well
 
     @property
     def registered(self) -> bool:
@@ -104,8 +115,17 @@ class Watcher(threading.Thread):
 
     @property
     def state(self) -> str:
-        """Either "registered", or why it is not."""
-        return "registered" if self.registered else (self.reason or "registering")
+        """Either "registered", or what is wrong."""
+        registration, reason = self._registration, self.reason
+        if registration is None:
+            return reason or "registering"
+        if not registration.registered:
+            return f"not registered: {registration.last_error}" if registration.last_error else "registering"
+        return (
+            "registered"
+            if reason in (None, NOT_CHECKED)
+            else f"still registered, but its check fails: {reason}"
+        )
 
     def document(self) -> dict[str, object]:
         """For the host's report. It omits the reason of a failed check, which can have a URL with a password,
@@ -122,13 +142,38 @@ class Watcher(threading.Thread):
 
     def run(self) -> None:
         check = self.service.check
-        # Spread the checks of hosts that were started at the same time.
+        # The key is taken over before the first check, so that a failure removes it.
+        self._health.well = self._health.well or self._was_left_registered()
+        self._act(self._health.well)
+        if self._registration is not None:
+            self._registration.wait(self.client.timeout_s)
         pause_s = 0.0
         while not self._stopping.wait(pause_s):
-            self.reason = self._checked(check)
-            self._act(self._health.observe(self.reason is None))
+            reason = self._checked(check)
+            if reason is not None and self.reason in (None, NOT_CHECKED):
+                logger.warning("service %s: the check fails: %s", self.service.name, reason)
+            self.reason = reason
+            self._act(self._health.observe(reason is None))
+            # Spread the checks of hosts that were started at the same time.
             pause_s = check.interval_s * (0.95 + 0.1 * random.random())
-        self._act(False)
+        if self._registration is not None:
+            fate = "is removed" if self._last_ttl_s is None else f"stays for {self._last_ttl_s} s"
+            logger.info("service %s: %s %s", self.service.name, self.service.key, fate)
+            self._registration.stop(ttl_s=self._last_ttl_s)
+
+    def _was_left_registered(self) -> bool:
+        """Whether an earlier run of the agent has left the key, which means that the service was healthy."""
+        service = self.service
+        try:
+            stored = self.client.get(service.key)
+            if stored is None or not stored.lease:
+                return False
+            return (
+                stored.value.decode() == service.value
+                or parse(service.name, stored.value).address == service.address
+            )
+        except (EtcdError, ValueError):
+            return False
 
     def _checked(self, check: ServiceCheck) -> str | None:
         try:
@@ -142,19 +187,22 @@ class Watcher(threading.Thread):
         if well and self._registration is None:
             logger.info("service %s: healthy; registering %s", service.name, service.key)
             self._registration = Registration(
-                self._client, service.key, service.address, service.metadata, ttl_s=service.ttl_s
+                self.client,
+                service.key,
+                service.address,
+                service.metadata,
+                ttl_s=service.ttl_s,
+                value=service.value,
             )
             self._registration.start()
         elif not well and self._registration is not None:
-            if self._stopping.is_set():
-                logger.info("service %s: no longer configured; removing %s", service.name, service.key)
-            else:
-                logger.warning("service %s: %s; removing %s", service.name, self.reason, service.key)
+            logger.warning("service %s: %s; removing %s", service.name, self.reason, service.key)
             registration, self._registration = self._registration, None
             registration.stop()
 
-    def stop(self) -> None:
-        """Make the thread end and remove the service from the store; ``join`` waits for that."""
+    def stop(self, ttl_s: int | None = None) -> None:
+        """Make the thread end; ``join`` waits for that. The key is removed, or stays for ``ttl_s``."""
+        self._last_ttl_s = ttl_s
         self._stopping.set()
 
 
@@ -164,31 +212,29 @@ class Registrar:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._watchers: dict[str, Watcher] = {}
-        self._well: frozenset[str] = frozenset()
 
     def adopt(self, other: Registrar) -> None:
-        """Take over the services of ``other`` as they are; call it before ``set_services``.
-
-        If the clients differ, only the results of the checks are taken over. ``other`` is then closed.
-        """
-        if other._client is self._client:
-            self._watchers, other._watchers = other._watchers, self._watchers
-        else:
-            self._well = frozenset(key for key, watcher in other._watchers.items() if watcher.registered)
+        """Take over the services of ``other``. Call ``set_services`` before its client is closed."""
+        self._watchers, other._watchers = other._watchers, self._watchers
 
     def set_services(self, services: Sequence[ServiceConfig]) -> None:
         wanted = {service.key: service for service in services}
-        ended = [
-            self._watchers.pop(key)
-            for key, watcher in list(self._watchers.items())
-            if wanted.get(key) != watcher.service
-        ]
-        self._end(ended)
+        ended, healthy = [], set()
+        for key, watcher in list(self._watchers.items()):
+            service = wanted.get(key)
+            if service == watcher.service and watcher.client is self._client:
+                continue
+            if service is not None and service.address == watcher.service.address and watcher.is_healthy:
+                healthy.add(key)
+                watcher.stop(max(service.ttl_s, RESTART_TTL_S))
+            else:
+                watcher.stop()
+            ended.append(self._watchers.pop(key))
+        self._join(ended)
         for key, service in wanted.items():
             if key not in self._watchers:
-                watcher = self._watchers[key] = Watcher(service, self._client, well=key in self._well)
+                watcher = self._watchers[key] = Watcher(service, self._client, well=key in healthy)
                 watcher.start()
-        self._well = frozenset()
 
     def states(self) -> dict[str, str]:
         """The state of each service, for the status: "registered", or why not."""
@@ -199,11 +245,17 @@ class Registrar:
         return [watcher.document() for watcher in self._watchers.values()]
 
     def close(self) -> None:
-        """Remove all services from the store; the agent stops."""
-        self.set_services(())
-
-    def _end(self, watchers: Sequence[Watcher]) -> None:
+        """End the checks, and remove the keys unless the agent restarts or a service wants to stay."""
+        watchers, self._watchers = list(self._watchers.values()), {}
+        is_restarting = bool(watchers) and own_unit.is_restarting()
         for watcher in watchers:
-            watcher.stop()
+            service = watcher.service
+            if is_restarting:
+                watcher.stop(max(service.ttl_s, RESTART_TTL_S))
+            else:
+                watcher.stop(service.ttl_s if service.keep_on_stop else None)
+        self._join(watchers)
+
+    def _join(self, watchers: Sequence[Watcher]) -> None:
         for watcher in watchers:
             watcher.join(self._client.timeout_s + watcher.service.check.timeout_s)

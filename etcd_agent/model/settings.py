@@ -338,6 +338,9 @@ class ServiceConfig:
     metadata: Mapping[str, str] = field(default_factory=dict)
     ttl_s: int = 15
     check: ServiceCheck = ServiceCheck()
+    value: str | None = None
+    """What is stored instead of etcd's format."""
+    keep_on_stop: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,6 @@ A service is what the agents register (docs/fleet.md): the keys ``/services/NAME
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from types import ModuleType
@@ -16,6 +15,7 @@ from etcd_agent.store.keyspace import View
 from etcd_agent.store.patterns import escaped
 from etcd_agent.templates.go_toml import to_toml
 from etcd_agent.templates.structures import from_json
+from etcd_client._discovery import drain, formats
 
 SERVICES = "/services"
 
@@ -99,30 +99,41 @@ def _tree(view: View, directory: str) -> list[Leaf]:
 
 
 def _instances(view: View, query: str) -> list[Instance]:
-    """The registered instances of a service. ``query``: NAME or TAG.NAME."""
+    """The registered instances of a service. ``query``: NAME, TAG.NAME, or /FOLDER."""
+    if query.startswith("/"):
+        return _serving(view, query.rstrip("/").rpartition("/")[2], query)
     if set(query) & set("@|~?"):
         raise RenderError("service: expected NAME or TAG.NAME, without a datacenter or a filter")
     tag, _, name = query.rpartition(".")
-    found = [_instance(name, leaf) for leaf in _tree(view, f"{SERVICES}/{name}")]
+    found = _serving(view, name, f"{SERVICES}/{name}")
     return [each for each in found if not tag or tag in each.Tags]
 
 
-def _instance(name: str, leaf: Leaf) -> Instance:
+def _serving(view: View, name: str, folder: str) -> list[Instance]:
+    """The instances below ``folder`` that are not drained."""
+    leaves = _tree(view, folder)
+    marks = drain.marks_in((leaf.Key, leaf.Value) for leaf in leaves)
+    found = (_instance(name, leaf, marks) for leaf in leaves if not drain.is_mark(leaf.Key))
+    return list(filter(None, found))
+
+
+def _instance(name: str, leaf: Leaf, marks: list[drain.Mark]) -> Instance | None:
     try:
-        value = json.loads(leaf.Value)
-        host, _, port = value["Addr"].rpartition(":")
-        metadata = value.get("Metadata") or {}
+        address, metadata = formats.decode(leaf.Value)
+        if drain.is_drained(leaf.Key, address, marks):
+            return None
+        host, port = address.rsplit(":", 1)
         tags = sorted(filter(None, (tag.strip() for tag in metadata.get("tags", "").split(","))))
         return Instance(name, leaf.Key, host.strip("[]"), int(port), tags, metadata)
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except (ValueError, AttributeError):
         raise RenderError(f'service: /{leaf.Path}: expected {{"Addr": "HOST:PORT"}}') from None
 
 
 def _services(view: View) -> list[Service]:
     return [
-        Service(name, sorted({tag for leaf in leaves for tag in _instance(name, leaf).Tags}))
+        Service(name, sorted({tag for instance in instances for tag in instance.Tags}))
         for name in view.lsdir(SERVICES)
-        if (leaves := _tree(view, f"{SERVICES}/{name}"))
+        if (instances := _serving(view, name, f"{SERVICES}/{name}"))
     ]
 
 

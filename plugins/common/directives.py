@@ -191,7 +191,8 @@ class Keys(Reader):
         found = {}
         for name, instance in self._instances.of(f"{top}/servers", top.rpartition("/")[2]).items():
             fields = instance.weighted(most_weight)
-            if instance.metadata is not None and fields.get("weight") == 0 and "down" in table:
+            may_have_no_weight = instance.is_drained or instance.metadata is not None
+            if may_have_no_weight and fields.get("weight") == 0 and "down" in table:
                 fields |= {"weight": 1, "down": True}  # nginx has no weight 0
             try:
                 found[name] = converted(table, fields, self._settings)

@@ -37,11 +37,11 @@ class Reader:
     def exists(self, key: str) -> bool:
         return self._view.resource.covers(key) and self._view.exists(key)
 
-    def children(self, top: str) -> list[str]:
+    def children(self, top: str, *, without: str | None = None) -> list[str]:
         """The names directly below ``top``, checked; none if ``top`` is not watched."""
         if not self._view.resource.covers(top):
             return []
-        names = self._view.ls(top)
+        names = [name for name in self._view.ls(top) if name != without]
         for name in names:
             if not NAME.fullmatch(name):
                 self.fail(f"{top}/{name}", "expected a name of letters, digits, '_', '.' and '-'")

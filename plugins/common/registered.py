@@ -11,18 +11,18 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent import RenderError, Resource, Table, View, tables, warn
 from etcd_client import registry
+from etcd_client._discovery import drain, formats
 
 from .key_reader import NAME, Reader, host_port
 
 SETTING = "services"
 _MOST_REASON = 200  # characters: it may quote the value
 _PLAIN_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,99}")
-_NUMBER = re.compile(r"\s*([0-9]{1,18})(?:\.0*)?\s*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +32,12 @@ class Instance:
     key: str
     fields: Mapping[str, Any]
     metadata: Mapping[str, Any] | None = None
+    is_drained: bool = False
 
     def weighted(self, most: int) -> dict[str, Any]:
-        """The fields, and the metadata ``weight`` if it is a whole number, reduced to ``most``."""
-        number = _NUMBER.fullmatch(str((self.metadata or {}).get("weight")))
-        return {**self.fields, "weight": min(int(number[1]), most)} if number else dict(self.fields)
+        """The fields, with the metadata ``weight`` reduced to ``most``, or the weight 0 if it is drained."""
+        weight = 0 if self.is_drained else formats.weight_of(self.metadata or {})
+        return dict(self.fields) if weight is None else {**self.fields, "weight": min(weight, most)}
 
 
 def setting(table: Table, resource: Resource) -> str:
@@ -72,10 +73,25 @@ class Instances(Reader):
     def of(self, top: str, service: str = "") -> dict[str, Instance]:
         """The instances below ``top`` and those of the service, by name. One below ``top`` comes first."""
         found: dict[str, Instance] = {}
-        for each in filter(self._view.resource.covers, self._tops(top, service)):
-            for instance in self._own(top) if each == top else self._shared(each):
-                found.setdefault(_name(instance.key[len(each) + 1 :]), instance)
+        folders = list(filter(self._view.resource.covers, self._tops(top, service)))
+        marks = [mark for folder in folders for mark in self._marks(folder)]
+        for folder in folders:
+            for instance in self._own(top) if folder == top else self._shared(folder):
+                identifier = instance.key[len(folder) + 1 :]
+                is_drained = drain.is_drained(identifier, instance.fields.get("address"), marks)
+                found.setdefault(
+                    _name(identifier), replace(instance, is_drained=True) if is_drained else instance
+                )
         return found
+
+    def _marks(self, folder: str) -> list[drain.Mark]:
+        """The marks of the drained instances below ``folder``, relative to it."""
+        keys = filter(drain.is_mark, self._view.keys(f"{folder}/"))
+        return drain.marks_in(
+            (key[len(folder) + 1 :], self._view.get_bytes(key).decode(errors="replace"))
+            for key in keys
+            if not key.endswith("/")
+        )
 
     def _tops(self, top: str, service: str) -> list[str]:
         return list(filter(None, (top, self.folder and service and f"{self.folder}/{service}")))
@@ -100,7 +116,7 @@ class Instances(Reader):
             yield from self.registered(key)
 
     def _below(self, top: str) -> list[str]:
-        return self._view.keys(f"{top}/")
+        return [key for key in self._view.keys(f"{top}/") if not drain.is_mark(key)]
 
     def is_registration(self, key: str) -> bool:
         return "Addr" in self.fields(key, "address")
@@ -111,7 +127,7 @@ class Instances(Reader):
             endpoint = registry.parse(key, self._view.getv(key))
             if "%" in host_port(endpoint.address):
                 raise ValueError("expected an address without %: an interface has no meaning on other hosts")
-        except (ValueError, RecursionError, RenderError) as error:
+        except (ValueError, RenderError) as error:
             self._leave_out(key, str(error))
         else:
             yield Instance(key, {"address": endpoint.address}, endpoint.metadata)

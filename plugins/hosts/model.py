@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent import View, syntax
+from etcd_client._discovery import drain
 
 from ..common.key_reader import HOST, host_port, shown
 from ..common.registered import Instance, Instances
@@ -51,7 +52,7 @@ class Zone:
 def build(view: View) -> Zone:
     """The zone of the keys. RenderError names the first wrong key."""
     reader = _Reader(view, PLUGIN)
-    hosts = [reader.host(name) for name in reader.children("/hosts")]
+    hosts = [reader.host(name) for name in reader.children("/hosts", without=drain.FOLDER)]
     owners: dict[str, str] = {}
     for host in hosts:
         for name in (host.name, *host.aliases):
@@ -88,7 +89,9 @@ class _Reader(Instances):
             return self.instances(name, key)
         self.leaf(key)
         if self.is_registration(key):
-            return self._host_of(name, self.registered(key))
+            mark = drain.Mark(key, "").key
+            is_drained = self._view.resource.covers(mark) and self.exists(mark)
+            return self._host_of(name, () if is_drained else self.registered(key))
         fields = self.fields(key, "addresses")
         self.names(key, fields, ("addresses", "aliases"))
         return Host(
@@ -105,7 +108,8 @@ class _Reader(Instances):
         found: dict[str, None] = {}
         for each in instances:
             self.names(each.key, each.fields, ("address",))
-            found[self._address(each)[0].lower()] = None
+            if not each.is_drained:
+                found[self._address(each)[0].lower()] = None
         addresses = tuple(each for each in found if not _is_name(each))
         return Host(name.lower(), addresses, elsewhere=tuple(filter(_is_name, found)))
 
@@ -140,6 +144,8 @@ class _Reader(Instances):
     def records(self, name: str) -> list[Service]:
         found = []
         for instance in self.of(f"/services/{name}").values():
+            if instance.is_drained:
+                continue  # A record of weight 0 still gets some requests.
             key, fields = instance.key, instance.weighted(65_535)
             self.names(key, fields, ("address", "priority", "weight"))
             target, port = self._address(instance)

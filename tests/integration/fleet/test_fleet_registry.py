@@ -7,6 +7,8 @@ import json
 import logging
 import socket
 from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
@@ -16,6 +18,7 @@ from etcd_agent.fleet.registrar import Registrar, Watcher
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_client import Client, NotNow
 from etcd_client.registry import Endpoint, NoEndpoint, Registration, Service, find
+from tests.ctl import run_ctl
 from tests.servers import Server, available_servers, start_server
 from tests.waiting import WAIT_S, wait_until
 
@@ -191,3 +194,85 @@ def test_the_lease_removes_the_service_of_a_dead_host(server: Server, client: Cl
     # The client is closed, so nothing is renewed, as after the loss of the host.
     wait_until(lambda: not find(client, prefix), "the lease runs out")
     registration.stop()
+
+
+def taken_over(registrar: Registrar, service: ServiceConfig) -> None:
+    registrar.set_services([service])
+    wait_until(lambda: registrar.states() == {"web": "registered"}, "the registration")
+
+
+def test_the_key_outlasts_new_metadata_a_new_client_and_restarts(server, client, prefix, monkeypatch):
+    service = entry(prefix, "web", cmd=("true",), timeout_s=WAIT_S)
+    with closing(Registrar(client)) as first, closing(Registrar(client)) as second:
+        taken_over(first, service)
+        created = client.get(service.key).create_revision
+        # From here on, the checks alone would never register it.
+        service = replace(service, metadata={"v": "2"}, check=replace(service.check, rise=10**9))
+        taken_over(first, service)
+        with monkeypatch.context() as patch:
+            patch.setattr("etcd_agent.systemd.own_unit.is_restarting", lambda: True)
+            first.close()
+        taken_over(second, replace(service, keep_on_stop=True, ttl_s=60))
+        second.close()
+        taken_over(first, service)
+        with Client(server.url, timeout_s=WAIT_S) as other, closing(Registrar(other)) as third:
+            third.adopt(first)
+            taken_over(third, service)
+            assert client.get(service.key).create_revision == created
+            assert find(client, prefix)[0].metadata == {"v": "2"}
+        assert client.get(service.key) is None
+
+
+def test_a_service_that_has_failed_during_a_restart_is_removed(client, prefix, caplog):
+    service = replace(entry(prefix, "web"), keep_on_stop=True, ttl_s=3600)
+    with closing(Registrar(client)) as registrar:
+        taken_over(registrar, service)
+        registrar.close()
+        registrar.set_services([entry(prefix, "web", cmd=("false",), fall=10**9)])
+        wait_until(lambda: "but its check fails" in registrar.states()["web"], "the reason in the status")
+        assert caplog.text.count("service web: the check fails") == 1
+        registrar.set_services([entry(prefix, "web", cmd=("false",), fall=1)])
+        wait_until(lambda: client.get(service.key) is None, "the removal")
+
+
+def test_an_override_stays_until_it_is_deleted(client, prefix):
+    client.put(f"{prefix}a", override := b'{"address": "10.0.0.1:80", "down": true}')
+    with Registration(client, f"{prefix}a", "10.0.0.1:80", value="10.0.0.1:80") as registration:
+        wait_until(lambda: "overrides" in str(registration.last_error), "the reason")
+        assert client.get(f"{prefix}a").value == override and not registration.registered
+        client.delete(f"{prefix}a")
+        assert registration.wait(WAIT_S) and client.get(f"{prefix}a").value == b"10.0.0.1:80"
+
+
+@pytest.mark.parametrize(
+    ("name", "folder"), [("orders", "/services/orders/"), ("orders.rpc/", "orders.rpc/")]
+)
+def test_a_drain_outlasts_a_restart_under_a_new_id(server, client, name, folder):
+    def ctl(command, *arguments):
+        return run_ctl(server.url, "service", command, name, *arguments)
+
+    def states():
+        listed = json.loads(ctl("list", "-w", "json").stdout)
+        return {row["key"].removeprefix(folder): row["state"] for row in listed}
+
+    client.put(f"{folder}1", "10.0.0.1:80")
+    client.put(f"{folder}2", "10.0.0.2:80")
+    client.put(f"{folder}idle", '{"Addr": "10.0.0.3:80", "Metadata": {"weight": "0"}}')
+    assert "no instance 9" in ctl("drain", "9").stderr
+    assert ctl("drain", "1").stdout == f"{folder}1 is drained\n"
+    refused = ctl("drain", "10.0.0.2:80")
+    assert refused.returncode == 1 and "the last instance" in refused.stderr
+    client.delete(f"{folder}1")
+    assert states() == {"1": "drained, not registered", "2": "serving", "idle": "weight 0"}
+    client.put(f"{folder}7", "10.0.0.1:80")
+    assert states() == {"7": "drained", "2": "serving", "idle": "weight 0"}
+    assert f"│ {name} " in ctl("list").stdout
+    with Service(client, folder) as service:
+        assert {service.pick().name for _ in range(6)} == {"2"}
+        assert ctl("drain", "2", "--force").returncode == 0
+        assert service.wait_for(lambda found: len(found) == 1, WAIT_S)
+        with pytest.raises(NoEndpoint):
+            service.pick()
+        assert ctl("undrain", "7").returncode == ctl("undrain", "10.0.0.2:80").returncode == 0
+        assert service.wait_for(lambda found: len(found) == 3, WAIT_S)
+    assert (ctl("undrain", "7").returncode, ctl("undrain", "9").returncode) == (0, 1)

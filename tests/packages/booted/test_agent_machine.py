@@ -217,3 +217,17 @@ def test_the_files_that_the_samples_name_are_installed(web: Computer) -> None:
     packaged = web.shell("rpm -ql etcd-py-agent").split()
     assert {*named, "/usr/share/doc/etcd-py-agent/docs/agent.md"} <= set(packaged)
     web.shell("grep -q marker /usr/share/etcd-py-agent/schemas/resource.json")
+
+
+def test_a_service_stays_registered_through_a_restart_but_not_a_stop(store: Computer, web: Computer) -> None:
+    web.write("/etc/etcd-py-agent/services.d/one.toml", '[service]\naddress = "127.0.0.1:8081"\n')
+    created = "etcdctl get --prefix /services/one/ -w fields | grep CreateRevision"
+    web.shell("systemctl reset-failed; systemctl restart etcd-py-agent")
+    store.wait_for(created)
+    before = store.shell(created)
+    for verb in ("restart", "try-restart"):  # An upgrade of the package uses the second.
+        web.shell(f"systemctl {verb} etcd-py-agent")
+        web.wait_for("etcd-py-agent status | grep 'one: registered'")
+        assert store.shell(created) == before
+    web.shell("systemctl stop etcd-py-agent")
+    store.refuses(created)

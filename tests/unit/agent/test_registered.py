@@ -12,8 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_agent import RenderError
+from etcd_agent.apply.plan import vanished
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.settings import Template
+from etcd_client._discovery.drain import Mark
 from etcd_client.registry import dump
 from tests.plugin_support import (
     functions_of,
@@ -165,3 +167,28 @@ def test_hosts_of_registrations() -> None:
         "host-record=ip-10-0-0-5.lan,10.0.0.5",
         "srv-host=_http._tcp.lan,ip-10-0-0-5.lan,80,0,7",
     ]
+
+
+@pytest.mark.parametrize("value", [dump("10.0.0.1:80", {"weight": 5}), "10.0.0.1:80"])
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("drained_as", [("a", ""), ("former-id", "10.0.0.1:80")])
+@pytest.mark.parametrize("reader", READERS)
+def test_a_drained_instance_gets_no_traffic(reader, drained_as, is_shared, value):
+    top = "/services/web" if is_shared else READERS[reader][2]
+    keys = {f"{top}/a": value, f"{top}/b": dump("10.0.0.2:80", {})}
+    mark = Mark(f"{top}/{drained_as[0]}", drained_as[1])
+    text = text_of(reader, {**keys, mark.key: mark.value}, SERVICES)
+    serving = [line for line in text.splitlines() if " down" not in line and "weight 0" not in line]
+    expected = {"1", "2"} if reader == "prometheus" else {"2"}
+    assert set(re.findall(r"10\.0\.0\.(\d)", "".join(serving))) == expected
+
+
+def test_a_drained_host_of_one_key_has_no_address():
+    mark = Mark("/hosts/web", "10.0.0.1:80")
+    assert "10.0.0.1" not in text_of("hosts", {"/hosts/web": dump(mark.address, {}), mark.key: mark.value})
+
+
+def test_many_instances_can_be_undrained_at_once():
+    keys = [f"/services/web/{number}" for number in range(9)]
+    assert vanished(keys, snapshot_of({}), 0.5)
+    assert not vanished([Mark(key, "").key for key in keys], snapshot_of({}), 0.5)

@@ -63,6 +63,8 @@ def test_a_service_file(tmp_path: Path) -> None:
         (MINIMAL + "[check]\nrise = 0\n", "expected an integer from 1"),
         (MINIMAL + '[check]\nhttp = "ftp://x"\n', "expected a URL such as"),
         (MINIMAL + '[check]\ntcp = "x"\n', "expected host:port"),
+        (MINIMAL + 'value = "{{ prot }}"\n', "'prot' is undefined; expected a template with name, address"),
+        (MINIMAL + 'value = "{{ port"\n', "unexpected end of template"),
         (MINIMAL + 'key = "/"\n', "expected a key such as"),
     ],
 )
@@ -156,3 +158,18 @@ def test_http_check() -> None:
         server.shutdown()
         thread.join(WAIT_S)
     assert problem(ServiceCheck(http=url)) == f"{url}: no answer: ConnectionError"
+
+
+def test_a_service_for_another_framework(tmp_path):
+    text = """
+        [service]
+        address = "%H:8080"
+        key = "dns/web/%H"
+        value = '{"host": {{ host|tojson }}, "port": {{ port }}}'
+        [check]
+        http = "http://%H:8080/a%20b"
+    """
+    write_tree(tmp_path, {"services.d/web.toml": text})
+    (web,) = load_services(str(tmp_path), "web1")
+    assert (web.key, web.value) == ("dns/web/web1", '{"host": "web1", "port": 8080}')
+    assert web.check.http == "http://web1:8080/a%20b"

@@ -10,6 +10,7 @@ import random
 import re
 import socket
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -186,3 +187,14 @@ def test_any_pattern_is_used_or_refused() -> None:
             except RenderError:
                 refused += 1
     assert 1000 < refused < 5000
+
+
+def test_the_instances_of_a_prefix_without_a_slash_that_are_not_drained() -> None:
+    own = replace(resource("{{ service('/') | map(attribute='Address') | join }}"), prefix="orders.rpc")
+    keys = {
+        "orders.rpc/1": "a:80",
+        "orders.rpc/2": "b:80",
+        "orders.rpc/_drained/1": "",
+        "/orders.rpc/3": "c:80",
+    }
+    assert RENDERER.render(own, snapshot(keys))[0].content == b"b"
