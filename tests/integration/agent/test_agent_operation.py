@@ -214,6 +214,7 @@ def test_another_cluster_is_held_until_it_is_accepted(tmp_path: Path) -> None:
 
         wait_until(lambda: (host.folder / "agent-state/status.json").exists(), "the agent")
         wait_until(lambda: "another cluster answers" in error(), "it is held")
+        assert json.loads(host.run("status", "--json").stdout)["resources"][0]["is_store_replaced"]
         assert host.value == "one"
         planned = host.run("plan")
         assert planned.returncode == 3 and "accept-cluster" in planned.stderr and "FAILS" in planned.stdout
