@@ -161,7 +161,7 @@ def check_resume(host: Host, allowed: list[dict[str, str]], step: str) -> None:
     assert host.reloads > reloads or not owed, f"the pending reload is missing: {step}"
 
 
-LASTING = {"manifest.json", "generations", "checks", "leased", "suspect"}
+LASTING = {"manifest.json", "generations", "checks", "leased", "attempts", "hold"}
 
 
 def each_kill(
