@@ -26,7 +26,14 @@ _SUFFIX = ".toml.sample"
 _EXAMPLE = re.compile(r"^#   (/[^=\n]*)=(.*)$", re.MULTILINE)
 _DIRECTIVE = re.compile(r"^# The agent's unit needs: (.*)$", re.MULTILINE)
 _PREPARATION = re.compile(r"^# Before the agent starts:\n((?:#   .*\n)+)", re.MULTILINE)
-_FORMATS = {".yaml": "yaml", ".yml": "yaml", ".toml": "toml", ".ini": "ini", ".env": "env"}
+_FORMATS = {
+    ".yaml": "yaml",
+    ".yml": "yaml",
+    ".toml": "toml",
+    ".ini": "ini",
+    ".env": "env",
+    ".properties": "properties",
+}
 """The template of the plugin "files", by the suffix of the destination."""
 OWN_TEMPLATE = "template"
 """The sample without a plugin."""

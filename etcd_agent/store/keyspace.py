@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import NamedTuple
 
@@ -164,6 +165,11 @@ class View:
             found |= {key: entry for key, entry in self._snapshot.entries.items() if self._is_absolute(key)}
         return {key: found[key] for key in sorted(found)}
 
+    def layers(self) -> list[View]:
+        """A view of each layer alone, the lowest first; without layers, one view."""
+        alone = (replace(self._resource, prefix=prefix, layers=()) for prefix in self._resource.prefixes)
+        return [View(resource, self._snapshot) for resource in alone]
+
     def absolute(self, key: str) -> str:
         """The name in the store: with layers, that in the layer which gives the value, or keys below it."""
         if self._is_absolute(key):
@@ -200,6 +206,11 @@ class View:
     def keys(self, start: str = "") -> list[str]:
         """All keys, or those that begin with ``start``, sorted."""
         return self._index.starting(start) if start else list(self._entries)
+
+    def stored_values(self, start: str) -> dict[str, bytes]:
+        """The values of the keys that begin with ``start``, also of those that end with a slash."""
+        keys = [key for key in self.keys(start) if self.absolute(key) in self._snapshot.entries]
+        return {key: self._entries[key].value for key in keys}
 
     def matching(self, pattern: str) -> Sequence[str]:
         """The keys that match a pattern of ``gets``, sorted. It may reach beyond the watched keys."""

@@ -143,12 +143,14 @@ def _to_yaml(value: Any) -> str:
     """Write a value as YAML, in block style and without a last line feed, so that it can be indented."""
     import yaml
 
+    from etcd_common.textfiles.yaml_text import may_be_typed
+
     class Dumper(yaml.SafeDumper):
         """Chooses the quotes of strings as Go's libraries do."""
 
     def string(dumper: Any, text: str) -> Any:
         looks_like_text = dumper.resolve(yaml.ScalarNode, text, (True, False)).endswith(":str")
-        style = "|" if "\n" in text else None if looks_like_text else '"'
+        style = "|" if "\n" in text else None if looks_like_text and not may_be_typed(text) else '"'
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     Dumper.add_representer(str, string)

@@ -181,13 +181,13 @@ def _shown(key: str | bytes) -> str:
 def yaml_of(keys: Mapping[bytes, bytes]) -> str:
     import yaml
 
-    from etcd_common.textfiles.yaml_text import needs_double_quotes
+    from etcd_common.textfiles.yaml_text import may_be_typed, needs_double_quotes
 
     class Dumper(yaml.SafeDumper):
         """A dumper that has its own way to write strings."""
 
     def string(dumper: Any, text: str) -> Any:
-        style = '"' if needs_double_quotes(text) else None
+        style = '"' if needs_double_quotes(text) else "'" if may_be_typed(text) else None
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     Dumper.add_representer(str, string)

@@ -26,17 +26,29 @@ from etcd_common.textfiles import (
 TAG = "tag:yaml.org,2002:"
 _TAGS = {f"{TAG}{name}" for name in ("str", "binary", "int", "float", "bool", "null", "timestamp")}
 _COMMENT_WITHOUT_SPACE = re.compile(r"[ \t]+#+[^\s#]")
+_TYPED_FOR_SOME_READER = re.compile(
+    r"""
+      y | n | yes | no | true | false | on | off | null | [-+]?\.(inf|nan)
+    | [-+]? (0b[01_,]+ | 0o[0-7_,]+ | 0x[0-9a-f_,]+)
+    | [-+]? ([0-9][0-9_,]*+ (\.[0-9_]*+)? | \.[0-9_]++ | \.(?=e)) (e[-+]?[0-9]+)?
+    | [-+]? [0-9][0-9_]*+ (:[0-5]?[0-9])+ (\.[0-9_]*)?
+    | -?[0-9]{4}-[0-9]{1,2}-[0-9]{1,2} ((t|\s+) [0-9]{1,2}:[0-9].*)?
+    | : (?![a-z_]\w*[?!]?\Z) .+
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
 _CURE = "if that is text, put it in 'single quotes'"
 
 
 class Slip(NamedTuple):
     """A place where YAML means something else than was probably intended.
 
-    `loses_text`: what was written is not in the value at all.
+    `loses_text`: what was written is not in the value at all. `is_comment`: a # without a space after it.
     """
 
     error: TextError
     loses_text: bool
+    is_comment: bool = False
 
 
 class Document(NamedTuple):
@@ -55,6 +67,9 @@ class _Loader(yaml.SafeLoader):
         self.slips: list[Slip] = []
         self.unused_anchors: dict[str, Slip] = {}
 
+    def all_slips(self) -> list[Slip]:
+        return sorted([*self.slips, *self.unused_anchors.values()], key=lambda slip: slip.error.line)
+
     def scan_line_break(self) -> str:
         """Keeps U+0085, which PyYAML writes as it is, and would read as a space."""
         is_next_line = self.peek() == "\x85"
@@ -70,6 +85,8 @@ class _Loader(yaml.SafeLoader):
                 self.unused_anchors[event.anchor] = _slip(event, f"& begins an anchor; {_CURE}", True)
             if found := _doubt(event, self.text):
                 self.slips.append(_slip(event, *found))
+            elif comment := _comment_after(event, self.text):
+                self.slips.append(comment)
         return event
 
 
@@ -89,11 +106,40 @@ def _doubt(event: Any, text: str) -> tuple[str, bool] | None:
         return None
     if is_in_curly_quotes(value):
         return f"the curly quotes are a part of the text; {STRAIGHT_QUOTES}", False
-    if _COMMENT_WITHOUT_SPACE.match(text, event.end_mark.index):
-        return f"# begins a comment; {_CURE}", not value
     if edge := next(filter(is_invisible, value[:1] + value[-1:]), None):
         return f"the text begins or ends with {look_alike(edge)}", False
     return None
+
+
+def _comment_after(event: Any, text: str) -> Slip | None:
+    """A comment that may have been meant as text. Chinese and Japanese ones rarely begin with a space."""
+    found = _COMMENT_WITHOUT_SPACE.match(text, event.end_mark.index)
+    if event.style is not None or not found or (event.value and not found[0].isascii()):
+        return None
+    loses_text = not event.value and found[0].isascii()
+    return _slip(event, f"# begins a comment; {_CURE}", loses_text)._replace(is_comment=True)
+
+
+def may_be_typed(text: str) -> bool:
+    """Whether a reader of YAML 1.1 or 1.2, or Ruby's, could take the text without quotes for no string.
+
+    `:name` does not count: in the files of Ruby programs it is meant as a symbol.
+    """
+    return bool(_TYPED_FOR_SOME_READER.fullmatch(text))
+
+
+class _Dumper(yaml.SafeDumper):
+    """Also quotes the strings that only other readers would misread."""
+
+    def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(
+            tag, value, "'" if tag == f"{TAG}str" and may_be_typed(value) else style
+        )
+
+
+def dump_yaml(data: Any) -> str:
+    """Write data in block style and in its own order, with strings that stay strings for each reader."""
+    return yaml.dump(data, Dumper=_Dumper, allow_unicode=True, sort_keys=False, default_flow_style=False)
 
 
 def needs_double_quotes(text: str) -> bool:
@@ -108,8 +154,18 @@ def compose_yaml(text: str) -> Document:
     with _errors_of(text):
         loader = _Loader(text)
         root = loader.get_single_node()
-    slips = [*loader.slips, *loader.unused_anchors.values()]
-    return Document(root, sorted(slips, key=lambda slip: slip.error.line))
+    return Document(root, loader.all_slips())
+
+
+def compose_documents(text: str) -> tuple[list[yaml.Node], list[Slip]]:
+    """As `compose_yaml`, for any number of documents."""
+    refuse_fence(text)
+    roots = []
+    with _errors_of(text):
+        loader = _Loader(text)
+        while loader.check_node() and (root := loader.get_node()):
+            roots.append(root)
+    return roots, loader.all_slips()
 
 
 def parse_yaml(text: str, warn: Callable[[TextError], object]) -> Any:

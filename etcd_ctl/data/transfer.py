@@ -33,7 +33,14 @@ from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
 
 _NAMED = 10
-_NESTED_FORMS = {"yaml": "yaml", "yml": "yaml", "json": "json", "toml": "toml", "properties": "properties"}
+_NESTED_FORMS = {
+    "yaml": "yaml",
+    "yml": "yaml",
+    "json": "json",
+    "jsonc": "json",
+    "toml": "toml",
+    "properties": "properties",
+}
 """By the suffix of the file."""
 
 
@@ -112,6 +119,13 @@ def export(
     "--quotes", type=click.Choice(["drop", "keep"]),
     help='With --nested: how to store strings such as "8080", which have another type without quotes.',
 )  # fmt: skip
+@click.option(
+    "--profile",
+    "profiles",
+    multiple=True,
+    metavar="NAME",
+    help="With --nested: an active profile of Spring, for a file with several documents; can be repeated.",
+)
 @ALLOW_UNMASKED
 @PATCH
 @SHOW_SECRETS
@@ -135,6 +149,7 @@ def apply(
     nested: bool = False,
     quotes: str | None = None,
     allow_unmasked: bool = False,
+    profiles: Sequence[str] = (),
 ) -> None:
     """Make keys equal to those in a file, or in the *.yaml, *.json and *.env files of a folder.
 
@@ -150,6 +165,8 @@ def apply(
     """
     if quotes and not nested:
         raise Failure("--quotes needs --nested", ARGUMENTS)
+    if profiles and not nested:
+        raise Failure("--profile needs --nested", ARGUMENTS)
     if nested:
         if not selection.prefix or path.is_dir() or kind == "whole":
             raise Failure("--nested expects one file, and a --prefix to put before its keys", ARGUMENTS)
@@ -159,7 +176,9 @@ def apply(
         raise Failure(
             "--prune needs --prefix: expected the part of the store that the files describe", ARGUMENTS
         )
-    files = {str(file): _read_nested(file, quotes) if nested else read(file) for file in _files(path)}
+    files = {
+        str(file): _read_nested(file, quotes, profiles) if nested else read(file) for file in _files(path)
+    }
     if path.is_dir() and (skipped := _skipped(path)):
         result = "; --prune deletes the keys that only they have" if prune else ""
         warn(f"files in subfolders, and .env, are not read: {some(skipped)}{result}")
@@ -239,19 +258,21 @@ def as_folder(prefix: bytes) -> bytes:
     return prefix if prefix.endswith((b"/", b".", b":")) else prefix + b"/"
 
 
-def _read_nested(file: Path, quotes: str | None) -> dict[bytes, bytes]:
-    from etcd_ctl.data import nested_formats  # imported here: YAML is slow to load
+def _read_nested(file: Path, quotes: str | None, profiles: Sequence[str]) -> dict[bytes, bytes]:
+    from etcd_common.documents import nested_formats  # imported here: YAML is slow to load
 
     if (form := _NESTED_FORMS.get(form_of(str(file)))) is None:
         raise InputError(f"{file}: expected the suffix {', '.join(_NESTED_FORMS)}")
     try:
-        return nested_formats.read(form, file.read_bytes(), quotes, lambda doubt: warn(f"{file}: {doubt}"))
+        return nested_formats.read(
+            form, file.read_bytes(), quotes, lambda doubt: warn(f"{file}: {doubt}"), profiles
+        )
     except TextError as error:
         raise InputError(f"{file}: {error}") from None
 
 
 def _nested_text(form: str, keys: Mapping[bytes, bytes], prefix: bytes, quotes: str | None) -> str:
-    from etcd_ctl.data import nested, nested_formats
+    from etcd_common.documents import nested, nested_formats
 
     if not keys:
         warn(f"{printable(prefix)} has no keys")

@@ -9,12 +9,11 @@ from etcd_ctl.formats import Response
 
 def text(response: Response, hexadecimal: bool) -> str:
     """The document. Numbers of zero and empty fields are left out, IDs of members stay numbers."""
-    import yaml
+    from etcd_common.textfiles.yaml_text import dump_yaml  # slow to import
 
     message = response.message
     found = [_plain(row) for row in message["rows"]] if "rows" in message else _plain(message)
-    shown: str = yaml.safe_dump(found, sort_keys=False, allow_unicode=True)
-    return shown
+    return dump_yaml(found)
 
 
 def _plain(value: Any) -> Any:

@@ -1,16 +1,17 @@
-"""Files from a prefix: the keys below it as JSON, YAML, TOML, INI or environment file, without a template.
+"""Files from a prefix: the keys below it as JSON, YAML, TOML, .properties, INI or environment file.
 
 Attach it with a table ``[plugins.files]``; README.md is the manual. The plugin only renders.
 """
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_agent import Resource, View, attached, hookimpl, tables, templates_beside
+from etcd_agent import Problem, Resource, View, attached, hookimpl, tables, templates_beside
 
 from ..common import envfile
 from . import formats, model
@@ -21,6 +22,7 @@ _PREFIX = re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?")
 _SECRET = re.compile(
     r"PASS|PWD|(?<![A-Z])PW(?![A-Z])|SECRET|TOKEN|CREDENTIAL|KEY(?![A-Z])|DSN|DATABASE_URL", re.IGNORECASE
 )
+_WRITERS = {"json": formats.to_json, "yaml": formats.to_yaml, "toml": formats.to_toml}
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,9 @@ class Settings:
     env_prefix: str
     env_case: str
     env_reader: str = envfile.UNSTATED
+    mapping: str = ""
+    quotes: str = ""
+    layer_lists: str = ""
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -49,6 +54,9 @@ def settings_of(resource: Resource) -> Settings | None:
         env_prefix=table.take("env_prefix", _env_prefix, ""),
         env_case=table.take("env_case", tables.choice("upper", "keep"), "upper"),
         env_reader=table.take("env_reader", envfile.READER, envfile.UNSTATED),
+        mapping=table.take("mapping", tables.choice("nested", "json"), ""),
+        quotes=table.take("quotes", tables.choice("drop", "keep"), ""),
+        layer_lists=table.take("layer_lists", tables.choice("replace", "merge"), ""),
     )
     table.finish()
     return settings
@@ -73,13 +81,32 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
 
 def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     """The template functions. ``top`` None means the setting ``top``."""
+    from . import documents  # slow to import
+
+    is_nested = settings.mapping == "nested"
+
+    def start(top: str | None) -> str:
+        return settings.top if top is None else top
+
+    def document(view: View, top: str | None, form: str) -> str:
+        if is_nested or form == "properties":
+            return documents.text(
+                view, start(top), form, quotes=settings.quotes, layer_lists=settings.layer_lists
+            )
+        data = tree(view, top)
+        if not settings.mapping and settings.types == "json":
+            documents.warn_of_differences(view, start(top), form, data)
+        return _WRITERS[form](data)
 
     def tree(view: View, top: str | None = None) -> dict[str, Any]:
-        at = settings.top if top is None else top
-        return model.tree(view, at, typed=settings.types == "json", lists=settings.lists)
+        if is_nested:
+            return dict(json.loads(document(view, top, "json")))
+        return model.tree(view, start(top), typed=settings.types == "json", lists=settings.lists)
 
     def leaves(view: View, top: str | None = None) -> list[tuple[tuple[str, ...], str]]:
-        return list(model.leaves(view, settings.top if top is None else top))
+        if is_nested:
+            return documents.leaves(view, start(top), settings.layer_lists)
+        return list(model.leaves(view, start(top)))
 
     def environment(view: View, top: str | None = None) -> str:
         """Write the keys below ``top`` as an environment file.
@@ -98,14 +125,20 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
 
     return {
         "tree": tree,
-        "tree_json": lambda view, top=None: formats.to_json(tree(view, top)),
-        "tree_yaml": lambda view, top=None: formats.to_yaml(tree(view, top)),
-        "tree_toml": lambda view, top=None: formats.to_toml(tree(view, top)),
+        "tree_json": lambda view, top=None: document(view, top, "json"),
+        "tree_yaml": lambda view, top=None: document(view, top, "yaml"),
+        "tree_toml": lambda view, top=None: document(view, top, "toml"),
+        "tree_properties": lambda view, top=None: document(view, top, "properties"),
         "tree_ini": lambda view, top=None: formats.to_ini(leaves(view, top), settings.section),
         "tree_env": environment,
     }
 
 
 @hookimpl
-def agent_check_settings(resource: Resource) -> None:
-    settings_of(resource)
+def agent_check_settings(resource: Resource) -> Problem | None:
+    settings = settings_of(resource)
+    if settings and settings.mapping == "nested" and settings.types == "text":
+        return Problem('plugins.files.types = "text" needs mapping = "json"')
+    if settings and settings.mapping != "nested" and (settings.quotes or settings.layer_lists):
+        return Problem('plugins.files.quotes and layer_lists need mapping = "nested"')
+    return None

@@ -28,11 +28,9 @@ def to_json(tree: Mapping[str, Any]) -> str:
 
 
 def to_yaml(tree: Mapping[str, Any]) -> str:
-    """YAML 1.1 as PyYAML's safe loader reads it, which quotes ``yes`` and ``1.0`` where they are text."""
-    import yaml  # slow to import
+    from etcd_common.textfiles.yaml_text import dump_yaml  # slow to import
 
-    text: str = yaml.safe_dump(dict(tree), allow_unicode=True, sort_keys=False, default_flow_style=False)
-    return text
+    return dump_yaml(dict(tree))
 
 
 def to_toml(tree: Mapping[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""Converts a subtree of keys to a tree of values: nested by slashes, typed where that loses nothing. Pure.
+"""The mapping "json": keys as a tree of values, nested by slashes, typed where that loses nothing. Pure.
 
 A value is parsed as JSON if that reproduces the same text: ``8080``, ``true`` and ``[1, 2]`` become a number,
 a boolean and a list, while ``1.10`` and ``007`` stay strings. A string that looks like one of those needs

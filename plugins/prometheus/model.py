@@ -101,10 +101,9 @@ def to_json(found: tuple[Target, ...]) -> str:
 
 
 def to_yaml(found: tuple[Target, ...]) -> str:
-    import yaml  # slow to import
+    from etcd_common.textfiles.yaml_text import dump_yaml  # slow to import
 
-    text: str = yaml.safe_dump(groups(found), allow_unicode=True, sort_keys=False, default_flow_style=False)
-    return text
+    return dump_yaml(groups(found))
 
 
 def addresses_of(text: str) -> list[str] | None:

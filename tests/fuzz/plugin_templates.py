@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import dns.zone
+import javaproperties
 import yaml
 
 from etcd_agent import RenderError
@@ -271,6 +272,7 @@ CASES = (
     Case("files", "json.j2", _TREE, _loaded(json.loads), {}),
     Case("files", "yaml.j2", _TREE, _loaded(yaml.safe_load), {}),
     Case("files", "toml.j2", _TREE, _loaded(tomllib.loads), {}),
+    Case("files", "properties.j2", _TREE, _loaded(javaproperties.loads), {}),
     Case("files", "ini.j2", _TREE, _loaded(_ini), {}),
     Case("files", "env.j2", _TREE, _SHELL, {}),
     *(

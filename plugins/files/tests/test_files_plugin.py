@@ -210,7 +210,7 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     for name in module._functions(module.settings_of(resource_of("files"))):
         assert f"`{name}(top)`" in readme.text
     files = readme.render(tmp_path, monkeypatch)
-    assert tomllib.loads(files["/etc/app/app.toml"]) == {
+    assert json.loads(files["/etc/app/app.json"]) == {
         "listen": "127.0.0.1", "log": {"level": "info", "targets": ["journal", "file"]}, "motto": "it's fine",
         "port": 8080,
     }  # fmt: skip

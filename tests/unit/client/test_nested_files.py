@@ -11,8 +11,8 @@ import pytest
 import tomli_w
 import yaml
 
+from etcd_common.documents.nested_formats import read, write
 from etcd_common.textfiles import TextError
-from etcd_ctl.data.nested_formats import read, write
 
 LOADERS = {
     "yaml": yaml.safe_load,
@@ -114,8 +114,10 @@ def test_values_stay_as_they_are_written(form, text, expected, saved):
         ("json", '{"a": {"x": 1},\n"a": {"y": 1}}', 2, "a is there twice"),
         ("toml", "a = 1\na = 2\n", 2, "twice"),
         ("properties", "a.b=1\\\n2\n\na.b=2\n", 4, "a/b is there twice"),
-        ("yaml", "a: 1\n---\nb: 2\n", 2, "one document"),
-        ("properties", "a=1\n#---\nb=2\n", 2, "one document"),
+        ("yaml", "a: 1\n---\na: 2\n", 3, "overrides a .*--profile default"),
+        ("properties", "a=1\n#---\nspring.profiles=x\n", 3, "--profile: default, x"),
+        ("properties", "a=1\n" + "b." * 70 + "=1", 2, "too deeply"),
+        ("json", '{/*\n*/"a": [,]}', 2, "not JSON"),
         ("yaml", "a: 1\nb: {0: x, 1: y}\n", 2, "would write a list"),
         ("toml", "a = 1\n[b]\n0 = 1\n", 3, "would write a list"),
         ("yaml", "a: 1\nb: !Ref x\n", 2, "tag"),
@@ -128,7 +130,7 @@ def test_values_stay_as_they_are_written(form, text, expected, saved):
         ("yaml", "\n- a\n", 2, "not a list"),
         ("json", '{\n"a": NaN}', 2, "NaN"),
         ("json", '{\n"a": "\\ud800"}', 2, "no character"),
-        ("json", '{\n// x\n"a": 1}', 2, "no comments"),
+        ("json", '{\n/* x\n"a": 1}', 2, "not JSON"),
         ("json", '{"a":\n' + "[" * 70 + "]" * 70 + "}", 2, "too deeply"),
         ("properties", "a=1\nb=C:\\users\n", 2, "hexadecimal"),
         ("properties", "a=1\nb=数据库".encode("gbk"), 2, "GBK"),
@@ -244,3 +246,37 @@ def test_a_damaged_file_is_refused_or_comes_back(form):
             assert error.line or "UTF-16" in error.reason, seed
         else:
             assert keys(form, text_of(form, found), "keep", []) == found, seed
+
+
+def test_comments_and_trailing_commas_change_no_json():
+    for seed in SEEDS:
+        random = Random(seed)
+        data = {"url": "http://a/*b*/,]", "data": any_data(random, "json")}
+        *lines, last = json.dumps(data, indent=1).split("\n")
+        commented = "".join(line + random.choice(['// "a\n', '/* //\n" */', "\n"]) for line in lines)
+        assert keys("json", f"{commented}, //\n{last}", "keep") == keys("json", json.dumps(data), "keep"), (
+            seed
+        )
+
+
+def test_comments_without_a_space_give_one_warning():
+    warnings = []
+    assert keys("yaml", "a: 1 #端口\nb: #留空\nc: #none\n", None, warnings) == {"a": "1", "b": "", "c": ""}
+    assert [(warning.line, "also in line 3" in warning.reason) for warning in warnings] == [(2, True)]
+
+
+def test_profiles_choose_among_documents():
+    text = (
+        b"db: {port: 1}\nadmins: [a, b]\n---\nname: x\n---\n"
+        b"spring.config.activate.on-profile: prod | test\ndb.port: 2\nadmins: [c]\n---\n"
+        b"spring: {profiles: '!prod & !test'}\nname: z\n---\n"
+    )
+    assert read("yaml", text, None, pytest.fail, ["prod"]) == {
+        b"db.port": b"2",
+        b"admins/0": b"c",
+        b"name": b"x",
+    }
+    assert read("yaml", text, None, pytest.fail, ["default"])[b"name"] == b"z"
+    assert keys("yaml", "a: 1\n---\nb: 2\n") == {"a": "1", "b": "2"}
+    with pytest.raises(TextError, match="expected one of default, prod, test"):
+        read("yaml", text, None, pytest.fail, ["pord"])

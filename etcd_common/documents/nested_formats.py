@@ -1,4 +1,4 @@
-"""YAML, JSON, TOML and Java's .properties for `apply --nested` and `export --nested`. Pure.
+"""YAML, JSON, TOML and Java's .properties as nested keys. Pure.
 
 What `write` returns, `read` turns into the same keys if it keeps quotes. Messages quote no value, because it
 may be a secret. Importing this module imports PyYAML, which is slow.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import javaproperties
@@ -17,17 +17,21 @@ import tomli_w
 import yaml
 
 from etcd_common import textfiles
+from etcd_common.documents import nested
+from etcd_common.documents.nested import EMPTY, Entry, Literal, Node, Quotes
+from etcd_common.documents.profiles import Document, combined
 from etcd_common.textfiles import TextError
 from etcd_common.textfiles.toml_text import numbered_values, parse_toml
-from etcd_common.textfiles.yaml_text import TAG, compose_yaml, needs_double_quotes
-from etcd_ctl.data import nested
-from etcd_ctl.data.nested import EMPTY, Entry, Literal, Node, Quotes
+from etcd_common.textfiles.yaml_text import TAG, Slip, compose_documents, may_be_typed, needs_double_quotes
 
 Warn = Callable[[TextError], object]
 IsLiteral = Callable[[str], bool]
 
 _JSON_LITERAL = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|[\[{\n]|[^\s,:\]}]+')
+_JSON_STRING = r'("(?:[^"\\\n]|\\.)*+"?)'
+_JSON_COMMENT = re.compile(rf"{_JSON_STRING}|//.*|/\*(?s:.*?)\*/|(/\*(?s:.*))")
+_JSON_LAST_COMMA = re.compile(rf"{_JSON_STRING}|([\[{{]\s*+,)|,(?=\s*+[\]}}])")
 _TOML_WORD = re.compile(r"[\w+:.-]+( [\w+:.-]+)?", re.ASCII)
 _YAML_LITERALS = {f"{TAG}{name}" for name in ("int", "float", "bool", "null", "timestamp")}
 _YAML_1_2_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]++(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
@@ -35,16 +39,30 @@ _YAML_1_2_NUMBER = re.compile(r"0o[0-7]+|[-+]?(\.[0-9]+|[0-9]++(\.[0-9]*)?)([eE]
 _RESOLVER: Any = yaml.resolver.Resolver()
 
 
-def read(form: str, content: bytes, quotes: str | None, warn: Warn) -> dict[bytes, bytes]:
-    """The keys of a file, without a prefix. quotes: the choice of `Quotes`. Raises TextError."""
+def read(
+    form: str, content: bytes, quotes: str | None, warn: Warn, profiles: Collection[str] = ()
+) -> dict[bytes, bytes]:
+    """The keys of a file, without a prefix. Raises TextError.
+
+    quotes: the choice of `Quotes`. profiles: they choose among several documents.
+    """
     if form == "properties":
-        return nested.keys_of(_read_properties(_properties_text(content, warn), warn))
+        return combined(_read_properties(_properties_text(content, warn), warn), profiles, form)
     syntax = _SYNTAXES[form]
     try:
-        root = syntax.read(textfiles.text_of(content), warn)
+        roots = syntax.read(textfiles.text_of(content), warn)
     except RecursionError:
         raise TextError(f"nested too deeply: expected at most {nested.MAX_DEPTH} levels") from None
-    return nested.keys_of(nested.entries_of(root, *syntax.quotes(quotes)))
+    values, names = syntax.quotes(quotes)
+    documents: list[Document] = []
+    for root in roots:
+        documents.append(Document(nested.keys_of(nested.entries_of(root, values, names)), root.line))
+        if sum(len(document.keys) for document in documents) > nested.MAX_KEYS:
+            raise TextError(f"expected at most {nested.MAX_KEYS} keys in a file", root.line)
+    if lines := sorted(place.line for place in (*values.symbols, *names.symbols)):
+        reason = f"Ruby would read this string back as a symbol{nested.further_lines(lines)}"
+        warn(TextError(f"{reason}; --quotes keep prevents that", lines[0]))
+    return combined(documents, profiles, form)
 
 
 def write(form: str, keys: Mapping[bytes, bytes], quotes: str | None = None) -> str:
@@ -83,15 +101,30 @@ def _plain_tag(text: str) -> str:
 
 def _is_yaml_literal(text: str) -> bool:
     is_typed = text.isprintable() and _plain_tag(text) in _YAML_LITERALS
-    return is_typed or text in EMPTY or bool(_YAML_1_2_NUMBER.fullmatch(text))
+    return (
+        is_typed
+        or text in EMPTY
+        or bool(_YAML_1_2_NUMBER.fullmatch(text) or nested.RUBY_SYMBOL.fullmatch(text))
+    )
 
 
-def _read_yaml(text: str, warn: Warn) -> Node:
-    root, slips = compose_yaml(text)
+def _report(slips: list[Slip], warn: Warn) -> None:
+    """Raise the first slip that loses text, and warn of the others. All comments share one warning."""
+    comments = [slip.error for slip in slips if slip.is_comment]
     for slip in slips:
+        if slip.is_comment:
+            continue
         if slip.loses_text:
             raise slip.error
         warn(slip.error)
+    if comments:
+        also = nested.further_lines(comment.line for comment in comments)
+        warn(TextError(comments[0].reason + also, comments[0].line))
+
+
+def _read_yaml(text: str, warn: Warn) -> list[Node]:
+    roots, slips = compose_documents(text)
+    _report(slips, warn)
     done: dict[int, Node | None] = {}  # an alias shares the node of its anchor
 
     def node_of(node: Any) -> Node:
@@ -134,7 +167,7 @@ def _read_yaml(text: str, warn: Warn) -> Node:
                 names |= {key.content for key, _ in source.content if isinstance(key.content, str)}
         return tuple(pairs)
 
-    return Node((), 0) if root is None or root.value == "" else node_of(root)
+    return [node_of(root) for root in roots if root.value != ""]
 
 
 def _write_yaml(document: Mapping[str, Any]) -> str:
@@ -146,7 +179,7 @@ def _write_yaml(document: Mapping[str, Any]) -> str:
             return yaml.SequenceNode(f"{TAG}seq", list(map(node_of, content)))
         if isinstance(content, Literal):
             return yaml.ScalarNode(_plain_tag(content), content)
-        is_quoted = _is_yaml_literal(content) or needs_double_quotes(content)
+        is_quoted = _is_yaml_literal(content) or may_be_typed(content) or needs_double_quotes(content)
         style = '"' if is_quoted else "|" if "\n" in content else None
         return yaml.ScalarNode(f"{TAG}str", content, style=style)
 
@@ -158,7 +191,17 @@ def _expanded(content: Any) -> Any:
     return json.loads(content) if isinstance(content, Literal) and content in EMPTY else content
 
 
-def _read_json(text: str, warn: Warn) -> Node:
+def _plain_json(text: str) -> str:
+    """Turn comments and trailing commas, which .NET accepts, into spaces. All else keeps its place."""
+
+    def blanked(found: re.Match[str]) -> str:
+        return found[1] or found[2] or re.sub(".", " ", found[0])
+
+    return _JSON_LAST_COMMA.sub(blanked, _JSON_COMMENT.sub(blanked, text))
+
+
+def _read_json(text: str, warn: Warn) -> list[Node]:
+    text = _plain_json(text)
     document = textfiles.parse_json(text, object_pairs_hook=tuple, parse_int=Literal, parse_float=Literal)
     lines = _json_lines(text)
 
@@ -172,7 +215,7 @@ def _read_json(text: str, warn: Warn) -> Node:
             raise TextError("not JSON: it has no NaN or Infinity", line)
         return Node(content if isinstance(content, str) else Literal(json.dumps(content)), line)
 
-    return node_of(document)
+    return [node_of(document)]
 
 
 def _json_lines(text: str) -> Iterator[int]:
@@ -203,7 +246,7 @@ def _is_toml_literal(text: str) -> bool:
         return False
 
 
-def _read_toml(text: str, warn: Warn) -> Node:
+def _read_toml(text: str, warn: Warn) -> list[Node]:
     parse_toml(text)
     document, values = numbered_values(text)
 
@@ -220,7 +263,7 @@ def _read_toml(text: str, warn: Warn) -> Node:
             tuple((Node(name, item.line), item) for name, item in zip(content, items, strict=True)), line
         )
 
-    return node_of(document)
+    return [node_of(document)]
 
 
 class _Verbatim(int):
@@ -259,22 +302,24 @@ def _properties_text(content: bytes, warn: Warn) -> str:
         return textfiles.with_line_feeds(content.decode("latin-1"))
 
 
-def _read_properties(text: str, warn: Warn) -> Iterable[Entry]:
+def _read_properties(text: str, warn: Warn) -> list[Document]:
     textfiles.refuse_fence(text)
+    documents: list[list[Entry]] = [[]]
     line = 1
     try:
         for element in javaproperties.parse(text):
             if isinstance(element, javaproperties.KeyValue):
                 if doubt := _doubt_about(element):
                     warn(TextError(doubt, line))
-                yield Entry(tuple(element.key.split(".")), element.value, line)
+                documents[-1].append(Entry(tuple(element.key.split(".")), element.value, line))
             elif element.source.rstrip() in ("#---", "!---"):  # as Spring Boot reads it
-                raise TextError(f"expected one document, but {element.source.rstrip()} begins another", line)
+                documents.append([])
             line += element.source.count("\n")
     except javaproperties.InvalidUEscapeError:
         raise TextError(
             "expected four hexadecimal digits after \\u; write \\\\ for a backslash", line
         ) from None
+    return [Document(nested.keys_of(entries), entries[0].line) for entries in documents if entries]
 
 
 def _doubt_about(setting: javaproperties.KeyValue) -> str | None:
@@ -303,7 +348,7 @@ class _Syntax(NamedTuple):
     is_literal_name: only YAML has names that are no strings, such as 404.
     """
 
-    read: Callable[[str, Warn], Node]
+    read: Callable[[str, Warn], list[Node]]
     write: Callable[[Mapping[str, Any]], str]
     is_literal: IsLiteral
     is_literal_name: IsLiteral = _is_never

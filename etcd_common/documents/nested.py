@@ -20,6 +20,7 @@ MAX_BYTES = 64 << 20
 """Of all keys and values. With aliases, a small YAML file can stand for any number of them."""
 MAX_DEPTH = 64
 EMPTY = ("{}", "[]")
+RUBY_SYMBOL = re.compile(r":[A-Za-z_]\w*[?!]?")
 _NAMED_LINES = 10
 _INDEX = re.compile(rb"0|[1-9][0-9]{0,5}")
 # Escaping only what looks like an escape keeps other percent signs as they are, and is still reversible.
@@ -29,6 +30,17 @@ _ESCAPED_SLASH = re.compile(r"%2F|%25((?:25)*2F)")
 
 class Literal(str):
     """Text that stands in a document without quotes, and is no string there."""
+
+
+class ForeignQuotesError(TextError):
+    """The quotes of `key` may be data, or may have been kept for another format."""
+
+    def __init__(self, key: str) -> None:
+        super().__init__(
+            f"{key} has quotes that this format does not need; give --quotes drop if `apply` "
+            "has kept them for another format, or --quotes keep if they are a part of the text"
+        )
+        self.key = key
 
 
 class Node(NamedTuple):
@@ -51,17 +63,22 @@ class Quotes:
     """What becomes of strings such as "8080", which look like a literal of the format.
 
     choice: "keep" stores them with their quotes, "drop" without; None refuses them. For an export it is about
-    the quotes that only another format has needed: see `is_foreign`.
+    the quotes that only another format has needed: see `is_foreign`. Strings such as ":name" matter only to
+    Ruby, so without a choice they lose their quotes, and are listed in `symbols`.
     """
 
     is_literal: Callable[[str], bool]
     choice: str | None = None
     is_literal_elsewhere: Callable[[str], bool] = lambda text: False
     undecided: list[Entry] = field(default_factory=list)
+    symbols: list[Entry] = field(default_factory=list)
 
     def stored(self, text: str, place: Entry) -> str:
         if isinstance(text, Literal) or not self._is_doubtful(text):
             return str(text)
+        if self.choice is None and RUBY_SYMBOL.fullmatch(text):
+            self.symbols.append(place)
+            return text
         if self.choice is None:
             self.undecided.append(place)
         return text if self.choice == "drop" else f'"{text}"'
@@ -129,10 +146,15 @@ def _by_name(pairs: Iterable[tuple[Node, Node]], path: tuple[str, ...], names: Q
     return children
 
 
-def _needs_choice(places: Sequence[Entry]) -> TextError:
-    lines = [str(line) for line in dict.fromkeys(each.line for each in places)][1:]
+def further_lines(numbers: Iterable[int]) -> str:
+    """Name the lines after the first, for the end of a message."""
+    lines = [str(line) for line in dict.fromkeys(numbers)][1:]
     more = ", ..." if len(lines) > _NAMED_LINES else ""
-    also = f" (also in line {', '.join(lines[:_NAMED_LINES])}{more})" if lines else ""
+    return f" (also in line {', '.join(lines[:_NAMED_LINES])}{more})" if lines else ""
+
+
+def _needs_choice(places: Sequence[Entry]) -> TextError:
+    also = further_lines(place.line for place in places)
     return TextError(
         f"{shown(places[0].path)} is a string that would be a number, boolean, date, null, {{}} or [] "
         f"without its quotes{also}; give --quotes drop to store it without them, which changes its type "
@@ -146,11 +168,13 @@ def keys_of(entries: Iterable[Entry]) -> dict[bytes, bytes]:
     keys: dict[bytes, bytes] = {}
     size_bytes = 0
     for path, text, line in entries:
+        if len(path) > MAX_DEPTH:
+            raise TextError(f"nested too deeply: expected at most {MAX_DEPTH} levels", line)
         try:
             key, value = _key(path).encode(), text.encode()
         except UnicodeEncodeError:
             raise TextError("an escape from \\ud800 to \\udfff is no character", line) from None
-        if key in keys:
+        if keys.get(key, value) != value:
             raise TextError(f"{shown(path)} is there twice", line)
         keys[key] = value
         size_bytes += len(key) + len(value)
@@ -166,6 +190,8 @@ def paths_of(keys: Mapping[bytes, bytes]) -> Iterator[Entry]:
             names, text = key.decode().split("/"), value.decode()
         except UnicodeDecodeError:
             raise TextError(f"{printable(key)}: the key or its value is not UTF-8 text") from None
+        if len(names) > MAX_DEPTH:
+            raise TextError(f"{printable(key)}: expected at most {MAX_DEPTH} levels")
         yield Entry(tuple(_ESCAPED_SLASH.sub(_unescaped, name) for name in names), text, 0)
 
 
@@ -173,10 +199,7 @@ def refuse_foreign_quotes(entries: Iterable[Entry], values: Quotes, names: Quote
     """Raises TextError."""
     for path, value, _ in entries:
         if values.is_foreign(value) or any(map(names.is_foreign, path)):
-            raise TextError(
-                f"{shown(path)} has quotes that this format does not need; give --quotes drop if `apply` "
-                "has kept them for another format, or --quotes keep if they are a part of the text"
-            )
+            raise ForeignQuotesError(shown(path))
 
 
 def lists_with_gaps(keys: Iterable[bytes]) -> list[bytes]:
@@ -198,14 +221,12 @@ def document_of(entries: Iterable[Entry], values: Quotes, names: Quotes) -> dict
     """The inverse of `entries_of`: dicts, lists, strings and Literals. Raises TextError."""
     root: dict[str, Any] = {}
     for path, value, _ in sorted(entries):  # a key comes before the keys below it
-        if len(path) > MAX_DEPTH:
-            raise TextError(f"{shown(path)}: expected at most {MAX_DEPTH} levels")
         folder = root
         for depth, name in enumerate(path[:-1], 1):
             folder = folder.setdefault(name, {})
             if not isinstance(folder, dict):
                 reason = f"has a value, and also the key {shown(path)} below it"
-                raise TextError(f"{shown(path[:depth])} {reason}; only --as properties can nest that")
+                raise TextError(f"{shown(path[:depth])} {reason}; only the format properties can nest that")
         folder[path[-1]] = value
 
     def pairs(folder: Mapping[str, Any]) -> dict[str, Any]:

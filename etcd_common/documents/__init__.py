@@ -1,0 +1,1 @@
+"""The mapping between an application's file and keys, for `apply`, `export` and the plugin `files`."""

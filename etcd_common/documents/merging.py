@@ -1,0 +1,66 @@
+"""Lays the keys of one document over those of another, as Spring and Helm do with files. Pure.
+
+Maps are merged, and lists are replaced. Keys have no mark for a whole list, so a document counts as having
+one if it has the items 0, 1, ... without a gap. Other items override single items of the list below.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+Keys = Mapping[bytes, bytes]
+_Items = dict[int, set[bytes]]
+"""The keys of each item of a list."""
+_ITEM = re.compile(rb"/(0|[1-9][0-9]{0,5})(?=/|\Z)|\[([0-9]{1,6})\]")
+
+
+def without_replaced_lists(
+    lower: Keys, upper: Keys, keeps_list: Callable[[bytes], bool] = lambda name: False
+) -> dict[bytes, bytes]:
+    """Return `lower` without the lists that `upper` replaces.
+
+    `keeps_list` decides where `upper` has only some fields of the first item, which can mean either.
+    """
+    replaced: set[bytes] = set()
+    lower_lists = _lists(lower)
+    for name, items in _lists(upper).items():
+        if old_items := lower_lists.get(name):
+            has_only_fields = len(items) == 1 and items[0] < old_items[0]
+            if not (has_only_fields and keeps_list(name)):
+                replaced.update(*old_items.values())
+    for name in lower_lists.keys() & upper.keys():
+        replaced.update(*lower_lists[name].values())
+    return {key: value for key, value in lower.items() if key not in replaced}
+
+
+def merged(lower: Keys, upper: Keys, form: str) -> dict[bytes, bytes]:
+    """Return the keys of both. Where one has a value and the other has keys below it, `upper` wins."""
+    if form == "properties":  # a name can have both
+        return {**lower, **upper}
+    lower_folders, upper_folders = set(_folders(lower)), set(_folders(upper))
+    added = {key: value for key, value in upper.items() if not (value == b"{}" and key in lower_folders)}
+    kept = {
+        key: value
+        for key, value in lower.items()
+        if key not in upper_folders and added.keys().isdisjoint(_folders([key]))
+    }
+    return kept | added
+
+
+def _folders(keys: Iterable[bytes]) -> Iterator[bytes]:
+    for key in keys:
+        while b"/" in key:
+            key = key.rpartition(b"/")[0]
+            yield key
+
+
+def _lists(keys: Keys) -> dict[bytes, _Items]:
+    """Return the lists without a gap by name, whether written `hosts/0` or `hosts[0]`."""
+    found: dict[bytes, _Items] = {}
+    for key in keys:
+        for item in _ITEM.finditer(key):
+            found.setdefault(key[: item.start()], {}).setdefault(int(item[1] or item[2]), set()).add(key)
+    children = (key.rpartition(b"/") for key in (*keys, *_folders(keys)))
+    maps = {folder for folder, _, name in children if not name.isdigit()}
+    return {name: items for name, items in found.items() if max(items) < len(items) and name not in maps}

@@ -1,0 +1,107 @@
+"""Writes the keys of a resource by the mapping of ``apply --nested`` and ``export --nested``. Pure.
+
+Importing this module imports PyYAML, which is slow.
+"""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import yaml
+
+from etcd_agent import RenderError, View, warn
+from etcd_common.display import printable
+from etcd_common.documents import merging, nested, nested_formats
+from etcd_common.textfiles import TextError
+
+_LOADERS: Mapping[str, Callable[[str], Any]] = {
+    "json": json.loads,
+    "yaml": yaml.safe_load,
+    "toml": tomllib.loads,
+}
+_NAMED = 10
+
+
+def text(view: View, top: str, form: str, *, quotes: str, layer_lists: str) -> str:
+    """Return the file in the format ``form``. The last arguments are settings. Raises RenderError."""
+    keys = _keys(view, top, form, layer_lists)
+    if form != "properties" and (folders := nested.lists_with_gaps(keys)):
+        warn(f"{printable(folders[0])} is written as a map, because its numbers have a gap")
+    try:
+        return nested_formats.write(form, keys, quotes or None)
+    except nested.ForeignQuotesError as error:
+        raise RenderError(
+            f'{error.key} has quotes that {form} does not need; set plugins.files.quotes = "drop" if the '
+            'import has kept them for another format, or "keep" if they are a part of the text'
+        ) from None
+    except TextError as error:
+        raise _refusal(view, top, error) from None
+
+
+def leaves(view: View, top: str, layer_lists: str) -> list[tuple[tuple[str, ...], str]]:
+    """Return the path and the value of each key, for a format without levels. Raises RenderError."""
+    try:
+        entries = nested.paths_of(_keys(view, top, "properties", layer_lists))
+        return [(entry.path, entry.value) for entry in entries]
+    except TextError as error:
+        raise _refusal(view, top, error) from None
+
+
+def warn_of_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
+    """Warn if the data ``written`` by the mapping "json" is not that of the file which the keys stand for."""
+    try:
+        imported = _LOADERS[form](nested_formats.write(form, _keys(view, top, form, "replace"), "keep"))
+    except (ValueError, yaml.YAMLError):  # no valid file gives these keys
+        return
+    if paths := list(_differences(written, imported, top.rstrip("/"))):
+        more = f" and {len(paths) - _NAMED} more" if len(paths) > _NAMED else ""
+        warn(
+            f"the {form} file differs from `export --nested` in {', '.join(paths[:_NAMED])}{more}; set "
+            'plugins.files.mapping = "nested" if the keys come from a file, or "json" to keep this output'
+        )
+
+
+def _differences(written: Any, imported: Any, path: str) -> Iterator[str]:
+    if isinstance(written, list) and isinstance(imported, list) and len(written) == len(imported):
+        written, imported = dict(enumerate(written)), dict(enumerate(imported))
+    if isinstance(written, dict) and isinstance(imported, dict):
+        for name, value in written.items():
+            if name in imported:
+                yield from _differences(value, imported[name], f"{path}/{name}")
+            else:
+                yield f"{path}/{name}"
+    elif written != imported:
+        yield path
+
+
+def _keys(view: View, top: str, form: str, layer_lists: str) -> dict[bytes, bytes]:
+    """Return the keys below ``top`` of all layers, sorted."""
+
+    def keeps_list(name: bytes) -> bool:
+        if not layer_lists:
+            warn(
+                f"a layer has only some fields of the first item of {printable(name)}, so the rest of that "
+                'list stays; set plugins.files.layer_lists to "merge" or "replace" to say what is meant'
+            )
+        return not layer_lists
+
+    start = top.rstrip("/") + "/"
+    keys: dict[bytes, bytes] = {}
+    for layer in view.layers():
+        own = {
+            key.removeprefix(start).encode(errors="surrogateescape"): value
+            for key, value in layer.stored_values(start).items()
+        }
+        if layer_lists != "merge":
+            keys = merging.without_replaced_lists(keys, own, keeps_list)
+        keys = merging.merged(keys, own, form)
+    return dict(sorted(keys.items()))
+
+
+def _refusal(view: View, top: str, error: TextError) -> RenderError:
+    return RenderError(
+        f"below {' or '.join(f'{prefix}{top}/' for prefix in view.resource.prefixes)}: {error}"
+    )

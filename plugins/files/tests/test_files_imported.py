@@ -1,0 +1,94 @@
+"""A file that is imported and rendered has the same data for the parser of its format."""
+
+import json
+import subprocess
+from dataclasses import replace
+from random import Random
+
+import javaproperties
+import pytest
+
+from etcd_agent.model import omissions
+from etcd_common.documents.nested_formats import read
+from tests.plugin_support import functions_of, resource_of, view_of
+from tests.service_support import needs
+from tests.unit.client.test_nested_files import DUMPERS, LOADERS, any_data, any_text
+from tests.waiting import WAIT_S
+
+
+def imported(form, text):
+    return {key.decode(): value.decode() for key, value in read(form, text.encode(), "keep", str).items()}
+
+
+def on_host(form, *layers, **settings):
+    """The file that a host gets from the keys of these layers, and the warnings."""
+    prefixes = tuple(f"/layer{number}" for number in range(len(layers)))
+    resource = replace(resource_of("files", settings), layers=prefixes)
+    values = {f"{prefixes[at]}/{key}": value for at, keys in enumerate(layers) for key, value in keys.items()}
+    with omissions.collected() as warnings:
+        return functions_of("files", resource)[f"tree_{form}"](view_of(resource, values)), warnings
+
+
+@pytest.mark.parametrize("form", LOADERS)
+def test_any_file_arrives_with_its_data(form):
+    for seed in range(100):
+        random = Random(seed)
+        if form == "properties":
+            data = {any_text(random): any_text(random) for _ in range(5)}
+            text = javaproperties.dumps(data)
+        else:
+            data = any_data(random, form)
+            text = DUMPERS[form](data, random)
+        arrived, _ = on_host(form, imported(form, text), mapping="nested", quotes="keep")
+        assert json.dumps(LOADERS[form](arrived), sort_keys=True) == json.dumps(data, sort_keys=True), seed
+
+
+@needs("/usr/bin/ruby")
+@pytest.mark.parametrize("mapping", ["nested", "json"])
+def test_strings_stay_strings_for_ruby(mapping):
+    random = Random(1)
+    pieces = [*"0189,._:-+", "e+1", "0x", "0b", "2026-1-2", " 1:02:03", "yEs", "nULL", "iNf"]
+    texts = ["".join(random.choices(pieces, k=random.randint(1, 4))) for _ in range(600)]
+    texts = [text for text in texts if mapping == "nested" or not text.startswith(":")] + [":8080"]
+    keys = imported("yaml", json.dumps({"a": texts})) if mapping == "nested" else {"a": json.dumps(texts)}
+    arrived, _ = on_host("yaml", keys, mapping=mapping)
+    ruby = ["ruby", "-ryaml", "-rjson", "-e", "puts YAML.safe_load(STDIN.read).to_json"]
+    assert json.loads(subprocess.check_output(ruby, input=arrived, text=True, timeout=WAIT_S)) == {"a": texts}
+
+
+def test_symbols_stay_symbols():
+    text = ':adapter: :redis\nname: ":redis"\n'
+    assert on_host("yaml", imported("yaml", text), mapping="nested") == (text, [])
+
+
+@pytest.mark.parametrize(
+    ("lower", "upper", "settings", "expected", "warning_count"),
+    [
+        ("[1, 2, 3]", {"a/0": "9"}, {}, [9], 0),
+        ("[1, 2, 3]", {"a/0": "9"}, {"layer_lists": "merge"}, [9, 2, 3], 0),
+        ("[1, 2, 3]", {"a/1": "9"}, {}, [1, 9, 3], 0),
+        ("[1, 2, 3]", {"a": "[]"}, {}, [], 0),
+        ("[]", {"a/0": "9"}, {}, [9], 0),
+        ("{}", {"a/b": "9"}, {}, {"b": 9}, 0),
+        ("{b: 1}", {"a": "{}"}, {}, {"b": 1}, 0),
+        ("{b: 1}", {"a": "null"}, {}, None, 0),
+        ("{0: 1, 1: 2, b: 3}", {"a/0": "9"}, {}, {"0": 9, "1": 2, "b": 3}, 0),
+        ("[{b: 1}, {b: 2}]", {"a/0/c": "9"}, {}, [{"c": 9}], 0),
+        ("[{b: 1, c: 1}, 2]", {"a/0/c": "9"}, {}, [{"b": 1, "c": 9}, 2], 1),
+        ("[{b: 1, c: 1}, 2]", {"a/0/c": "9"}, {"layer_lists": "replace"}, [{"c": 9}], 0),
+    ],
+)
+def test_layers(lower, upper, settings, expected, warning_count):
+    text, warnings = on_host("json", imported("yaml", f"a: {lower}"), upper, mapping="nested", **settings)
+    assert (json.loads(text), len(warnings)) == ({"a": expected}, warning_count)
+
+
+def test_a_list_of_properties_is_replaced():
+    assert on_host("properties", {"a[0]": "1", "a[1]": "2"}, {"a[0]": "9"}) == ("a[0]=9\n", [])
+
+
+def test_a_resource_without_a_mapping_keeps_its_output_and_warns():
+    layers = imported("yaml", "a/b: 1\nc: 0.50\nd: [1, 2]\ne: 1\n"), {"d/0": "9"}
+    text, (warning,) = on_host("yaml", *layers, lists=True)
+    assert text == "a%2Fb: 1\nc: '0.50'\nd:\n- 9\n- 2\ne: 1\n" and " in /a%2Fb, /c, /d; " in warning
+    assert on_host("yaml", *layers, lists=True, mapping="json") == (text, [])
