@@ -114,3 +114,9 @@ class StoreError(AgentError):
     """The store cannot be reached, or refuses the request."""
 
     exit_status = 4
+
+
+def described(error: BaseException) -> str:
+    """Return the type and the text of an unexpected exception, with its notes, such as a plugin's line."""
+    notes = "".join(f" ({note})" for note in getattr(error, "__notes__", ()))
+    return f"{type(error).__name__}: {error}{notes}"

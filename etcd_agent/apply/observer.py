@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from etcd_agent.errors import AgentError, NoEffectError, ReloadError
+from etcd_agent.errors import AgentError, NoEffectError, ReloadError, described
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import (
@@ -56,7 +56,7 @@ class Observer:
         except AgentError:
             raise
         except Exception as error:  # a bug in a plugin fails this step only
-            raise ReloadError(f"a plugin failed in agent_observe: {type(error).__name__}: {error}") from error
+            raise ReloadError(f"a plugin failed in agent_observe: {described(error)}") from error
 
     def await_effect(self, resource: Resource, applied: Applied, before: States) -> States:
         """Wait until each service that ran ``before`` has loaded the files, or has stopped.

@@ -20,7 +20,7 @@ from etcd_agent.apply.startup import Startup
 from etcd_agent.apply.swap import templates_of
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, ReloadError
+from etcd_agent.errors import AgentError, ReloadError, described
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
@@ -292,7 +292,7 @@ class ServiceControl:
         except AgentError:
             raise
         except Exception as error:  # a bug in a provider fails this step only
-            raise ReloadError(f"reload: a plugin failed: {type(error).__name__}: {error}") from error
+            raise ReloadError(f"reload: a plugin failed: {described(error)}") from error
         if reloading.after is None:  # the reload of another resource has covered this one
             reloading.confirm()
         self._step("after reload", self._resource.name)

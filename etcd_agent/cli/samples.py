@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -81,6 +82,7 @@ class Sample:
     def preparation(self, target: str) -> list[str]:
         """Lines for a shell that make the service read ``target``; for another folder only their comments."""
         lines = [line.removeprefix("#   ") for line in "".join(_PREPARATION.findall(self.text)).splitlines()]
+        lines = [line.replace(self.target, shlex.quote(target)) for line in lines]
         if os.path.dirname(target) == os.path.dirname(self.target):
             return lines
         return [line for line in lines if line.startswith("#")]

@@ -26,7 +26,8 @@ from typing import Any, NoReturn
 import pluggy
 
 from etcd_agent.disk import paths
-from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError
+from etcd_agent.errors import AgentError, ConfigError, Interrupted, RenderError, described
+from etcd_agent.hooks.origin import note_origin, noting_origin
 from etcd_agent.hooks.specs import HOOK_API, PROJECT, AgentSpecs, problems
 from etcd_agent.model.omissions import collected
 from etcd_agent.model.results import NO_KEYS, Applied, FileState, Problem, RenderedFile, Snapshot
@@ -139,6 +140,7 @@ class PluginSet:
             _check_api(instance)
             self._register(record, instance)
         except Exception as error:  # an import may raise anything
+            note_origin(error, record.name)
             self._mark_broken(record, error)
 
     def _register(self, record: PluginRecord, instance: Any) -> None:
@@ -161,11 +163,14 @@ class PluginSet:
     def collect(self, hook: str, **arguments: Any) -> None:
         """Collection: a plugin that raises is broken from now on and left out."""
         for record, call in self._each(hook, arguments):
-            try:
-                self._timed(record, hook, call)
-            except Exception as error:  # policy of the class: this plugin alone is left out
-                logger.warning("plugin %s is broken: %s raised %s", record.name, hook, _one_line(error))
-                self._mark_broken(record, error)
+            self._collect_from(record, hook, call)
+
+    def _collect_from(self, record: PluginRecord, hook: str, call: Any) -> None:
+        try:
+            self._timed(record, hook, call)
+        except Exception as error:  # policy of the class: this plugin alone is left out
+            logger.warning("plugin %s is broken: %s raised %s", record.name, hook, _one_line(error))
+            self._mark_broken(record, error)
 
     def veto(self, hook: str, **arguments: Any) -> list[Problem]:
         """Veto: every plugin is called; an exception counts as a refusal, and so does a broken plugin."""
@@ -248,7 +253,11 @@ class PluginSet:
     def functions(self, resource: Resource) -> dict[str, Any]:
         """Template functions for one resource."""
         found: dict[str, Any] = {}
-        self.collect("agent_register_functions", register=found.__setitem__, resource=resource)
+        hook = "agent_register_functions"
+        for record, call in self._each(hook, {"resource": resource}):
+            own: dict[str, Any] = {}
+            self._collect_from(record, hook, partial(call, register=own.__setitem__))
+            found |= {name: noting_origin(function, record.name) for name, function in own.items()}
         return found
 
     def adapt(
@@ -322,6 +331,7 @@ class PluginSet:
         except Exception as error:
             record.errors += 1
             record.last_error = f"{hook}: {_one_line(error)}"
+            note_origin(error, record.name)
             raise
         finally:
             took_s = time.monotonic() - started_s
@@ -423,4 +433,4 @@ def _check_api(instance: Any) -> None:
 
 def _one_line(error: BaseException) -> str:
     text = " ".join(str(error).split())
-    return text if isinstance(error, AgentError) and text else f"{type(error).__name__}: {text}"
+    return text if isinstance(error, AgentError) and text else " ".join(described(error).split())

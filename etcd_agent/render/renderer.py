@@ -21,7 +21,7 @@ import jinja2
 from jinja2 import meta
 from jinja2.exceptions import SecurityError
 
-from etcd_agent.errors import RenderError
+from etcd_agent.errors import RenderError, described
 from etcd_agent.model import omissions
 from etcd_agent.model.results import RenderedFile, Snapshot
 from etcd_agent.model.settings import Resource, Template
@@ -317,7 +317,7 @@ class Renderer:
         except OSError as error:
             raise RenderError(f"{src}: cannot be read: {error.strerror}") from error
         except Exception as error:  # a template may call any method of its values
-            raise RenderError(f"{_position(src, error)}: {type(error).__name__}: {error}") from error
+            raise RenderError(f"{_position(src, error)}: {described(error)}") from error
 
 
 def _references(environment: TemplateSandbox, text: str, name: str | None) -> tuple[str | None, ...]:

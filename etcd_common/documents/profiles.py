@@ -38,7 +38,7 @@ def combined(documents: Sequence[Document], profiles: Collection[str], form: str
             continue
         condition = _setting(document.keys, _CONDITION)
         own = {key: value for key, value in document.keys.items() if key not in condition}
-        result = merged(without_replaced_lists(_without_respelled(keys, own), own, form), own, form)
+        result = merged(without_replaced_lists(_without_respelled(keys, own), own), own, form)
         if not profiles and (overridden := keys.items() - result.items()):
             raise TextError(
                 f"this document overrides {printable(min(overridden)[0])} of an earlier one; give "

@@ -212,6 +212,14 @@ def listen(value: Any, sockets: str = "") -> str:
     return f"[{ip}]:{port(number)}" if ip.version == 6 else f"{ip}:{port(number)}"
 
 
+def dns_server(value: Any) -> str:
+    """The setting that names a DNS server: an IP address and a port."""
+    address = listen(tables.string(value))
+    if ":" not in address or address.startswith(("unix:", "*")):
+        raise ValueError(f'expected an address with a port, such as "127.0.0.1:53", not {value!r}')
+    return address
+
+
 def _socket_below(setting: str, allowed: str | Sequence[str], value: str) -> str:
     path = value.removeprefix("unix:")
     if not FILE.fullmatch(path):

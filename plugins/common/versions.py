@@ -1,4 +1,4 @@
-"""The version of the installed nginx or HAProxy, for keys that an old one would refuse or misread.
+"""The version of the installed nginx, HAProxy or dnsmasq, for keys that an old one would refuse or misread.
 
 The program runs (``-v``) only when a key depends on its version, and again only after its file has changed.
 Without the program, as in a preview on another host, files are written for the newest version.
@@ -13,7 +13,7 @@ from functools import lru_cache
 
 from etcd_agent import RenderError, commands
 
-_VERSION = re.compile(r"(?:HA-?Proxy version |nginx version: \w+/)(\d+(?:\.\d+)+)")
+_VERSION = re.compile(r"(?:HA-?Proxy version |Dnsmasq version |nginx version: \w+/)(\d+(?:\.\d+)+)")
 _TIMEOUT_S = 20.0
 
 

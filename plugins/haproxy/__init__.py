@@ -12,6 +12,7 @@ import signal
 import tempfile
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 from etcd_agent import (
@@ -25,8 +26,10 @@ from etcd_agent import (
     Resource,
     ServiceAccess,
     ServiceState,
+    Snapshot,
     Staged,
     Use,
+    View,
     attached,
     commands,
     hookimpl,
@@ -36,9 +39,9 @@ from etcd_agent import (
     templates_beside,
 )
 
-from ..common import certificates, processes, web_service
+from ..common import certificates, processes, undefined, web_service
 from ..common.versions import Program
-from . import access, check, control, fields, model, references, runtime
+from . import access, check, control, fields, inherited, model, references, runtime
 
 AGENT_API = ">=1,<2"
 NAME = fields.PLUGIN
@@ -109,14 +112,21 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 @hookimpl
 def agent_adapt(
-    resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
+    resource: Resource,
+    files: Mapping[str, bytes],
+    previous: Mapping[str, bytes],
+    snapshot: Snapshot = undefined.NO_KEYS,
 ) -> Adapted | None:
     """Adapt the files to missing backends and unresolved names.
 
     Neither a backend without keys nor a host name that does not resolve may stop the other servers.
     """
     settings = settings_of(resource)
-    return None if settings is None else references.adapt(resource, settings.conf, files, previous)
+    if settings is None:
+        return None
+    shortened = inherited.without_fallbacks(View(resource, snapshot), settings.conf, files)
+    adapted = references.adapt(resource, settings.conf, {**files, **shortened}, previous)
+    return Adapted({**shortened, **adapted.files}, adapted.warnings)
 
 
 @hookimpl
@@ -180,7 +190,7 @@ def agent_observe(resource: Resource, applied: Applied) -> ServiceState | None:
         # Servers in marked files may change through the socket, without a new worker.
         needs_new_worker = not marked or not (resource.reload.configured or _others_unchanged(applied))
         workers = frozenset({str(seen[0].pid)}) if needs_new_worker else None
-        outdated = "" if is_current else _OTHER_CONFIGURATION
+        outdated = "" if is_current else _why_outdated(seen[0].pid, applied)
         if control.listeners(settings.socket) > 1:
             outdated = "an older process of haproxy still accepts connections"
         servers = (line for want in marked for line in runtime.differences(want.servers, seen[0].servers))
@@ -248,6 +258,19 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         if reason := _differs(settings, want):
             return Problem(reason, settings.socket)
     return None
+
+
+def _why_outdated(pid: int, applied: Applied) -> str:
+    """Explain why the process has other files, with the remedy if its command line lacks one."""
+    given = {os.path.realpath(path) for option, path in pairwise(procfs.title(pid).split()) if option == "-f"}
+    for path in filter(_read, applied.files):
+        folder = os.path.dirname(path)
+        if given and given.isdisjoint(map(os.path.realpath, (path, folder))):
+            return (
+                f"{_OTHER_CONFIGURATION}: add `-f {folder}` to its command line (in /etc/default/haproxy or "
+                "/etc/sysconfig/haproxy), restart it, and run `etcd-py-agent apply --force RESOURCE`"
+            )
+    return _OTHER_CONFIGURATION
 
 
 def _marked(applied: Applied) -> list[runtime.Wanted]:

@@ -31,8 +31,8 @@ from etcd_agent import (
 )
 
 from ..common import extra_lines, processes, registered
-from ..common.key_reader import listen
-from . import model, names
+from ..common.key_reader import dns_server
+from . import block, model, names
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -54,6 +54,8 @@ class Settings:
     services: str
     extra: Mapping[str, extra_lines.Lines]
     extra_from_keys: bool
+    managed_block: bool = False
+    host_records: bool = True
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -63,26 +65,22 @@ def settings_of(resource: Resource) -> Settings | None:
         return None
     reload: tuple[str, ...] | str | None = table.take("reload", tables.command, None)
     restart: tuple[str, ...] | str | None = table.take("restart", tables.command, None)
+    managed_block = table.take("managed_block", tables.boolean, False)
     settings = Settings(
-        localhost=table.take("localhost", tables.boolean, True),
+        managed_block=managed_block,
+        host_records=table.take("host_records", tables.boolean, True),
+        localhost=table.take("localhost", tables.boolean, not managed_block),
         dnsmasq=table.take("dnsmasq", tables.absolute_path, "/usr/sbin/dnsmasq"),
         pid=table.take("pid", tables.optional(tables.absolute_path), ""),
         reload=reload,
         restart=restart,
-        server=table.take("server", tables.optional(_server), ""),
+        server=table.take("server", tables.optional(dns_server), ""),
         services=registered.setting(table, resource),
         extra=table.take("extra", extra_lines.setting(_LEVELS), {}),
         extra_from_keys=table.take("extra_from_keys", tables.boolean, False),
     )
     table.finish()
     return settings
-
-
-def _server(value: Any) -> str:
-    address = listen(tables.string(value))
-    if ":" not in address or address.startswith(("unix:", "*")):
-        raise ValueError(f'expected an address with a port, such as "127.0.0.1:53", not {value!r}')
-    return address
 
 
 agent_register_templates = templates_beside(
@@ -96,6 +94,7 @@ def agent_register_functions(register: Callable[[str, Callable[..., Any]], None]
     if settings is not None:
         register("zone", model.build)
         register("hosts_with_localhost", lambda view: settings.localhost)
+        register("hosts_with_records", lambda view: settings.host_records)
         register("hosts_extra", lambda view, place: extra_lines.Extra(view, NAME, _LEVELS).at(place))
 
 
@@ -114,10 +113,19 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 def agent_adapt(
     resource: Resource, files: Mapping[str, bytes], previous: Mapping[str, bytes]
 ) -> Adapted | None:
-    if resource.settings(NAME) is None:
+    settings = settings_of(resource)
+    if settings is None:
         return None
     conf = {template.dest for template in resource.templates if template.src == _CONF}
-    return names.adapt(files, previous, conf, resource.check.timeout_s)
+    resolved = names.adapt(files, previous, conf, resource.check.timeout_s)
+    contents = dict(resolved.files)
+    for template in resource.templates:
+        if settings.managed_block and template.src == _HOSTS:
+            dest = template.dest
+            contents[dest] = block.inserted(
+                resource.name, dest, contents.get(dest, files[dest]), previous.get(dest, b"")
+            )
+    return Adapted(contents, resolved.warnings)
 
 
 @hookimpl
@@ -199,12 +207,15 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         if path not in sources:
             continue
         try:
-            with open(path, encoding="utf-8") as file:
-                wanted = model.hosts_in(file.read())
+            with open(path, "rb") as file:
+                content = file.read()
         except FileNotFoundError:
             continue
+        if settings.managed_block:
+            content = block.split(resource.name, path, content).own
+        wanted = model.hosts_in(content.decode(errors="replace"))
         from . import query  # slow to import
 
         if reason := query.problem(settings.server, wanted, resource.health.timeout_s):
-            return Problem(reason, settings.server)
+            return Problem(f"{reason}; dnsmasq reads this file with addn-hosts={path}", settings.server)
     return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -171,6 +172,11 @@ def _is_name(text: str) -> bool:
 
 
 def _words(value: Any) -> list[Any]:
+    if isinstance(value, str) and value.lstrip().startswith("["):
+        try:
+            value = json.loads(value)
+        except (ValueError, RecursionError):
+            raise ValueError(f"expected words or a JSON list, not {shown(value)}") from None
     return value if isinstance(value, list) else str(value).split()
 
 
@@ -179,7 +185,7 @@ def _addresses(value: Any) -> tuple[str, ...]:
     found = []
     for word in _words(value):
         try:
-            found.append(str(syntax.ip_address(word)))
+            found.append(str(syntax.ip_address(str(word))))
         except ValueError as error:
             raise ValueError(f"expected IP addresses, not {shown(word)}") from error
     if not found:

@@ -8,12 +8,25 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-from etcd_agent import Applied, Problem, Resource, Staged, Table, hookimpl, syntax, templates_beside, units
+from etcd_agent import (
+    Adapted,
+    Applied,
+    Problem,
+    Resource,
+    Staged,
+    Table,
+    hookimpl,
+    syntax,
+    tables,
+    templates_beside,
+    units,
+)
 
-from ..common import extra_lines, service
-from . import model
+from ..common import extra_lines, processes, service
+from . import marker, model
 
 AGENT_API = ">=1,<2"
 NAME = "keepalived"
@@ -29,12 +42,14 @@ class Settings(service.Settings):
     """``[plugins.keepalived]``: the commands that keys can name."""
 
     scripts: Mapping[str, extra_lines.Lines]
+    marker: bool = False
 
 
 def _settings(table: Table) -> Settings:
     return Settings(
         **service.take(table, "/usr/sbin/keepalived", "keepalived.service", _LEVELS),
         scripts=table.take("scripts", _scripts, {}),
+        marker=table.take("marker", tables.boolean, False),
     )
 
 
@@ -60,6 +75,14 @@ agent_register_templates = templates_beside(__file__, NAME, {"keepalived.conf.j2
 
 
 @hookimpl
+def agent_adapt(resource: Resource, files: Mapping[str, bytes]) -> Adapted | None:
+    settings = settings_of(resource)
+    if settings is None or not settings.marker:
+        return None
+    return Adapted({dest: marker.marked(content) for dest, content in files.items()})
+
+
+@hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     if settings := settings_of(resource):
         for file in service.files_of(resource, staged, f"{NAME}:keepalived.conf.j2"):
@@ -77,3 +100,19 @@ def agent_reload(resource: Resource, applied: Applied) -> str | None:
     A reload keeps the state of each instance, so no address moves unless the new file requires it.
     """
     return service.reload(settings_of(resource), resource, applied, units.RELOAD)
+
+
+@hookimpl
+def agent_health(resource: Resource, applied: Applied) -> Problem | None:
+    """The processes for the instances and the virtual servers run with the file on disk."""
+    settings = settings_of(resource)
+    if settings is None or not settings.marker or not processes.named(NAME):
+        return None
+    for path in filter(Path.exists, map(Path, applied.files)):
+        for name in marker.process_names(path.read_bytes()):
+            if not processes.named(name):
+                remedy = "it must be keepalived's main file, or be included by that"
+                return Problem(
+                    f"keepalived has not loaded it: there is no process {name}; {remedy}", str(path)
+                )
+    return None

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
-from etcd_agent import View
+from etcd_agent import View, warn
 
 from ..common.extra_lines import Lines
 from ..common.key_reader import NAME, boolean, choice, host_port, integer, matching, several, shown
@@ -73,6 +73,7 @@ def build(view: View, host_id: str, scripts: Mapping[str, Lines]) -> Record:
     checks = reader.all("/scripts", {"script": script(scripts), **_SCRIPT}, ("script",))
     shared = reader.all("/instances", {**_INSTANCE, **notify}, ("virtual_router_id",), ("hosts",))
     instances = {name: own for name in shared if (own := _on_host(reader, name, shared[name], host_id))}
+    _check_host_id(reader, shared.keys() - instances.keys(), host_id, has_instances=bool(instances))
     groups = reader.all("/groups", {"group": _NAMES, **notify}, ("group",))
     services = reader.all("/services", _SERVICE, ("address",), ("servers",))
     for name, each in services.items():
@@ -85,6 +86,20 @@ def build(view: View, host_id: str, scripts: Mapping[str, Lines]) -> Record:
         "instances": instances,
         "services": {name: each for name, each in services.items() if each["servers"]},
     }
+
+
+def _check_host_id(reader: Records, elsewhere: Collection[str], host_id: str, *, has_instances: bool) -> None:
+    """Keep a host from losing its addresses unnoticed. ``elsewhere``: the instances that do not list it."""
+    for name in sorted(elsewhere):
+        for listed in reader.children(f"/instances/{name}/hosts"):
+            shorter, longer = sorted((f"{listed.lower()}.", f"{host_id.lower()}."), key=len)
+            if longer.startswith(shorter):
+                doubt = f"this host's ID is {host_id}; if {listed} means it, rename the key or set host.id"
+                if not has_instances:
+                    reader.fail(f"/instances/{name}/hosts/{listed}", doubt)
+                warn(f"the instance {name} is left out: {doubt}")
+    if elsewhere and not has_instances:
+        warn(f"no instance lists {host_id} among its hosts, so this host has no virtual address")
 
 
 def _on_host(reader: Records, name: str, shared: Record, host_id: str) -> Record | None:

@@ -7,13 +7,14 @@ reads its files at each run.
 from __future__ import annotations
 
 import re
+import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from etcd_agent import Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
 from ..common import extra_lines, service
-from . import model
+from . import main_file, model
 
 AGENT_API = ">=1,<2"
 NAME = "logrotate"
@@ -21,6 +22,7 @@ SYNTAX = syntax.Syntax(
     NAME, re.compile(r"[%*+./0-9?@A-Z_a-z-]+"), "one word of letters, digits and '%*+./?@_-'"
 )
 _LEVELS = ("/", "/logs/*")
+_CONF = "/etc/logrotate.conf"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,7 @@ class Settings(service.Settings):
 
     folder: str
     scripts: Mapping[str, extra_lines.Lines]
+    conf: str = _CONF
 
 
 def _settings(table: Table) -> Settings:
@@ -36,6 +39,7 @@ def _settings(table: Table) -> Settings:
         **service.take(table, "/usr/sbin/logrotate", None, _LEVELS),
         folder=table.take("folder", tables.absolute_path, "/var/log"),
         scripts=table.take("scripts", extra_lines.named, {}),
+        conf=table.take("conf", tables.absolute_path, _CONF),
     )
 
 
@@ -54,8 +58,20 @@ agent_register_templates = templates_beside(__file__, NAME, {"logrotate.conf.j2"
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     settings = settings_of(resource)
-    paths = [file.path for file in service.files_of(resource, staged, f"{NAME}:logrotate.conf.j2")]
-    if settings is None or not paths:
+    files = service.files_of(resource, staged, f"{NAME}:logrotate.conf.j2")
+    if settings is None or not files:
         return None
+    paths = [file.path for file in files]
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="logrotate.conf-") as defaults:
+        defaults.write(main_file.global_directives(settings.conf, files[0].dest))
+        defaults.flush()
+        problem = _check(settings, resource, staged, [defaults.name, *paths])
+    # The agent's unit may not permit the host's `su`. Most entries can be checked without it.
+    if problem and "error switching e" in problem.message and not _check(settings, resource, staged, paths):
+        return None
+    return problem
+
+
+def _check(settings: Settings, resource: Resource, staged: Staged, paths: list[str]) -> Problem | None:
     command = (settings.program, "--debug", "--state", "/dev/null", *paths)
     return service.check(resource, staged, command, "^error: |^warning: .*:[0-9]+ ")

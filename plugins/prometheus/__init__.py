@@ -31,6 +31,10 @@ from . import model
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
+_HOW_TO_LOAD = (
+    "if no job in prometheus.yml has this file in file_sd_configs, add it, reload Prometheus, "
+    "and run `etcd-py-agent apply --force RESOURCE`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +143,8 @@ def agent_health(resource: Resource, applied: Applied) -> Problem | None:
         if wanted is None:
             continue
         if lacking := model.missing(found, path, wanted):
-            return Problem(f"Prometheus has not found {len(lacking)} targets yet, such as {lacking[0]}", path)
+            reason = f"Prometheus has not found {len(lacking)} targets yet, such as {lacking[0]}"
+            return Problem(f"{reason}; {_HOW_TO_LOAD}" if lacking == wanted else reason, path)
     return None
 
 

@@ -16,6 +16,8 @@ from ..common.registered import Instance, Instances
 PLUGIN = "prometheus"
 # A valid name of a label (its data model, "Metric names and labels").
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
+_HOST_AND_PORT = re.compile(r"(?:\[.*\]|[^:/]*):[^:/]*")
+_PROBED = re.compile(r'[^\s"]+')
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -50,7 +52,7 @@ class _Reader(Instances):
             self.fail(key, "expected an address, or targets, a list of them")
         addresses: list[str]
         if "address" in fields:
-            addresses = [self.field(key, fields, "address", host_port)]
+            addresses = [self.field(key, fields, "address", _target)]
         else:
             addresses = self.field(key, fields, "targets", _addresses)
         labels = {**_metadata_labels(instance), **common, **self.field(key, fields, "labels", labels_of, {})}
@@ -70,7 +72,16 @@ def _metadata_labels(instance: Instance) -> dict[str, str]:
 def _addresses(value: Any) -> list[str]:
     if not isinstance(value, list) or not value:
         raise ValueError(f"expected a list of addresses, not {shown(value)}")
-    return [host_port(each) for each in value]
+    return list(map(_target, value))
+
+
+def _target(value: Any) -> str:
+    """Check a target. Exporters that probe, such as blackbox and SNMP, take URLs and names without a port."""
+    if isinstance(value, str) and _HOST_AND_PORT.fullmatch(value):
+        return host_port(value)
+    if not isinstance(value, str) or not value.isprintable() or not _PROBED.fullmatch(value):
+        raise ValueError(f"expected host:port, a host or a URL, not {shown(value)}")
+    return value
 
 
 def labels_of(value: Any) -> dict[str, str]:

@@ -24,10 +24,11 @@ from etcd_agent import (
 )
 
 from ..common import service
-from . import model
+from . import main_file, model
 
 AGENT_API = ">=1,<2"
 NAME = "rsyslog"
+_CONF = "/etc/rsyslog.conf"
 _LEVELS = ("/", "/inputs/*", "/files/*", "/rules/*", "/rules/*/file", "/rules/*/forward")
 
 
@@ -49,17 +50,25 @@ class Settings(service.Settings):
     """``[plugins.rsyslog]``: the folder of the files that keys can name."""
 
     folder: str
+    conf: str = _CONF
 
 
 def _settings(table: Table) -> Settings:
     return Settings(
         **service.take(table, "/usr/sbin/rsyslogd", "rsyslog.service", _LEVELS),
         folder=table.take("folder", tables.absolute_path, "/var/log"),
+        conf=table.take("conf", tables.absolute_path, _CONF),
     )
 
 
 _SERVICE = service.Service(
-    NAME, _LEVELS, _settings, lambda settings: {"rsyslog": lambda view: model.build(view, settings.folder)}
+    NAME,
+    _LEVELS,
+    _settings,
+    lambda settings: {
+        "rsyslog": lambda view: model.build(view, settings.folder),
+        "rsyslog_file_parameters": lambda view, extra: main_file.file_parameters(settings.conf, extra),
+    },
 )
 settings_of = _SERVICE.settings_of
 agent_check_settings = _SERVICE.agent_check_settings

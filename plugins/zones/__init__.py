@@ -10,6 +10,7 @@ import posixpath
 import re
 import tempfile
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -22,11 +23,14 @@ from etcd_agent import (
     attached,
     hookimpl,
     syntax,
+    tables,
     templates_beside,
     units,
 )
 
 from ..common import service
+from ..common.key_reader import dns_server
+from ..common.versions import Program
 from . import model
 
 AGENT_API = ">=1,<2"
@@ -45,6 +49,18 @@ _SERVERS = {
     _ZONE: ("/usr/sbin/nsd-checkzone", "", units.RELOAD),
 }
 _ZONE_FILE = re.compile(r"[^{]*/db\.\{\{\s*item\.name\s*\}\}")
+_HOW_TO_LOAD = {
+    _UNBOUND: "unbound.conf must include the rendered configuration (on EL it includes /etc/unbound/conf.d)",
+    _DNSMASQ: "dnsmasq.conf needs a conf-dir with the folder of this file",
+    _ZONE: "the server's configuration must name this file, and a given serial must change with the zone",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Settings(service.Settings):
+    """``[plugins.zones]``: the address at which the server is asked for the records."""
+
+    server: str = ""
 
 
 def _server(resource: Resource) -> str:
@@ -57,13 +73,16 @@ def _folder(resource: Resource) -> str:
     return next((posixpath.dirname(each.dest) for each in resource.templates if each.src == _ZONE), "")
 
 
-def settings_of(resource: Resource) -> service.Settings | None:
+def settings_of(resource: Resource) -> Settings | None:
     """The settings for a resource, or None where the plugin is not attached. Raises ConfigError."""
     table = attached(resource, NAME)
     if table is None:
         return None
     program, unit, _ = _SERVERS[_server(resource)]
-    settings = service.Settings(**service.take(table, program, unit, model.LEVELS))
+    settings = Settings(
+        **service.take(table, program, unit, model.LEVELS),
+        server=table.take("server", tables.optional(dns_server), ""),
+    )
     table.finish()
     return settings
 
@@ -93,7 +112,10 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 
 @hookimpl
 def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
-    if settings_of(resource):
+    if settings := settings_of(resource):
+        dnsmasq = Program("dnsmasq", settings.program if _server(resource) == _DNSMASQ else "")
+        register("zones_has_wildcards", lambda view: dnsmasq.has("2.86"))
+        register("zones_to_resolve", model.to_resolve)
         register("zones_names", model.names)
         register("zones_zone", model.zone)
         register("zones_dnsmasq", model.for_dnsmasq)
@@ -134,3 +156,19 @@ def agent_observe(resource: Resource) -> list[ServiceState]:
 @hookimpl
 def agent_reload(resource: Resource, applied: Applied) -> str | None:
     return service.reload(settings_of(resource), resource, applied, _SERVERS[_server(resource)][2])
+
+
+@hookimpl
+def agent_health(resource: Resource, applied: Applied) -> Problem | None:
+    """The server answers with the records of the files."""
+    settings = settings_of(resource)
+    if settings is None or not settings.server:
+        return None
+    from . import answers  # slow to import
+
+    for path in filter(Path.exists, map(Path, applied.files)):
+        text = path.read_text("utf-8", "replace")
+        if reason := answers.problem(settings.server, text, resource.health.timeout_s):
+            remedy = _HOW_TO_LOAD[_server(resource)]
+            return Problem(f"{settings.server} does not serve it: {reason}; {remedy}", str(path))
+    return None

@@ -77,6 +77,26 @@ def zone(view: View, name: str) -> list[Record]:
     return [_record(name, "@", fields["ttl"], "SOA", soa), *records]
 
 
+def to_resolve(view: View) -> list[str]:
+    """The zones with a CNAME into another zone, which Unbound follows only as a resolver.
+
+    A zone is left out if its extra lines say whom Unbound serves it for.
+    """
+    zones = names(view)
+
+    def zone_of(domain: str) -> str:
+        return max(
+            (name for name in zones if f".{domain.lower()}".endswith(f".{name}.")), key=len, default=""
+        )
+
+    return [
+        name
+        for name in zones
+        if not any(line.lstrip().startswith("for-") for line in extra(view).at(f"/unbound/{name}"))
+        and any(record.type == "CNAME" and zone_of(record.data) != name for record in zone(view, name))
+    ]
+
+
 def for_dnsmasq(view: View, name: str) -> list[Record]:
     """As ``zone``, and RenderError for records that dnsmasq would not answer as a name server does."""
     records = zone(view, name)

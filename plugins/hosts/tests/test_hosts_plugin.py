@@ -184,7 +184,10 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert readme.settings == {field.name for field in dataclasses.fields(plugin_module("hosts").Settings)}
     files = readme.render(tmp_path, monkeypatch)
     assert "10.0.0.6 web1.example web www.example\n" in files["/etc/hosts"]
-    assert "localhost" in files["/etc/hosts"] and "localhost" not in files["/etc/dnsmasq.hosts/etcd"]
+    assert (
+        "host-record" not in files["/etc/dnsmasq.d/etcd.conf"]
+        and "localhost" not in files["/etc/dnsmasq.hosts/etcd"]
+    )
     assert "srv-host=_postgresql._tcp.example,db1.example,5432,0,1\n" in files["/etc/dnsmasq.d/etcd.conf"]
 
 
@@ -210,3 +213,21 @@ def test_a_dnsmasq_of_another_user_is_reloaded_by_a_command(
         module.agent_reload(
             resource=resource_of("hosts", {**settings, "reload": ["/usr/bin/false"]}), applied=applied
         )
+
+
+def test_addresses_as_a_json_list() -> None:
+    keys = {"/hosts/a": '["10.0.0.1", "::2"]', "/domains/b": '["10.0.0.3"]'}
+    text = rendered("hosts", resource_of("hosts"), keys, "dnsmasq.conf.j2")
+    assert text.splitlines()[1:] == ["host-record=a,10.0.0.1", "host-record=a,::2", "address=/b/10.0.0.3"]
+
+
+def test_a_managed_block_keeps_all_other_bytes() -> None:
+    inserted = plugin_module("hosts.block").inserted
+    first = inserted("r", "/h", b"::2 a\n", b"# caf\xe9\r\n::3 own")
+    assert first == b"# caf\xe9\r\n::3 own\n# BEGIN etcd-py-agent r\n::2 a\n# END etcd-py-agent r\n"
+    assert inserted("r", "/h", b"::4 a\n", first + b"::5 b") == first.replace(b"::2", b"::4") + b"::5 b"
+    with pytest.raises(RenderError, match="/h:3: expected one line"):
+        inserted("r", "/h", b"", first.replace(b"# END", b"#"))
+    whole = rendered("hosts", resource_of("hosts"), {"/hosts/old": "::9"}, "hosts.j2").encode()
+    converted = inserted("r", "/h", b"", whole)
+    assert b"127.0.0.1 localhost\n" in converted and b"old" not in converted

@@ -258,3 +258,9 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert "priority 100\n" in text and "unicast_src_ip 10.0.0.2\n" in text and 'haproxy.service"\n' in text
     with pytest.raises(ConfigError, match="expected one command without double quotes"):
         module.settings_of(resource_of("keepalived", {"scripts": {"a": 'sh -c "b"'}}))
+
+
+@pytest.mark.parametrize("listed", ["lb1.corp.example", "LB1"])
+def test_another_spelling_of_the_host_is_refused(listed: str) -> None:
+    with pytest.raises(RenderError, match="this host's ID is lb1"):
+        text_of({"/instances/web": WEB, f"/instances/web/hosts/{listed}/priority": 1})

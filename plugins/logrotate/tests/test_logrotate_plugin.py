@@ -152,5 +152,13 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     readme = Readme("logrotate")
     assert readme.sections == SECTIONS
     assert readme.settings == settings_of(plugin_module("logrotate").Settings) - {"unit"}
-    text = readme.render(tmp_path, monkeypatch)["/etc/logrotate.d/etcd"]
+    text = readme.render(tmp_path, monkeypatch)["/etc/logrotate.d/etcd-py-agent"]
     assert "/var/log/shop/*.log\n{\n    daily\n    rotate 14\n" in text and "USR1 shop.service\n" in text
+
+
+def test_the_directives_that_an_included_file_inherits(tmp_path: Path) -> None:
+    entry = "/var/log/a\n{\n  daily\n  postrotate\n    echo ${a}\n  endscript\n}\n"
+    (tmp_path / "conf").write_text(f"# {{\n{entry}su root adm\ninclude /other\ninclude /own/\ncompress\n")
+    read = plugin_module("logrotate.main_file").global_directives
+    assert read(f"{tmp_path}/conf", "/own/file").split() == ["su", "root", "adm"]
+    assert read(f"{tmp_path}/conf", "/elsewhere/file") == ""

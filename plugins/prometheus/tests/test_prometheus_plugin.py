@@ -49,8 +49,8 @@ def test_no_targets_are_an_empty_list() -> None:
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ("10.0.0.1", "address: expected host:port"),
-        ("http://a:1/metrics", "expected host:port"),
+        ("a b", "address: expected host:port"),
+        ("a:99999", "expected a port"),
         ('{"adress": "a:1"}', "unknown field 'adress'; did you mean 'address'"),
         ('{"labels": {}}', "expected an address, or targets"),
         ('{"address": "a:1", "targets": ["b:1"]}', "expected an address, or targets"),
@@ -131,11 +131,14 @@ def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         field.name for field in dataclasses.fields(plugin_module("prometheus").Settings)
     }
     files = readme.render(tmp_path, monkeypatch)
-    assert json.loads(files["/etc/prometheus/file_sd/node.json"]) == [
-        {"targets": ["10.0.0.2:9100"], "labels": {"rack": "r2", "site": "fra1"}},
-        {"targets": ["10.0.0.1:9100"], "labels": {"site": "fra1"}},
+    assert json.loads(files["/etc/prometheus/file_sd/etcd-py-agent.json"]) == [
+        {"targets": ["[::1]:8080", "app.example:8080"], "labels": {"job": "app", "site": "fra1"}},
+        {"targets": ["10.0.0.2:9100"], "labels": {"job": "node", "rack": "r2", "site": "fra1"}},
+        {"targets": ["10.0.0.1:9100"], "labels": {"job": "node", "site": "fra1"}},
     ]
-    assert json.loads(files["/etc/prometheus/file_sd/app.json"])[0]["targets"] == [
-        "[::1]:8080",
-        "app.example:8080",
-    ]
+
+
+@pytest.mark.parametrize("target", ["https://shop.example:8443/health?a=1", "switch1", "10.0.0.1", "fd00::1"])
+def test_the_targets_of_probes(target: str) -> None:
+    text = rendered("prometheus", resource_of("prometheus"), {"/targets/probe/a": target}, "file_sd.json.j2")
+    assert json.loads(text)[0]["targets"] == [target]

@@ -190,5 +190,5 @@ def test_wrong_keys(field: str, value: str, message: str, tmp_path: Path) -> Non
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("rsyslog")
     assert readme.sections == SECTIONS and readme.settings == settings_of(plugin_module("rsyslog").Settings)
-    text = readme.render(tmp_path, monkeypatch)["/etc/rsyslog.d/30-etcd.conf"]
+    text = readme.render(tmp_path, monkeypatch)["/etc/rsyslog.d/30-etcd-py-agent.conf"]
     assert '"/var/log/remote/%hostname:::secpath-replace%.log"' in text and 'KeepAlive="on")' in text

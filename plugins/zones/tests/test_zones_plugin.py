@@ -12,7 +12,7 @@ import dns.query
 import dns.rcode
 import pytest
 
-from etcd_agent import CheckError, RenderError
+from etcd_agent import Applied, CheckError, RenderError
 from etcd_agent.model.settings import Resource, Template
 from tests.plugin_support import SECTIONS, Readme, plugin_module, rendered, resource_of
 from tests.servers import free_ports
@@ -36,6 +36,7 @@ KINDS: dict[str, tuple[dict[str, Any], str, list[str]]] = {
         "www A",
         ["192.0.2.1", "192.0.2.2", "site.example."],
     ),
+    "alias.example": ({"www/CNAME": "nas.office.test."}, "www A", ["10.0.0.5", "nas.office.test."]),
     "mail.example": (
         {"@/MX": ["10 mx", "20 mx.example.net."], "mx/A": "192.0.2.3", "@/TXT": "v=spf1 mx -all"},
         "@ MX",
@@ -79,7 +80,7 @@ KEYS = {
 }
 
 
-def write(folder: Path, server: str, keys: dict[str, Any], **settings: Any) -> Resource:
+def write(folder: Path, server: str, keys: dict[str, Any], /, **settings: Any) -> Resource:
     zones = Template("zones:zone.j2", f"{folder}/db.{{{{ item.name }}}}", for_each="/zones/*")
     own = Template(f"zones:{server}.conf.j2", f"{folder}/conf")
     return install(
@@ -101,6 +102,7 @@ def command(folder: Path, server: str, port: int) -> list[str]:
     main = f'server:\n port: {port}\n interface: 127.0.0.1\n username: ""\n chroot: ""\n pidfile: ""\n'
     if server == "unbound":
         main += f' directory: "{folder}"\n use-syslog: no\ninclude: "{folder}/conf"\n'
+        main += f'forward-zone:\n name: "."\n forward-addr: 127.0.0.1@{free_ports(1)[0]}\n'
     else:
         main += f' zonesdir: "{folder}"\n xfrdir: "{folder}"\n'
         main += ' database: ""\n xfrdfile: ""\n zonelistfile: "list"\n'
@@ -124,13 +126,17 @@ def answer(port: int, zone: str, question: str) -> list[str]:
 @pytest.mark.parametrize("server", ["unbound", "nsd", "dnsmasq"])
 def test_the_server_answers(server: str, tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    write(tmp_path, server, KEYS)
+    observed = write(tmp_path, server, KEYS, server=f"127.0.0.1:{port}")
+    applied = Applied(1, tuple(map(str, tmp_path.iterdir())), ())
+    health = plugin_module("zones").agent_health
     with running(*command(tmp_path, server, port)) as process:
         wait_until(lambda: answer(port, "office.test", "nas A") == ["10.0.0.5"], f"{server} answers")
         for zone, (_, question, expected) in KINDS.items():
             assert answer(port, zone, question) == expected, zone
         assert answer(port, "office.test", "none A") == ["NXDOMAIN"]
+        wait_until(lambda: health(observed, applied) is None, lambda: str(health(observed, applied)))
         resource = write(tmp_path, server, {**KEYS, "/zones/office.test/records/nas/A": "10.0.0.6"})
+        assert "does not serve it" in str(health(observed, applied))
         if server == "unbound":
             calls = reloads("zones", resource, tmp_path, f"kill -HUP {process.pid}")
             assert calls == ["try-reload-or-restart -- unbound.service"]
@@ -230,11 +236,19 @@ def test_templates_that_do_not_fit_together() -> None:
 
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("zones")
-    assert readme.sections == SECTIONS and readme.settings == settings_of(
-        plugin_module("common.service").Settings
-    )
+    assert readme.sections == SECTIONS and readme.settings == settings_of(plugin_module("zones").Settings)
     assert all(re.search(rf"\b{kind}\b", readme.text) for kind in plugin_module("zones.model").TYPES)
     files = readme.render(tmp_path, monkeypatch)
     assert "\n*.apps.corp.example. 30 IN A 10.0.0.8\n" in files["/etc/coredns/zones/db.corp.example"]
     assert '"/etc/unbound/zones/db.0.0.10.in-addr.arpa"' in files["/etc/unbound/unbound.conf.d/etcd.conf"]
-    assert "\ncname=www.corp.example,web.corp.example,300\n" in files["/etc/dnsmasq.d/zones.conf"]
+    assert (
+        "\ncname=www.corp.example,web.corp.example,300\n" in files["/etc/dnsmasq.d/etcd-py-agent-zones.conf"]
+    )
+
+
+def test_a_wildcard_for_an_old_dnsmasq(tmp_path: Path) -> None:
+    program = tmp_path / "dnsmasq"
+    program.write_text("#!/bin/sh\necho Dnsmasq version 2.85\n")
+    program.chmod(0o755)
+    write(tmp_path, "dnsmasq", {"/zones/a.test/records/*.apps/A": "10.0.0.8"}, program=str(program))
+    assert "\naddress=/apps.a.test/10.0.0.8\n" in (tmp_path / "conf").read_text()

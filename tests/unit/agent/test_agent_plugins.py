@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import replace
@@ -16,7 +17,7 @@ from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import ConfigError, RenderError
 from etcd_agent.hooks.loader import BLOCKED, BROKEN, LOADED, PluginSet
 from etcd_agent.hooks.specs import Adapted, AgentSpecs, hookimpl
-from etcd_agent.model.results import Applied, Event, FileState, Problem, RenderedFile, Snapshot, Staged
+from etcd_agent.model.results import Applied, Event, FileState, RenderedFile, Snapshot, Staged
 from etcd_agent.model.settings import PluginsConfig, Resource
 from etcd_agent.model.syntax import PluginTemplates
 from tests.unit.agent.support import configure
@@ -286,7 +287,10 @@ def test_agent_validate_fails_closed(pair: tuple[PluginSet, Answering]) -> None:
     found = plugins.veto(
         "agent_validate", resource=RESOURCE, staged=Staged("/", ()), snapshot=Snapshot(1, 1, {})
     )
-    assert found == [Problem("plugin raising failed in agent_validate: RuntimeError: no")]
+    (problem,) = found
+    assert re.fullmatch(
+        r".* in agent_validate: RuntimeError: no \(plugin raising, /.*\.py:\d+\)", str(problem)
+    )
 
 
 def test_agent_reload_takes_the_first_answer_and_its_error(pair: tuple[PluginSet, Answering]) -> None:

@@ -1,0 +1,24 @@
+"""The section `defaults` of the host holds where no key gives a value."""
+
+import pytest
+
+from tests.plugin_support import plugin_module, rendered, resource_of, snapshot_of
+
+
+@pytest.mark.parametrize(
+    ("main", "expected"),
+    [
+        ("defaults\n timeout connect 1s\n timeout server 9m\n", ["connect 5s"]),
+        ("defaults a\n timeout server 9m\ndefaults b from a\n", ["connect 5s"]),
+        ("defaults\n timeout server 9m\ndefaults\n", ["connect 5s", "server 30s"]),
+        ("defaults\n# timeout server 1m\nbackend own\n timeout server 9m\n", ["connect 5s", "server 30s"]),
+    ],
+)
+def test_timeouts(tmp_path, main, expected):
+    (tmp_path / "a.cfg").write_text(main)
+    resource, dest = resource_of("haproxy", {"conf": str(tmp_path)}), f"{tmp_path}/b.cfg"
+    keys = {"/backends/db/servers/a": "127.0.0.1:1", "/backends/db/connect_timeout": "5s"}
+    files = {dest: rendered("haproxy", resource, keys, "haproxy.cfg.j2").encode()}
+    files |= plugin_module("haproxy").agent_adapt(resource, files, {}, snapshot_of(keys)).files
+    lines = files[dest].decode().splitlines()
+    assert [line.removeprefix("    timeout ") for line in lines if "timeout" in line] == expected
