@@ -91,12 +91,16 @@ publish: ## add the built packages to repositories that keep earlier builds: TO=
 
 machines: setup-packages ## build the root file system of the machines that test-packages boots (root)
 	@tests/packages/booted/make_base.sh "$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}/base"
+	@disks="$${ETCD_PY_MACHINES:-/var/tmp/etcd-py-machines}"; tests/packages/booted/make_services.sh "$$disks/base" "$$disks/services"
 
 test-packages: machines deb ## install, run, upgrade and remove the packages on machines that are booted for it (root)
 	@$(PACKAGE_TESTS)
 
 test-no-harm: machines rpm ## each kind of service under each event, and the rotation of a password, on booted machines (root)
 	@TEST_PACKAGES=1 EVERY_EVENT=1 $(PYTHON) -m pytest tests/packages/booted/test_no_harm.py tests/packages/booted/test_rotate_password.py
+
+test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
+	@TEST_PACKAGES=1 EVERY_PLUGIN=1 $(PYTHON) -m pytest tests/packages/booted/test_plugin_contract.py
 
 test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
 	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm

@@ -34,11 +34,17 @@ POWER_OFF = signal.SIGRTMIN + 4
 class Computer:
     """One machine. host: its place in a network; without one it has only loopback.
 
-    backups: a folder that it has at /var/backups, and that outlives it.
+    backups: a folder that it has at /var/backups, and that outlives it. layer: more files over `base`.
     """
 
     def __init__(
-        self, folder: Path, base: Path, name: str, host: Host | None = None, backups: Path | None = None
+        self,
+        folder: Path,
+        base: Path,
+        name: str,
+        host: Host | None = None,
+        backups: Path | None = None,
+        layer: Path | None = None,
     ) -> None:
         self.name = name
         self.host = host
@@ -52,7 +58,8 @@ class Computer:
         subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755,size=2g", name, self._folder], check=True)
         for each in ("upper", "work", "root"):
             (self._folder / each).mkdir(parents=True, exist_ok=True)
-        layers = f"lowerdir={base},upperdir={self._folder}/upper,workdir={self._folder}/work"
+        lower = f"{layer}:{base}" if layer else base
+        layers = f"lowerdir={lower},upperdir={self._folder}/upper,workdir={self._folder}/work"
         subprocess.run(["mount", "-t", "overlay", "overlay", "-o", layers, self.root], check=True)
         (self.root / "etc/hostname").write_text(f"{name}\n")
 
@@ -196,4 +203,4 @@ class Computer:
 
 
 Make = Callable[..., Computer]
-"""make(name, host=None, backups=None): one that is up, with the repository of our packages."""
+"""make(name, host=None, backups=None, layer=None): one that is up, with the repository of our packages."""

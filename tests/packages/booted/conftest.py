@@ -69,8 +69,10 @@ def make(disks: Path, base: Path, repository: Path, offered: Path) -> Iterator[M
     """Boots machines with the repository at /srv/etcd-py and its .repo file, but without our packages."""
     made: list[Computer] = []
 
-    def make(name: str, host: Host | None = None, backups: Path | None = None) -> Computer:
-        computer = Computer(disks / f"run-{os.getpid()}", base, name, host, backups)
+    def make(
+        name: str, host: Host | None = None, backups: Path | None = None, layer: Path | None = None
+    ) -> Computer:
+        computer = Computer(disks / f"run-{os.getpid()}", base, name, host, backups, layer)
         made.append(computer)
         shutil.copytree(repository, computer.root / "srv/etcd-py")
         shutil.copy(offered, computer.root / "srv/offered.rpm")

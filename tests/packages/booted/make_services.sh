@@ -16,7 +16,7 @@ mount -t proc proc "$root/proc"
 mkdir -p "$root/tmp/packages/partial"
 apt-get -qq install --download-only --no-install-recommends -o Dir::State::status="$root/var/lib/dpkg/status" \
     -o Dir::Cache="$root/tmp" -o Dir::Cache::archives="$root/tmp/packages" -o APT::Sandbox::User=root \
-    haproxy keepalived rsyslog logrotate unbound ldnsutils </dev/null
+    haproxy keepalived rsyslog logrotate unbound dns-root-data ldnsutils </dev/null
 DEBIAN_FRONTEND=noninteractive chroot "$root" dpkg --install --recursive /tmp/packages </dev/null >/dev/null
 chroot "$root" systemctl --quiet disable haproxy keepalived rsyslog logrotate.timer unbound </dev/null
 rm -r "$root"/tmp/*

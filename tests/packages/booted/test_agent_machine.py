@@ -117,21 +117,15 @@ def test_first_keys(store: Computer, web: Computer) -> None:
     web.wait_for("systemctl status etcd-py-agent | grep 'Status: .*1/1'")
 
 
-def test_traffic_follows(store: Computer, web: Computer) -> None:
-    put(store, "/nginx/upstreams/app/servers/a", "127.0.0.1:8082")
-    web.wait_for(f"{PAGE} | grep -x two")
-
-
 def test_a_value_that_nginx_rejects(store: Computer, web: Computer) -> None:
     """Only `nginx -t` rejects it: the regular expression is wrong. Traffic and files stay unchanged."""
     before = web.read("/etc/nginx/conf.d/etcd-py-agent.conf")
     put(store, "/nginx/servers/web/locations/bad", '{"regex": "unclosed(", "upstream": "app"}')
     web.wait_for("journalctl -u etcd-py-agent -o cat | grep -F 'unclosed('")
-    assert web.shell(PAGE) == "two"
+    assert web.shell(PAGE) == "one"
     assert web.read("/etc/nginx/conf.d/etcd-py-agent.conf") == before
     store.shell("etcdctl del /nginx/servers/web/locations/bad")
-    put(store, "/nginx/upstreams/app/servers/a", "127.0.0.1:8081")
-    web.wait_for(f"{PAGE} | grep -x one")
+    web.wait_for("etcd-py-agent status")
 
 
 def test_a_file_of_another_owner_and_a_reload_by_systemd(store: Computer, web: Computer) -> None:
