@@ -257,9 +257,9 @@ def test_the_wire_is_imported_by_few_modules() -> None:
     }
 
 
-def test_plugins_import_only_the_agent_and_the_client() -> None:
+def test_plugins_import_only_the_agent_and_what_is_below_it() -> None:
     own = {name for name in ours() if name.startswith("plugins.")}
-    allowed = ("plugins", "etcd_agent", "etcd_client")
+    allowed = ("plugins", "etcd_agent", "etcd_client", "etcd_common")
     strangers = [f"{name}: {each}" for name in own for each in imports(name) if not each.startswith(allowed)]
     assert_none(strangers, "plugins that import another part")
 
