@@ -505,8 +505,11 @@ class Agent:
         self._startup.end()
 
     def _are_files_written(self, now: float) -> bool:
-        """Whether only reloads are left. They do not wait longer than ``start_grace`` for other files."""
-        return bool(self._written) and (self._scheduler.passed(self._written) or now >= self._grace_ends_at)
+        """Whether only reloads are left, or files that must not hold up the boot after ``start_grace``."""
+        if now < self._grace_ends_at:
+            return bool(self._written) and self._scheduler.passed(self._written)
+        # No waiting ends a refusal of the store.
+        return bool(self._written) or any(map(self._watch_groups.is_refused, self._config.resources))
 
     def _may_be_ready(self) -> bool:
         """Whether the agent may report that it is ready: after the first complete pass of all resources;

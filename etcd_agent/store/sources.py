@@ -71,6 +71,10 @@ class Sources:
             store = store.v3 if resource.name in self._from_v3 else store.v2
         return self._of(resource).reader(resource, store)
 
+    def is_refused(self, resource: Resource) -> bool:
+        """Whether the store answers, but has never let the agent read the resource's keys."""
+        return self._of(resource).found(resource) is Found.REFUSAL
+
     def relist(self, resource: Resource) -> None:
         self._of(resource).relist(resource)
 

@@ -7,9 +7,12 @@ import pytest
 
 from etcd_agent import AgentError, Applied, ReloadError, hookimpl, units
 from etcd_agent.apply.applier import exit_status
-from etcd_agent.errors import GuardError
+from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK
+from etcd_client import PermissionDenied
+from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot, with_resource, write_tree
+from tests.waiting import wait_until
 
 
 def attempt(host, value):
@@ -103,3 +106,13 @@ def test_a_service_that_speaks_of_a_rollback_is_no_operator(tmp_path):
     host.applier, _ = make_applier(host.config, Refusing())
     assert host.apply("new") == ROLLED_BACK
     assert not Host(tmp_path, host.config).applier.manifest(host.resource).bad.is_by_hand
+
+
+def test_keys_that_the_agent_may_not_read_do_not_hold_up_the_boot(tmp_path, monkeypatch):
+    class Denying(MemoryStore):
+        def read(self, tops, above=None):
+            raise StoreError("store: denied") from PermissionDenied("denied")
+
+    with running(monkeypatch, configure(tmp_path, head='start_grace = "10ms"'), Denying()) as live:
+        wait_until(lambda: "READY=1" in live.sent)
+        assert not live.agent.ready
