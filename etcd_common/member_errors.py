@@ -6,3 +6,4 @@ etcd's own are: clients of all releases look for them, and only the words around
 
 DISK_FULL = "no space left on device"
 LOST_WRITES = "lost committed writes"
+RUNS_ALONE = "runs as a cluster of its own"

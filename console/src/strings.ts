@@ -400,6 +400,8 @@ export const CHINESE = {
   "the clock of {name} is {n} s ahead of the others": "{name} 的时钟比其他成员快 {n} 秒",
   "the clock of {name} is {n} s behind the others": "{name} 的时钟比其他成员慢 {n} 秒",
   "{name}: {file} expires in {n} days": "{name}：{file} 将在 {n} 天后过期",
+  "a certificate of these agents expires within {n} days: {names}":
+    "这些代理的证书将在 {n} 天内过期：{names}",
   "{name}: {file} has expired": "{name}：{file} 已过期",
   "{name} cannot write its archive": "{name} 无法写入归档",
   "the archive of {name} is {n} minutes behind": "{name} 的归档落后 {n} 分钟",

@@ -45,6 +45,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.workers import Workers
+from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
 from etcd_agent.store.sources import Sources
@@ -133,7 +134,7 @@ class Agent:
         self._orders: dict[str, Order] = {}
         from etcd_agent.daemon.metrics import Metrics  # slow to import, and only needed here
 
-        self._metrics = Metrics(lambda: self._services.rollouts)
+        self._metrics = Metrics(lambda: self._services.rollouts, lambda: expiries(self._config.credentials))
         self._workers = Workers()
         self._locks = DestinationLocks(f"{config.runtime_dir}/destinations.lock")
         self._reloads = Reloads()

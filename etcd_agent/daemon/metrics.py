@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -45,13 +46,30 @@ class _Rollouts(Collector):
         yield from (states, hosts)
 
 
+class _Certificates(Collector):
+    def __init__(self, expiries: Callable[[], Mapping[str, int]]) -> None:
+        self._expiries = expiries
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        days = GaugeMetricFamily("etcd_agent_certificate_days_left", "Until it expires.", labels=["file"])
+        for path, expires_s in self._expiries().items():
+            days.add_metric([path], (expires_s - time.time()) / 86_400)
+        yield days
+
+
 class Metrics:
     """All metrics of the agent. Labels may contain names of resources, never values from the store."""
 
     content_type = CONTENT_TYPE_LATEST
 
-    def __init__(self, rollouts: Callable[[], Iterable[tuple[str, Progress]]] = tuple) -> None:
-        """``rollouts`` gives those that this agent coordinates, each with its group."""
+    def __init__(
+        self,
+        rollouts: Callable[[], Iterable[tuple[str, Progress]]] = tuple,
+        expiries: Callable[[], Mapping[str, int]] = dict,
+    ) -> None:
+        """``rollouts`` gives those that this agent coordinates, each with its group, and ``expiries`` the
+        Unix time at which each certificate file expires.
+        """
         self._registry = CollectorRegistry()
         registry = self._registry
         self._passes = Counter(
@@ -85,6 +103,7 @@ class Metrics:
         self._ready = Gauge("etcd_agent_ready", "1: the agent has reported READY.", registry=registry)
         ProcessCollector(registry=registry)
         registry.register(_Rollouts(rollouts))
+        registry.register(_Certificates(expiries))
 
     def passed(self, name: str, result: PassOutcome | AgentError, duration_s: float) -> None:
         """Count a pass that has ended."""

@@ -24,6 +24,7 @@ from etcd_agent.errors import ConfigError
 from etcd_agent.model.results import ResourceStatus
 from etcd_agent.model.settings import AgentConfig, Retry
 from etcd_agent.process.backoff import backoff_s
+from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import with_remedy
 from etcd_agent.store.public_errors import SENSITIVE, public_error
 from etcd_client import Client, EtcdError, Lease, RequestError, ops
@@ -102,6 +103,7 @@ class StoreReporter:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._client = client
+        self._credentials = config.credentials
         self._prefix, self._host, self._ttl_s = config.report.prefix, config.host_id, config.report.ttl_s
         self._sensitive = {
             resource.name: any(template.sensitive for template in resource.templates)
@@ -199,6 +201,7 @@ class StoreReporter:
 
     def _write(self) -> None:
         """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
+        self._note_expiry()
         lease = self._renewed_lease()
         with self._news:
             due, about = self._due(), self._about
@@ -212,6 +215,13 @@ class StoreReporter:
         with self._news:
             self._written.update(due)
             self._written_about = about
+
+    def _note_expiry(self) -> None:
+        """Put the time at which the first certificate expires into the host's report."""
+        expires = min(expiries(self._credentials).values(), default=None)
+        with self._news:
+            if expires != self._about.get("certificate_expires"):
+                self._about = {**self._about, "certificate_expires": expires}
 
     def _renewed_lease(self) -> Lease:
         """Return the host's lease. Without a valid one: get one, write the host's key with it, and delete

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import click
 
 from etcd_client.errors import EtcdError
 from etcd_client.internal_keys import AGENTS
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
-from etcd_ctl.cluster.examination import Scope, are_all_down, examine, examine_endpoints
-from etcd_ctl.cluster.findings import CRITICAL, Finding, certificates, findings, no_quorum
+from etcd_ctl.cluster.examination import Scope, are_all_down, examine, examine_endpoints, separate_endpoints
+from etcd_ctl.cluster.findings import CRITICAL, Finding, certificates, findings, no_quorum, separate_clusters
 from etcd_ctl.cluster.observed import Cluster
 from etcd_ctl.commandline import Failure
 from etcd_ctl.faults import is_down
@@ -63,8 +65,13 @@ def doctor(
     scope = Scope(hashes, f"{report_prefix.rstrip('/')}/", f"{rollout_prefix.rstrip('/')}/")
     try:
         with waiting("examining the cluster"):
-            cluster = examine(settings, scope)
+            separate = separate_endpoints(settings)
+            first = replace(settings, endpoints=separate[0], discovery_srv=None) if separate else settings
+            cluster = examine(first, scope)
         found = findings(cluster)
+        if separate:
+            found.insert(0, separate_clusters(separate))
+            cluster.unchecked.append(f"other clusters than that of {separate[0]}")
     except (EtcdError, Failure) as error:
         if isinstance(error, EtcdError) and error.diagnosis:
             # A member has said that it has no leader, and without one no user can log in.

@@ -14,6 +14,7 @@ from etcd_client.errors import EtcdError, PermissionDenied, Unavailable
 from etcd_client.ops import range_body
 from etcd_common.display.streams import echo
 from etcd_common.durations import duration
+from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.commandline import Failure
 from etcd_ctl.formats import OWN_VERSION, show
 from etcd_ctl.hints import reason, told
@@ -181,8 +182,8 @@ def health(settings: Settings, *, cluster: bool) -> None:
     if settings.write_out == "simple":
         for row in rows:
             if row["error"]:
-                words = "is unhealthy: failed to commit proposal:"
-                echo(f"{row['endpoint']} {words} {row['error']}", err=True)
+                cause = "" if RUNS_ALONE in row["error"] else "failed to commit proposal: "
+                echo(f"{row['endpoint']} is unhealthy: {cause}{row['error']}", err=True)
     if any(row["error"] for row in rows):
         raise Failure("unhealthy cluster; `etcd-pyctl endpoint status --cluster` shows the members")
 
@@ -204,4 +205,14 @@ def _health(settings: Settings, endpoint: str) -> dict[str, Any]:
             error = f"Active Alarm(s): {' '.join(each['alarm'] for each in alarms)} " if alarms else ""
         except EtcdError:
             error = "Unable to fetch the alarm list"
+    error = error or _alone_error(settings, endpoint)
     return {"endpoint": endpoint, "health": not error, "took": took, "error": error}
+
+
+def _alone_error(settings: Settings, endpoint: str) -> str:
+    """Return the error of a member that serves, but not in the cluster of its settings; or ""."""
+    try:
+        errors = ask(settings, endpoint, "Status")["errors"]
+    except EtcdError:
+        return ""  # etcd shows the status only to the role root.
+    return next((error for error in errors if RUNS_ALONE in error), "")

@@ -25,7 +25,7 @@ from etcd_client.ops import prefix_of, range_body
 from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
 from etcd_ctl.cluster import metrics
-from etcd_ctl.cluster.endpoints import all_at_once, member_list, own_version
+from etcd_ctl.cluster.endpoints import all_at_once, ask, member_list, own_version
 from etcd_ctl.cluster.findings import CONNECTIONS_LEFT, SNAPSHOT_TIME, SYNCS
 from etcd_ctl.cluster.observed import RETENTIONS_H, Agent, Cluster
 from etcd_ctl.cluster.survey import Seen, survey
@@ -92,6 +92,32 @@ def examine_endpoints(settings: Settings) -> Cluster:
         with suppress(Failure):
             each.metrics = metrics.read(settings, each.name, metrics.series)
     return Cluster(seen, time.time())
+
+
+def separate_endpoints(settings: Settings) -> list[str]:
+    """Return endpoints that belong to different clusters; none if all that answer belong to one.
+
+    Members that were started alone with the default flags have equal IDs. So two processes that have the
+    same member ID are different clusters too.
+    """
+    if len(endpoints := settings.listed()) < 2:
+        return []
+    impatient = replace(settings, command_timeout_s=settings.dial_timeout_s)
+    by_cluster: dict[int, str] = {}
+    by_member_and_start: dict[str, dict[float, str]] = {}
+
+    def identify(endpoint: str) -> None:
+        with suppress(EtcdError, Failure):  # The examination reports an endpoint that does not answer.
+            by_cluster[ask(impatient, endpoint, "Status")["header"]["cluster_id"]] = endpoint
+            found = metrics.read(impatient, endpoint, metrics.series)
+            for name in found:
+                if name.startswith("etcd_server_id{"):
+                    started_s = found.get("process_start_time_seconds", 0)
+                    by_member_and_start.setdefault(name, {})[started_s] = endpoint
+
+    all_at_once(identify, endpoints)
+    groups = [list(by_cluster.values()), *(list(starts.values()) for starts in by_member_and_start.values())]
+    return sorted({endpoint for group in groups if len(group) > 1 for endpoint in group})
 
 
 def are_all_down(settings: Settings) -> bool:
@@ -300,7 +326,8 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
     agents = {}
     for host in hosts_of(prefix.removesuffix("/"), (kv for _, kv in _below(client, prefix))):
         failed = [name for name, report in host.resources.items() if report.get("state") in _FAILED]
-        agents[host.name] = Agent(host.is_alive, failed)
+        expires = (host.about or {}).get("certificate_expires")
+        agents[host.name] = Agent(host.is_alive, failed, expires if isinstance(expires, int) else 0)
     return agents
 
 

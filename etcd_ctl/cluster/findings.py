@@ -15,6 +15,7 @@ from typing import NamedTuple
 from etcd_client._fleet.operator.status import rollouts_of
 from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_common.display.sizes import size
+from etcd_common.member_errors import RUNS_ALONE
 from etcd_ctl.cluster.observed import RETENTIONS_H, Cluster, errors_of, has_lost_writes, is_disk_full
 from etcd_ctl.cluster.survey import Seen, quorum_of
 from etcd_ctl.faults import CERTIFICATE_FAULTS, Fault
@@ -54,9 +55,24 @@ class Finding(NamedTuple):
 def findings(cluster: Cluster) -> list[Finding]:
     """The critical ones first."""
     checks = (
-        _quorum, _members, _versions, _hashes, _alarms, _quota, _compaction, _disks, _descriptors, _clocks,
-        certificates, _archives, _snapshots, _access, _agents, _rollouts,
-    )  # fmt: skip
+        _quorum,
+        _members,
+        _versions,
+        _hashes,
+        _alarms,
+        _quota,
+        _compaction,
+        _disks,
+        _descriptors,
+        _clocks,
+        certificates,
+        _archives,
+        _snapshots,
+        _access,
+        _agents,
+        _agent_certificates,
+        _rollouts,
+    )
     # Names come from members and agents. A line break in one would end the comment of a command.
     found = (each._replace(fix=_CONTROL.sub("?", each.fix)) for check in checks for each in check(cluster))
     return sorted(found, key=lambda each: each.level)
@@ -65,6 +81,13 @@ def findings(cluster: Cluster) -> list[Finding]:
 def no_quorum(text: str) -> Finding:
     fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md"
     return Finding(CRITICAL, "quorum", text, fix)
+
+
+def separate_clusters(endpoints: Sequence[str]) -> Finding:
+    """Return the finding for endpoints of different clusters. The console has only one endpoint."""
+    text = f"{_listed(endpoints)} are separate clusters, each with its own keys"
+    fix = "etcd-pyctl member list  # with each endpoint alone; to make them one cluster, see docs/install.md"
+    return Finding(CRITICAL, "clusters", text, fix)
 
 
 def _quorum(cluster: Cluster) -> Iterator[Finding]:
@@ -129,6 +152,11 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
                     f"  # before you replace anything: only {name} has these writes; see docs/recovery.md"
                 )
                 level = CRITICAL
+            elif any(RUNS_ALONE in error for error in errors):
+                inspect = (
+                    f"etcd-pyctl export '' --endpoints {shlex.quote(each.url)} >kept.yaml"
+                    "  # then empty its data directory; see docs/install.md"
+                )
             yield Finding(level, "member", f"{name} reports: {'; '.join(errors)}", inspect)
         elif cluster.has_lost_quorum and (is_minority or not status["leader"]):
             continue
@@ -364,6 +392,22 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
         fix = "etcd-py-agent fleet  # shows the error of each; often a key must be corrected"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
+
+
+def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
+    days = {
+        host: (agent.certificate_expires - cluster.now_s) / _DAY_S
+        for host, agent in sorted(cluster.agents.items())
+        if agent.certificate_expires
+    }
+    if hosts := [host for host, left in days.items() if left < _CERTIFICATE_DAYS]:
+        level = CRITICAL if min(days.values()) < _LAST_DAYS else WARNING
+        text = f"a certificate of these agents expires within {_CERTIFICATE_DAYS} days: {_listed(hosts)}"
+        fix = (
+            f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
+            "  # in the folder of the CA; then copy the changed files to these hosts"
+        )
+        yield Finding(level, "certificate", text, fix)
 
 
 def _rollouts(cluster: Cluster) -> Iterator[Finding]:

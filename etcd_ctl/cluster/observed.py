@@ -22,10 +22,12 @@ class Agent(NamedTuple):
     """What the reports say about one host.
 
     running: its key with a lease exists. failed: its resources that are FAILED or ROLLED_BACK.
+    certificate_expires: the Unix time at which its certificate or its CA expires; 0 if it has neither.
     """
 
     running: bool
     failed: Sequence[str] = ()
+    certificate_expires: float = 0
 
 
 @dataclass(slots=True)

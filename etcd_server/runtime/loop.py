@@ -330,6 +330,8 @@ class Loop:
             return "waiting for a leader" if size == 1 else f"waiting for quorum {reached}/{size}"
         if not self._is_ready:
             return "starting: catching up with the leader"
+        if state.is_wrongly_alone:
+            return state.alone_error
         role = "leader" if state.is_leader else "learner" if state.is_learner else "follower"
         return f"{role} of term {state.header.term}, revision {machine.revision}"
 

@@ -45,6 +45,7 @@ from etcd_server.services.member.engine import SERVED, Engine
 from etcd_server.services.turn.state import Settings
 from etcd_server.startup.archive import open_archive
 from etcd_server.startup.audit import open_audit
+from etcd_server.startup.contradictions import alone_error
 from etcd_server.startup.identify import identify
 from etcd_server.startup.metrics import build_collector, observe
 from etcd_server.startup.root_password import request_reset
@@ -167,6 +168,9 @@ def run(config: Config) -> int:
             tell_removed(config, identity)
             return 0
         engine = build_engine(config, identity, raft_log, machine, transport.guard, tokens)
+        if alone := alone_error(config, identity.member_id, machine.members):
+            engine.state.alone_error = alone
+            log.warning("not a member of the configured cluster", extra={"error": alone})
         request_reset(directory.path, engine.root_password)
         links = build_links(engine, transport, remotes, directory)
         measured = Measurements()

@@ -13,6 +13,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from urllib.parse import urlsplit
 
+from etcd_common.member_errors import RUNS_ALONE
 from etcd_server.api.proto import rpc_pb2
 from etcd_server.config.flags import FLAGS
 from etcd_server.config.settings import Config
@@ -30,10 +31,7 @@ def check_flags(config: Config, own_id: int, members: Members, *, is_restored: b
     own = members.get(own_id)
     if own is None:
         return  # The directory is new, or its member was removed.
-    try:
-        named = parse_initial_cluster(config.initial_cluster) if config.has_initial_cluster else {}
-    except BootstrapError:
-        named = {}  # The flag has no effect here, so it need not be valid.
+    named = _named(config)
     is_first_start = is_restored and not own.clientURLs
     if not config.force_new_cluster:
         _refuse_another_member(config, own, members.all())
@@ -53,6 +51,27 @@ def check_flags(config: Config, own_id: int, members: Members, *, is_restored: b
     for flag, stored in found.items():
         fields = {"flag": flag, "data-dir": config.data_dir, "in-data-dir": stored, "effect": _EFFECTS[flag]}
         log.warning("a flag contradicts the data directory", extra=fields)
+
+
+def alone_error(config: Config, own_id: int, members: Members) -> str:
+    """Return the error of a member that has always been alone, but has the flags of a cluster; or ""."""
+    named = _named(config)
+    was_always_alone = [member.ID for member in members.all()] == [own_id] and not members.has_removed
+    if len(named) < 2 or not was_always_alone or config.force_new_cluster:
+        return ""
+    others = ", ".join(name for name in named if name != config.name)
+    return (
+        f"this member {RUNS_ALONE}, without {others} of --initial-cluster, because it was first started "
+        f"alone: export the keys that you need, stop it, empty {config.data_dir}, and start it again; "
+        "to stay alone, remove --initial-cluster"
+    )
+
+
+def _named(config: Config) -> Named:
+    try:
+        return parse_initial_cluster(config.initial_cluster) if config.has_initial_cluster else {}
+    except BootstrapError:
+        return {}  # The flag has no effect here, so it need not be valid.
 
 
 _EFFECTS = {

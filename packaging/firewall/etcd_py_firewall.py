@@ -19,6 +19,8 @@ from functools import cache
 
 import click
 
+from etcd_common import zones
+
 SERVICES = {2379: "etcd-client", 2380: "etcd-server"}
 """What firewalld itself calls the usual ports."""
 NOT_RUNNING, NOT_AUTHORIZED = 252, 253
@@ -84,16 +86,28 @@ def firewall_cmd(*arguments: str) -> tuple[int, str]:
 
 
 def zone_of(name: str | None) -> Zone:
-    """The zone with this name, or the default one. Raises FirewallError."""
+    """The zone with this name, or that of the interfaces. Raises FirewallError."""
     status, said = firewall_cmd("--state")
     if status:
         raise FirewallError(f"firewalld does not answer: {said}")
     if name is None:
-        return Zone(firewall_cmd("--get-default-zone")[1])
+        return zone_of_interfaces()
     known = firewall_cmd("--get-zones")[1].split()
     if name not in known:
         raise FirewallError(f"--zone {name}: firewalld has no such zone; there are {', '.join(known)}")
     return Zone(name)
+
+
+def zone_of_interfaces() -> Zone:
+    """Return the zone that all interfaces are in, or else the default zone. Warns of other active zones."""
+    default, active = firewall_cmd("--get-default-zone")[1], firewall_cmd("--get-active-zones")[1]
+    bound = zones.bindings(active, "interfaces")
+    used = {bound.get(interface, default) for interface in zones.addresses().values()}
+    chosen = used.pop() if len(used) == 1 else default
+    for origin, zone in (bound | zones.bindings(active, "sources")).items():
+        if zone != chosen:
+            click.echo(f"warning: traffic from {origin} is in the zone {zone}; see --zone", err=True)
+    return Zone(chosen)
 
 
 def elements(port: int) -> list[tuple[str, str]]:
@@ -254,7 +268,7 @@ def options(command: Callable[..., None]) -> Callable[..., None]:
         click.option(
             "--client-port", type=port, default=2379, metavar="PORT", help="of clients  [default: 2379]"
         ),
-        click.option("--zone", metavar="ZONE", help="a zone of firewalld  [default: its default zone]"),
+        click.option("--zone", metavar="ZONE", help="a zone of firewalld  [default: that of the interfaces]"),
     ):
         command = each(command)
     return command

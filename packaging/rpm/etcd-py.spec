@@ -50,6 +50,7 @@ BuildRequires:  gcc
 Requires:       %{name}-libs = %{version}-%{release}
 Requires(post): %{name}-libs = %{version}-%{release}
 Requires(pre):  shadow-utils
+Recommends:     logrotate
 %{?systemd_requires}
 %{!?systemd_requires:
 Requires(post):   systemd
@@ -202,6 +203,7 @@ install -D -m 644 systemd/etcd-py.sysusers.conf %{buildroot}%{_sysusersdir}/etcd
 install -D -m 644 systemd/etcd-py-agent.tmpfiles.conf %{buildroot}%{_tmpfilesdir}/etcd-py-agent.conf
 install -D -m 644 systemd/etcd-conf.conf %{buildroot}%{_datadir}/etcd-py/etcd-conf.conf
 install -D -m 644 packaging/rpm/macros.etcd-py %{buildroot}%{_rpmmacrodir}/macros.etcd-py
+install -D -m 644 packaging/rpm/etcd-py.logrotate %{buildroot}%{_sysconfdir}/logrotate.d/etcd-py
 install -D -m 640 generated/etcd-py.conf %{buildroot}%{_sysconfdir}/etcd-py/etcd-py.conf
 install -m 640 generated/etcd-py.toml %{buildroot}%{_sysconfdir}/etcd-py/etcd-py.toml
 install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/conf.d %{buildroot}%{_sysconfdir}/etcd-py-agent/templates
@@ -326,6 +328,7 @@ fi
 %dir %attr(0750,root,etcd-py) %{_sysconfdir}/etcd-py
 %config(noreplace) %attr(0640,root,etcd-py) %{_sysconfdir}/etcd-py/etcd-py.conf
 %config(noreplace) %attr(0640,root,etcd-py) %{_sysconfdir}/etcd-py/etcd-py.toml
+%config(noreplace) %{_sysconfdir}/logrotate.d/etcd-py
 %dir %attr(0700,etcd-py,etcd-py) /var/lib/etcd-py
 
 %files libs -f lists/files-libs

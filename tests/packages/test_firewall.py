@@ -112,3 +112,16 @@ def test_settings_for_other_traffic_do_not_count(monkeypatch):
     )
     assert run(firewalld, monkeypatch, "close").exit_code == 0
     assert run(firewalld, monkeypatch, "status").output.count(": closed\n") == 2
+
+
+@pytest.mark.parametrize(("interfaces", "zone"), [(["eth0"], "internal"), (["eth0", "eth1"], "public")])
+def test_the_zone_is_that_of_the_interfaces(monkeypatch, interfaces, zone):
+    plain = Firewalld()
+
+    def firewalld(*words):
+        return (0, "internal\n  interfaces: eth0") if words == ("--get-active-zones",) else plain(*words)
+
+    monkeypatch.setattr(etcd_py_firewall.zones, "addresses", lambda: dict(enumerate(interfaces)))
+    result = run(firewalld, monkeypatch, "open")
+    assert result.stdout.startswith(f"zone {zone}: ")
+    assert ("eth0 is in the zone internal" in result.stderr) == (zone == "public")

@@ -8,6 +8,7 @@ import {
   hasLostWrites,
   isDiskFull,
   RETENTIONS_H,
+  runsAlone,
   type Seen,
   standingOf,
   votersAmong,
@@ -129,7 +130,11 @@ function* eachMember({
       const keep =
         `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
         `  # before you replace anything: only ${name} has these writes; see docs/recovery.md`;
-      yield hasLostWrites(status) ? critical("member", text, keep) : found("member", text, inspect);
+      const empty =
+        `etcd-pyctl export '' --endpoints ${quoted(member.url)} >kept.yaml` +
+        "  # then empty its data directory; see docs/install.md";
+      if (hasLostWrites(status)) yield critical("member", text, keep);
+      else yield found("member", text, runsAlone(status) ? empty : inspect);
     } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {
       continue;
     } else if (!status.leader) {
@@ -337,6 +342,24 @@ function* certificates({ members }: Facts): Findings {
   }
 }
 
+function* agentCertificates({ agents, nowS }: Facts): Findings {
+  const within = (days: number) =>
+    Object.entries(agents)
+      .filter(([, { certificate_expires: expires }]) => expires && expires - nowS < days * DAY_S)
+      .map(([host]) => host);
+  const hosts = within(CERTIFICATE_DAYS).sort();
+  if (!hosts.length) return;
+  yield (within(LAST_DAYS).length ? critical : warning)(
+    "certificate",
+    t("a certificate of these agents expires within {n} days: {names}", {
+      n: CERTIFICATE_DAYS,
+      names: listed(hosts),
+    }),
+    `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
+      "  # in the folder of the CA; then copy the changed files to these hosts",
+  );
+}
+
 const isArchiveFailing = ({ metrics }: Seen) =>
   metrics.etcdpy_archive_failing ?? (metrics.etcdpy_archive_failures_total && !metrics[ARCHIVE_TIME]);
 
@@ -439,7 +462,7 @@ function* groups({ rollouts }: Facts): Findings {
 // prettier-ignore
 const CHECKS = [
   quorum, eachMember, versions, hashes, alarms, quota, compaction, disks, descriptors, clocks, certificates,
-  archives, snapshots, access, hosts, groups,
+  archives, snapshots, access, hosts, agentCertificates, groups,
 ];
 
 /** The critical ones first. */

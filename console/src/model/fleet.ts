@@ -32,6 +32,8 @@ export interface Host {
   group: string;
   isCanary: boolean;
   answersPlans: boolean;
+  /** The Unix time at which its certificate or its CA expires. */
+  certificateExpires?: number;
   offers: Offer[];
   resources: Resource[];
 }
@@ -89,6 +91,8 @@ function aboutOf(document: Document) {
     group: textOf(document.group),
     isCanary: document.canary === true,
     answersPlans: document.plans === true,
+    certificateExpires:
+      typeof document.certificate_expires === "number" ? document.certificate_expires : undefined,
     offers: offers.map((offer) => ({
       name: textOf(offer.name),
       key: textOf(offer.key),

@@ -7,6 +7,7 @@ export const RETENTIONS_H = [720, 168, 24, 1] as const;
 // Part of the protocol: see etcd_common/member_errors.py.
 const DISK_FULL = "no space left on device";
 const LOST_WRITES = "lost committed writes";
+const RUNS_ALONE = "runs as a cluster of its own";
 
 /** Why a member has not answered, as in etcd_ctl/faults.py. */
 export type Fault = "other" | "certificate" | "expired" | "dropped" | "no_leader" | "lost_writes";
@@ -54,12 +55,15 @@ export interface Cluster {
   nowS: number;
   alarms: { alarm: string }[];
   isOpen: boolean;
-  agents: Record<string, { running: boolean; failed?: string[] }>;
+  agents: Record<string, { running: boolean; failed?: string[]; certificate_expires?: number }>;
   rollouts: Record<string, Document>;
   past: Record<string, number>;
 }
 
 export const isDiskFull = ({ errors }: Status) => errors.some((each) => each.includes(DISK_FULL));
+
+/** Whether its flags name a cluster, but it was first started alone. */
+export const runsAlone = ({ errors }: Status) => errors.some((error) => error.includes(RUNS_ALONE));
 
 /** Whether this member holds committed writes that the cluster has lost. */
 export const hasLostWrites = ({ errors }: Status) => errors.some((error) => error.includes(LOST_WRITES));

@@ -1,7 +1,7 @@
 """Reads the reports that hosts write about themselves, with or without a rollout group. Pure.
 
     <prefix>/<host>             {version, started, group, labels, canary, plans, services}, with a lease: the
-                                key is there while the agent lives
+                                key is there while the agent lives; with TLS it also has certificate_expires
     <prefix>/<host>/<resource>  {state, revision, hash, since, error, reload_pending, drift, keys}, without a
                                 lease: the last report stays readable when the host is gone
 

@@ -57,6 +57,8 @@ class Maintenance(Service):
             response.errors.append(DISK_STALLED)
         if state.lost_entries:
             response.errors.append(state.lost_entries)
+        if state.is_wrongly_alone:
+            response.errors.append(state.alone_error)
         # With a space at the end, as Go prints the message.
         response.errors.extend(
             f"memberID:{alarm.memberID} alarm:{name_of(alarm.alarm)} " for alarm in machine.alarms.all()

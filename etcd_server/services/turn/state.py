@@ -167,6 +167,8 @@ class MemberState:
         """A write to the log has not completed for a long time (`member/handover.py`)."""
         self.has_successor = False
         """This leader is about to hand over, because some members cannot be served (`member/handover.py`)."""
+        self.alone_error = ""
+        """The error, if the member has started alone although its flags name other members."""
         self.lost_entries = ""
         """The error, while a disk is known to have lost entries (`member/lost_entries.py`)."""
         self.quota_exceeded = False
@@ -213,6 +215,12 @@ class MemberState:
             self.alarm_waiters.append(waiter)
         else:
             self.answer(waiter, refusal)
+
+    @property
+    def is_wrongly_alone(self) -> bool:
+        """Whether `alone_error` still holds: no member has been added since the start."""
+        members = self.machine.members
+        return bool(self.alone_error) and len(members.all()) == 1 and not members.has_removed
 
     @property
     def storage_version(self) -> str:

@@ -125,3 +125,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, group: bad, resource: app, state: blocked}
             exp_annotations: {summary: "The rollout of app in group bad is blocked."}
+  - interval: 1m
+    input_series:
+      - {series: 'etcd_agent_certificate_days_left{job="etcd-py-agent", instance="bad"}', values: 20x30}
+      - {series: 'etcd_agent_certificate_days_left{job="etcd-py-agent", instance="good"}', values: 22x30}
+    alert_rule_test:
+      - alertname: EtcdPyAgentCertificateExpires
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: etcd-py-agent, instance: bad}
+            exp_annotations: {summary: "A certificate of agent bad expires within 21 days."}

@@ -14,6 +14,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Agent {{ $labels.instance }} does not reach the store; its files stay as they are."
+      - alert: EtcdPyAgentCertificateExpires
+        expr: etcd_agent_certificate_days_left{job="etcd-py-agent"} < 21
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of agent {{ $labels.instance }} expires within 21 days."
       - alert: EtcdPyResourceFailed
         expr: sum by (cluster, instance, job) (etcd_agent_resources{job="etcd-py-agent", state="failed"}) > 0
         for: 5m

@@ -23,8 +23,9 @@ interface Props {
 }
 
 function fleetOf({ hosts = [], rollouts = [] }: Props): Pick<Cluster, "agents" | "rollouts"> {
-  const agentOf = ({ isAlive, resources }: Host) => ({
+  const agentOf = ({ isAlive, resources, certificateExpires }: Host) => ({
     running: isAlive,
+    certificate_expires: certificateExpires,
     failed: resources
       .filter(({ state }) => state === "FAILED" || state === "ROLLED_BACK")
       .map(({ name }) => name),
