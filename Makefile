@@ -102,6 +102,9 @@ test-no-harm: machines rpm ## each kind of service under each event, and the rot
 test-plugins: machines rpm ## each plugin with its real service, set up as init and its README say, on booted machines (root)
 	@TEST_PACKAGES=1 EVERY_PLUGIN=1 $(PYTHON) -m pytest tests/packages/booted/test_plugin_contract.py
 
+test-setup: machines rpm ## setup and join under kills, a clock moved by years, a restore, and through Ansible (root)
+	@TEST_PACKAGES=1 TEST_SETUP=1 $(PYTHON) -m pytest tests/packages/booted/test_lifetime.py tests/packages/booted/test_ansible_setup.py
+
 test-srpm: setup-packages machines ## rebuild the source RPM without a network, and run test-packages on its packages (root)
 	@packaging/rpm/build.sh source && tests/packages/rebuild.sh build/rpm/srpm/*.src.rpm $(REBUILT)/rpm
 	@rm -rf $(REBUILT)/deb && RPMS=$(REBUILT)/rpm/repository REPOSITORY=$(REBUILT)/deb packaging/deb/build.sh

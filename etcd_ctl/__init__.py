@@ -61,6 +61,11 @@ FAMILIES = {
         "doctor": "cluster.doctor:doctor",
     },
     "Users": {
+        "invite": "setup.invite:invite",
+        "join": "setup.profile:join",
+        "grant": "setup.invite:grant",
+        "revoke": "setup.invite:revoke",
+        "profile": "setup.profile:profile",
         "auth": "security.auth:auth",
         "user": "security.users:user",
         "role": "security.roles:role",

@@ -28,6 +28,8 @@ _OPTIONS_OF_V2 = frozenset(
 """Those with a value, which looks like a command to v3."""
 _ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "secret"})
 """They do not take the beginning of an older command away: `g` stays `get`."""
+_ONLY_IN_FULL = frozenset({"grant", "invite", "join", "profile", "revoke"})
+"""At the top level these have no short form, so that `rev` stays `revert`."""
 _TRUE, _FALSE = {"1", "t", "T", "true", "True", "TRUE"}, {"0", "f", "F", "false", "False", "FALSE"}
 
 
@@ -149,6 +151,8 @@ def _named(group: click.Group, word: str) -> str | None:
     if word in group.commands:
         return word
     found = [name for name in group.commands if name.startswith(word)]
+    if isinstance(group, Program):
+        found = [name for name in found if name not in _ONLY_IN_FULL]
     found = [name for name in found if name not in _ADDED] or found
     return found[0] if len(found) == 1 else None
 

@@ -20,14 +20,14 @@ def complete_key(context: click.Context, parameter: click.Parameter, incomplete:
 
     from etcd_client import ops
     from etcd_client.admin.gateway import call
-    from etcd_client.errors import EtcdError
+    from etcd_client.errors import EtcdError, InputError
 
-    settings = replace(taken(dict(context.params)), command_timeout_s=_LIMIT_S, dial_timeout_s=_LIMIT_S)
     request = ops.range_body(*ops.prefix_of(incomplete), keys_only=True, limit=_MOST_KEYS, serializable=True)
     try:
+        settings = replace(taken(dict(context.params)), command_timeout_s=_LIMIT_S, dial_timeout_s=_LIMIT_S)
         with settings.client() as client:
             found = call(client, "Range", request)
-    except (EtcdError, click.ClickException):
+    except (EtcdError, InputError, click.ClickException):
         return []
     return [CompletionItem(name) for name in steps(incomplete, [kv["key"] for kv in found["kvs"]])]
 

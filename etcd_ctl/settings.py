@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 import click
 
+from etcd_client._setup import profiles
+from etcd_client._setup.members import current_endpoints
 from etcd_client.client import Client
 from etcd_client.connection.srv import Srv
 from etcd_client.connection.tls import Tls
+from etcd_client.errors import EtcdError
 from etcd_common import durations
 from etcd_common.connection_options import endpoint_url, name_and_password, variable_of
 from etcd_ctl.commandline import ARGUMENTS, CONNECTION, FEATURE, Failure
@@ -56,6 +60,9 @@ class Settings:
     keepalive_timeout_s: float = 6.0
     max_request_bytes: int = 0
     max_response_bytes: int = 0
+    profile: str | None = None
+    saved: profiles.Profile | None = None
+    """The profile from which the password comes."""
 
     def listed(self) -> tuple[str, ...]:
         """The endpoints as they were written, or as DNS has them. Raises Failure."""
@@ -132,6 +139,11 @@ class Settings:
 
             start_log(self._variables())
         user, password = self._user()
+        # --cluster names the members of the profile's own cluster, but some may be without TLS.
+        if self.saved and password == self.saved.password:
+            others = set(urls) - set(self.saved.endpoints)
+            if not all(url.startswith("https://") for url in others):
+                user, password = None, ""
         try:
             return Client(
                 urls or srv or (),
@@ -227,6 +239,7 @@ _FILE = click.Path(exists=True, dir_okay=False)
 # The variable is ETCDCTL_ and the long flag.
 COMMON = (
     Common("--endpoints", "endpoints", None, "Servers, comma-separated. [default: 127.0.0.1:2379]"),
+    Common("--profile", "profile", None, "Saved endpoints and login; see `profile`."),
     Common("-w --write-out", "write_out", Format(list(FORMATS)), "Form of the output. [default: simple]"),
     Common("--hex", "hexadecimal", bool, "Print keys and values as \\xNN, IDs in hexadecimal."),
     Common("--command-timeout", "command_timeout_s", Duration(), "Time limit of a request. [default: 5s]"),
@@ -289,10 +302,60 @@ def ignored_options(command: F) -> F:
     return command
 
 
-def taken(options: dict[str, Any]) -> Settings:
-    """The common options, taken out of `options`."""
+def taken(options: dict[str, Any], *, learns_members: bool = False) -> Settings:
+    """The common options, taken out of `options`, and completed by the profile. Raises Failure."""
     given = {common.field: options.pop(common.field, None) for common in COMMON}
-    return Settings(**{name: value for name, value in given.items() if value is not None})
+    settings = Settings(**{name: value for name, value in given.items() if value is not None})
+    name = settings.profile or profiles.current()
+    if not name:
+        return settings
+    path = profiles.path_of(name)
+    saved = profiles.load(path)
+    if given["endpoints"] is None and not settings.discovery_srv:
+        if learns_members and saved.follows_members:
+            saved = _with_current_members(saved, path, settings.dial_timeout_s)
+        settings = replace(settings, endpoints=",".join(saved.endpoints))
+    return _with_profile(settings, saved)
+
+
+def _with_profile(settings: Settings, saved: profiles.Profile) -> Settings:
+    """Add the profile's CA and login, if all endpoints are its own and their certificates are verified."""
+    trusting = replace(settings, ca_file=settings.ca_file or saved.ca_file)
+    is_unverified = settings.insecure_skip_tls_verify or settings.server_name or settings.discovery_srv
+    if is_unverified or not {trusting.url(url).rstrip("/") for url in settings.listed()} <= set(
+        saved.endpoints
+    ):
+        if settings.profile:
+            own = ",".join(saved.endpoints)
+            raise Failure(
+                f"the profile {settings.profile} is only for verified connections to {own}", ARGUMENTS
+            )
+        return settings
+    if settings.cert_file or settings.key_file:  # It may name another user.
+        return trusting
+    trusting = replace(trusting, cert_file=saved.cert_file, key_file=saved.key_file)
+    if settings.token or settings.user not in (None, saved.user):
+        return trusting
+    if settings.password is not None:
+        return replace(trusting, user=saved.user)
+    return replace(trusting, user=saved.user, password=saved.password, saved=saved)
+
+
+def _with_current_members(saved: profiles.Profile, path: Path, limit_s: float) -> profiles.Profile:
+    """Ask the cluster for its members, and save them. The command itself reports a cluster that is down."""
+    anonymous = Settings(
+        ",".join(saved.endpoints),
+        command_timeout_s=limit_s,
+        dial_timeout_s=limit_s,
+        ca_file=saved.ca_file,
+        cert_file=saved.cert_file,
+        key_file=saved.key_file,
+    )
+    with suppress(EtcdError, OSError), anonymous.client() as client:
+        if (endpoints := current_endpoints(client)) != saved.endpoints:
+            saved = replace(saved, endpoints=endpoints)
+            saved.save(path)
+    return saved
 
 
 def with_settings(function: Callable[Concatenate[Settings, P], R]) -> Callable[P, R]:
@@ -301,7 +364,7 @@ def with_settings(function: Callable[Concatenate[Settings, P], R]) -> Callable[P
     @common_options(shown=False)
     @functools.wraps(function)
     def command(**options: Any) -> R:
-        settings = taken(options)
+        settings = taken(options, learns_members=True)
         return function(settings, **options)  # type: ignore[call-arg]
 
     return command  # type: ignore[return-value]

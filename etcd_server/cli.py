@@ -30,6 +30,10 @@ def _run(arguments: list[str]) -> int:
 
         print(describe(), end="")
         return 0
+    if arguments and arguments[0] in ("setup", "join", "renew"):
+        from etcd_server.setup import commands
+
+        return commands.run(arguments)
     from etcd_server.startup.commands import run
 
     return run(arguments)

@@ -318,5 +318,8 @@ def _store_error(error: EtcdError) -> AgentError:
     if isinstance(error, changeset.KeysChanged | changeset.TooLarge):
         return GuardError(str(error))
     if isinstance(error, PermissionDenied | Unauthenticated):
-        return ConfigError(f"store: {error}; name a user who may write these keys with --user")
+        return ConfigError(
+            f"store: {error}; add `--print-keys >keys.json`, let an operator run `etcd-pyctl apply "
+            "keys.json`, and adopt again; or name a user who may write these keys with --user"
+        )
     return StoreError(f"store: {error}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -66,6 +67,8 @@ def _setting(text: str) -> tuple[str, str]:
 @click.option("--undo", is_flag=True, help="restore the files as they were before the last adopt")
 @click.option("--dry-run", is_flag=True, help="show the plan, run the checks, and change nothing")
 @click.option("--yes", is_flag=True, help="do not ask")
+@click.option("--print-keys", is_flag=True, help="only print the new keys, for `etcd-pyctl apply`")
+@agent_setup.START
 @click.pass_context
 def adopt(context: click.Context, /, **options: Any) -> None:
     """Let the upstreams of a running nginx follow keys.
@@ -92,6 +95,9 @@ def adopt(context: click.Context, /, **options: Any) -> None:
     """
     logs.set_up("critical", "text")  # the command reports each failure itself
     place, name = agent_setup.place_of(context), options["name"] or options["plugin"]
+    agent_setup.check_start(place, options)
+    if options["undo"] and options["print_keys"]:
+        raise click.UsageError("expected --undo or --print-keys, not both", context)
     if os.path.exists(place.path):
         load(place.path, place.instance)  # its errors have the real line numbers
     agent_text = settings_files.agent_file(place, options, agent_setup.dns_options(context))
@@ -136,10 +142,17 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
     adopter = Adopter(draft, store, request)
     with progress("reading the keys and the service's files"):
         plan = adopter.plan()
+    if options["print_keys"]:
+        for conflict in plan.adoption.conflicts:
+            _warn(f"the existing keys differ: {conflict}")
+        click.echo(json.dumps({key: value.decode() for key, value in plan.values.items()}, indent=2))
+        return
     _show(plan)
     if plan.is_empty:
         show_denials(adopter.denials(plan))
         echo("There is nothing to adopt. Nothing was changed.")
+        if options["start"] and not options["dry_run"]:
+            agent_setup.start(draft.place)
         return
     keys = [plan.resource.prefix + key for key in plan.adoption.watched]
     remedy = "; if that is another application, give this host keys of its own with --prefix"
@@ -161,7 +174,10 @@ def _adopt(draft: Draft, store: Store, request: Request, options: Mapping[str, A
     with progress("reloading"):
         adopted = adopter.carry_out(plan, found)
     echo("", f"Adopted: {adopted.detail}", *adopted.writes, "")
-    _hand_over(draft, plan.resource)
+    if options["start"]:
+        agent_setup.start(draft.place)
+    else:
+        _hand_over(draft, plan.resource)
     _section(
         "To go back:", [adopter.undo_command(), f"# the old files are below {adopted.backup.folder}/files"]
     )

@@ -16,13 +16,15 @@ from etcd_agent.cli.terminal import echo, progress
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import instance_path
-from etcd_agent.errors import CheckError
+from etcd_agent.errors import CheckError, ConfigError
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.systemd import drop_in
 from etcd_agent.systemd.sandbox import NoSandboxError
+from etcd_client._setup import SetupError, host
 from etcd_common.display.streams import styled
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=str)
+START = click.option("--start", is_flag=True, help="then enable and restart the agent's unit")
 
 
 def place_of(context: click.Context) -> AgentPlace:
@@ -70,7 +72,9 @@ def agent_options(command: Callable[..., None]) -> Callable[..., None]:
             "--report", is_flag=True, default=None, help="report this host's state to the store, for `fleet`"
         ),
         click.option(
-            "--group", metavar="NAME", help="the rollout group: its hosts change one after the other"
+            "--group",
+            metavar="NAME",
+            help="the rollout group; use one for each environment, as web-production",
         ),
         click.option(
             "--listen", metavar="ADDRESS", help="serve /metrics and /status, for example on 127.0.0.1:9479"
@@ -113,3 +117,21 @@ def passes_in_sandbox(place: AgentPlace, check: Callable[[], Mapping[str, str]])
     if not problems:
         echo(f"The checks also pass inside the sandbox of {place.unit}.service.")
     return not problems
+
+
+def check_start(place: AgentPlace, options: Mapping[str, Any]) -> None:
+    """Refuse ``--start`` for an agent without a unit, before anything is written."""
+    if options["start"] and not place.is_packaged:
+        raise ConfigError(f"--start: no unit runs {place.path}; start it with `{place.command} run`")
+
+
+def start(place: AgentPlace) -> None:
+    """Enable the agent's unit, and restart it with its new files and drop-ins. Raises ConfigError."""
+    try:
+        with progress(f"starting {place.unit}.service"):
+            host.run("systemctl", "enable", "--no-reload", place.unit)
+            host.run("systemctl", "daemon-reload")
+            host.run("systemctl", "restart", place.unit)
+    except SetupError as error:
+        raise ConfigError(str(error)) from error
+    echo(f"Started {place.unit}.service; `{place.command} status` shows its resources.")

@@ -1,7 +1,7 @@
 """``etcd-py-agent init``: from a sample to a working configuration, and its first plan.
 
 It writes all files or none: if the result does not load, the previous files are restored. It writes no key
-and no destination, and neither starts nor reloads the agent.
+and no destination, and restarts the agent only with ``--start``.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ from etcd_agent.apply.preview import Change
 from etcd_agent.cli import preview, terminal
 from etcd_agent.cli.agent_setup import (
     EXISTING_FILE,
+    START,
     agent_options,
+    check_start,
     checked,
     dns_options,
     key_prefix,
     members,
     passes_in_sandbox,
     place_of,
+    start,
     warn_of_hidden,
 )
 from etcd_agent.cli.samples import OWN_TEMPLATE, Sample, samples, template_text
@@ -46,6 +49,7 @@ from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import CheckError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.systemd import drop_in
+from etcd_client import PermissionDenied
 from etcd_common.display.streams import styled
 
 _NO_PLUGIN = "none"
@@ -88,6 +92,7 @@ def _plugins() -> dict[str, Sample]:
 )
 @click.option("--plan/--no-plan", default=True, help="connect to the store and show the plan (default)")
 @click.option("--force", is_flag=True, help="overwrite a resource file, template or drop-in that differs")
+@START
 @click.pass_context
 def init(context: click.Context, /, **options: Any) -> None:
     """Write a working configuration and show its plan.
@@ -108,6 +113,7 @@ def init(context: click.Context, /, **options: Any) -> None:
     """
     logs.set_up("warning", "text")
     place, dns = place_of(context), dns_options(context)
+    check_start(place, options)
     if options["plugin"] is None:
         if not terminal.is_interactive():
             raise click.UsageError("expected --plugin, because there is no terminal for questions", context)
@@ -137,9 +143,13 @@ def init(context: click.Context, /, **options: Any) -> None:
         status, examples = _first_plan(place, config, resource, examples)
     if not options["plan"] or status == StoreError.exit_status:  # otherwise the plan has shown them
         show_denials(applier.denials(resource))
-    echo("", styled("Next:", bold=True))
-    for line in _next_steps(place, resource, examples, preparation, failed=status != 0):
-        echo(f"  {line}")
+    steps = list(_next_steps(place, config, resource, examples, preparation, failed=status != 0))
+    if options["start"] and not status and not preparation:
+        start(place)
+    else:
+        steps += place.start_commands()
+    if steps:
+        echo("", styled("Next:", bold=True), *(f"  {line}" for line in steps))
     sys.exit(status)
 
 
@@ -209,6 +219,8 @@ def _first_plan(
                 examples = {}
         except StoreError as error:
             echo(styled(f"There is no plan: {error}", fg="red"), err=True)
+            if isinstance(error.__cause__, PermissionDenied):
+                return error.exit_status, {}
             echo(f"Start the store, or correct its address and credentials in {place.path}.", err=True)
             return error.exit_status, examples
         if examples:
@@ -228,6 +240,7 @@ def _first_plan(
 
 def _next_steps(
     place: AgentPlace,
+    config: AgentConfig,
     resource: Resource,
     examples: Mapping[str, str],
     preparation: list[str],
@@ -237,11 +250,13 @@ def _next_steps(
     """Yield the commands to run next, as lines for a shell."""
     if failed:
         yield f"# correct the error above; the settings of the resource are in {resource.source}"
-    if examples:
+    if examples and config.credentials.is_from_invitation:
+        yield "# on an operator's machine, because this host may only read:"
+        yield from (shlex.join(["etcd-pyctl", "put", key, value]) for key, value in examples.items())
+    elif examples:
         yield f"{place.command} put \\"
         for number, (key, value) in enumerate(examples.items(), start=1):
             yield f"    {shlex.quote(f'{key}={value}')}" + (" \\" if number < len(examples) else "")
     elif failed:
         yield f"{place.command} plan"
     yield from preparation
-    yield from place.start_commands()

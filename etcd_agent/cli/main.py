@@ -57,7 +57,7 @@ from etcd_common.display.streams import escape_warnings, write, write_lines
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
 FAMILIES = {
-    "Set up": ("init", "adopt", "convert", "check-config", "roles"),
+    "Set up": ("join", "init", "adopt", "convert", "check-config", "roles"),
     "Run": ("run", "reload", "once", "exec"),
     "Change keys": ("explain", "plan", "put", "render"),
     "This host": ("status", "history", "apply", "rollback", "accept-cluster"),
@@ -66,6 +66,7 @@ FAMILIES = {
 }
 """The sections of the help."""
 MODULES = {
+    "join": "join",
     "init": "init",
     "adopt": "adopt",
     "convert": "convert",

@@ -21,24 +21,31 @@ from etcd_common.display.streams import write_lines
 @click.option("--user", metavar="NAME", help="the user  [default: username of agent.toml, or agent-HOST]")
 @click.option("--role", metavar="NAME", help="the role  [default: agent-HOST]")
 @click.option("--etcdctl", is_flag=True, help="print commands of etcdctl instead of etcd-pyctl")
+@click.option("--ask-password", is_flag=True, help="for another machine, which lacks the password_file")
 @click.pass_obj
-def roles(load_config: LoadConfig, user: str | None, role: str | None, etcdctl: bool) -> None:
+def roles(
+    load_config: LoadConfig, user: str | None, role: str | None, etcdctl: bool, ask_password: bool
+) -> None:
     """Print the commands that create this agent's role and user.
 
     The role has exactly the permissions that the configuration needs. Sends nothing to the store.
 
     \b
     Examples:
-      etcd-py-agent roles | ETCDCTL_USER=root:PASSWORD sh -e
+      etcd-py-agent roles --ask-password >roles.sh
     """
     config = load_config()
     own = f"agent-{key_part(config.host_id)}"
     program = "etcdctl" if etcdctl else "etcd-pyctl"
-    for line in commands(config, program, user or config.credentials.username or own, role or own):
+    for line in commands(
+        config, program, user or config.credentials.username or own, role or own, ask_password=ask_password
+    ):
         write_lines(line)
 
 
-def commands(config: AgentConfig, program: str, user: str, role: str) -> Iterator[str]:
+def commands(
+    config: AgentConfig, program: str, user: str, role: str, *, ask_password: bool = False
+) -> Iterator[str]:
     """The lines of a shell script."""
     yield printable(f"# The permissions of the agent on {config.host_id}, from {config.source}")
     yield shlex.join([program, "role", "add", role])
@@ -49,6 +56,8 @@ def commands(config: AgentConfig, program: str, user: str, role: str) -> Iterato
     password_file = config.credentials.password_file or ""
     if user != config.credentials.username:
         yield printable(f"# asks for a password; agent.toml needs username = {user!r} and a password_file")
+        yield shlex.join(add)
+    elif ask_password:
         yield shlex.join(add)
     elif not os.path.exists(password_file):
         yield printable(f"# asks for the password, because there is no {password_file} now")

@@ -100,6 +100,7 @@ def load(path: str, instance: str | None = None) -> AgentConfig:
         state_dir=state_dir,
         nodes=nodes,
         srv=srv,
+        follow_members=root.take("follow_members", tables.boolean, False),
         prefix=prefix,
         watch=root.take("watch", tables.boolean, True),
         interval_s=root.take("interval", converters.positive_duration, 600.0),

@@ -45,6 +45,7 @@ from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.workers import Workers
+from etcd_agent.store import members
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
@@ -195,6 +196,7 @@ class Agent:
                 self._services.offer(self._config)
                 self._answer_plans()
                 threading.Thread(target=self._watch_services, name="services", daemon=True).start()
+                threading.Thread(target=self._follow_members, name="members", daemon=True).start()
                 while not self._stopping.is_set():
                     self._keep_state(lock)
                     self._turn()
@@ -203,6 +205,11 @@ class Agent:
                 self._stopping.set()
                 self._endpoints.close()
                 self._locks.close()
+
+    def _follow_members(self) -> None:
+        while not self._stopping.is_set():
+            self._store.learn_members()
+            self._stopping.wait(members.INTERVAL_S)
 
     @contextlib.contextmanager
     def _signals(self) -> Iterator[None]:
@@ -427,7 +434,8 @@ class Agent:
         one is stopped.
         """
         old = self._config
-        new_store = (old.srv, old.nodes, old.backend, old.credentials) != (
+        new_store = (old.follow_members, old.srv, old.nodes, old.backend, old.credentials) != (
+            config.follow_members,
             config.srv,
             config.nodes,
             config.backend,
@@ -563,7 +571,9 @@ class Agent:
             config=self._config.source,
             started=self._started,
             written=time.time(),
-            nodes=self._config.nodes or self._store.nodes,
+            nodes=self._store.nodes
+            if self._config.follow_members or self._config.srv
+            else self._config.nodes,
             revision=self._watch_groups.revision,
             store_error=self._watch_groups.trouble,
             is_store_replaced=self._watch_groups.is_store_replaced,

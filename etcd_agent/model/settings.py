@@ -246,6 +246,11 @@ class Credentials:
     password_file: str | None = None
     password: str | None = field(default=None, repr=False)
 
+    @property
+    def is_from_invitation(self) -> bool:
+        """Whether ``join`` has written the password, so that the user has the role of its group."""
+        return (self.password_file or "").endswith(".login/password")
+
 
 @dataclass(frozen=True, slots=True)
 class Srv:
@@ -385,6 +390,7 @@ class AgentConfig:
     sync_only: bool = False
     keep_stage_file: bool = False
     render: RenderLimits = RenderLimits()
+    follow_members: bool = False
 
     @property
     def template_dir(self) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import copy
 import logging
 import random
+import shlex
 import threading
 import time
 from codecs import BOM_UTF8
@@ -26,6 +27,7 @@ from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
 from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.keyspace import in_subtree, key_text
+from etcd_agent.store.members import known_nodes, learn
 from etcd_agent.store.schema import schemas_of
 from etcd_client import (
     Client,
@@ -63,7 +65,7 @@ def connect(config: AgentConfig) -> Client:
     backend, credentials = config.backend, config.credentials
     pair = (credentials.client_cert, credentials.client_key)
     return Client(
-        config.nodes or _srv(config),
+        known_nodes(config) or _srv(config),
         # As in etcd's clients: forged DNS answers must not lead to another owner of a valid certificate.
         server_name=config.srv.domain if config.srv is not None else None,
         timeout_s=backend.request_timeout_s,
@@ -132,6 +134,7 @@ class Store:
         except ValueError as error:
             raise ConfigError(f"{config.source}: {error}") from error
         self._credentials = config.credentials
+        self._config = config
         self._lag_checks: dict[tuple[str, str], LagCheck] = {}
         self._tree: TreeV2 | None = None
         self._falls_back = backend.type == "etcd"
@@ -158,6 +161,10 @@ class Store:
     def nodes(self) -> tuple[str, ...]:
         """The URLs of the members; none until DNS has named them."""
         return self.client.endpoints
+
+    def learn_members(self) -> None:
+        """With ``follow_members``, use the endpoints of today's members from now on."""
+        learn(self._config, self.client)
 
     def close(self) -> None:
         """End every watch and refuse further calls. From any thread."""
@@ -232,7 +239,7 @@ class Store:
                 f"store: {error}; {path} begins with a byte order mark, which is no part of the password; "
                 f"if it was stored with the mark, set it again: etcd-pyctl user passwd {user}"
             )
-        return _store_error(error, tops)
+        return _store_error(error, tops, self._config)
 
     def watch(self, above: str, tops: Sequence[str], start_revision: int) -> Changes:
         """Changes of keys below ``above`` from ``start_revision`` on. It resumes automatically, and
@@ -257,12 +264,22 @@ def _is_rejection(error: StoreError) -> bool:
     return isinstance(error.__cause__, Unsupported | PermissionDenied | Unauthenticated)
 
 
-def _store_error(error: Exception, tops: Sequence[str]) -> StoreError:
+def _store_error(error: Exception, tops: Sequence[str], config: AgentConfig) -> StoreError:
     """The error in one line. If a permission is missing, it names the keys."""
     if not isinstance(error, PermissionDenied):
         return StoreError(f"store: {error}")
     keys = ", ".join(top or "/" for top in tops[:_NAMED]) + (", ..." if len(tops) > _NAMED else "")
-    return StoreError(f"store: the agent's user may not read all of {keys}: {with_remedy(error)}")
+    command = grant_command(config, tops)
+    remedy = f"an administrator permits it with `{command}`" if command else with_remedy(error)
+    return StoreError(f"store: the agent's user may not read all of {keys}: {remedy}")
+
+
+def grant_command(config: AgentConfig, tops: Sequence[str]) -> str:
+    """Return the command that lets the group read these subtrees; "" unless the agent was invited."""
+    if not config.rollout.group or not config.credentials.is_from_invitation:
+        return ""
+    options = [word for top in tops for word in ("--read", f"{top}/")]
+    return shlex.join(["etcd-pyctl", "grant", config.rollout.group, *options])
 
 
 def read_resource(store: Store, schema_prefix: str, resource: Resource) -> Snapshot:
@@ -431,7 +448,7 @@ class Follower(threading.Thread):
             logger.debug("watch of %s: %s; listing again", self.above or "/", error)
         except EtcdError as error:
             self._note_denied(error)
-            raise _store_error(error, [self.above]) from error
+            raise self._store._error(error, [self.above]) from error
         finally:
             with self._lock:
                 self._watch = None

@@ -170,6 +170,10 @@ class BaseSession:
         """The known endpoints; none before the first call if DNS has them."""
         return self._endpoints.known
 
+    def use_endpoints(self, endpoints: tuple[str, ...]) -> None:
+        """Send further calls to these endpoints of the same cluster."""
+        self._endpoints.known = endpoints
+
     @property
     def has_user(self) -> bool:
         """Calls are made in the name of a user."""

@@ -60,7 +60,7 @@ def settings_of_destination(settings: Settings, destination: str | None, **given
     return replace(
         settings, endpoints=destination, ca_file=given["dest_cacert"], cert_file=given["dest_cert"],
         key_file=given["dest_key"], insecure_transport=given["dest_insecure_transport"], discovery_srv=None,
-        **user,
+        saved=None, **user,
     )  # fmt: skip
 
 

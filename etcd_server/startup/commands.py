@@ -34,6 +34,10 @@ USAGE = """\
 Usage:
 
   etcd-py [flags]              run a member
+  etcd-py setup --address ...  start a cluster with TLS, users and backups; see etcd-py setup --help
+  etcd-py join [FILE]          join such a cluster, with the output of etcd-pyctl invite member
+  etcd-py renew                renew the certificates of such a member; a timer does this
+  etcd-py check-config [flags] check flags, variables and --config-file, and start nothing
   etcd-py verify [DATA-DIR]    check the files of a member that is not running; exit status 1: not sound
   etcd-py rekey DATA-DIR ...   encrypt the files of a member that is not running, or change their key
   etcd-py gateway start ...    pass TCP connections to the members; its flags: etcd-py gateway --help
@@ -207,6 +211,14 @@ def _version(command_line: CommandLine, words: Sequence[str]) -> int:
     return 0
 
 
+def _check_config(arguments: Sequence[str]) -> int:
+    command_line = parse_command_line(arguments)
+    if command_line.is_set("help"):
+        return _server(command_line)
+    load(command_line, os.environ)
+    return 0
+
+
 def _rekey(arguments: Sequence[str]) -> int:
     from etcd_server.startup.rekey import rekey
 
@@ -238,6 +250,7 @@ def _grpc_proxy(arguments: Sequence[str]) -> int:
 
 _COMMANDS: dict[str, Callable[[CommandLine, Sequence[str]], int]] = {"verify": _verify, "version": _version}
 _WITH_OWN_FLAGS: dict[str, Callable[[Sequence[str]], int]] = {
+    "check-config": _check_config,
     "rekey": _rekey,
     "gateway": _gateway,
     "grpc-proxy": _grpc_proxy,

@@ -261,8 +261,8 @@ if [ $1 -eq 1 ]; then systemctl --no-reload preset etcd-py.service >/dev/null 2>
 
 %preun
 if [ $1 -eq 0 ]; then
-    systemctl --no-reload disable --now etcd-py.service etcd-py-backup.timer >/dev/null 2>&1 || :
-    systemctl stop etcd-py-backup.service >/dev/null 2>&1 || :
+    systemctl --no-reload disable --now etcd-py.service etcd-py-backup.timer etcd-py-renew.timer >/dev/null 2>&1 || :
+    systemctl stop etcd-py-backup.service etcd-py-renew.service >/dev/null 2>&1 || :
 fi
 
 %postun
@@ -304,6 +304,8 @@ fi
 %{_unitdir}/etcd-py.service
 %{_unitdir}/etcd-py-backup.service
 %{_unitdir}/etcd-py-backup.timer
+%{_unitdir}/etcd-py-renew.service
+%{_unitdir}/etcd-py-renew.timer
 %{_sysusersdir}/etcd-py.conf
 %{_mandir}/man1/etcd-pyctl.1.gz
 %{_mandir}/man8/etcd-pyutl.8.gz

@@ -16,6 +16,7 @@ UNITS = tuple(sorted(path for path in (ROOT / "systemd").iterdir() if path.suffi
 EXPOSURE = {
     "etcd-py.service": 1.6,
     "etcd-py-backup.service": 1.5,
+    "etcd-py-renew.service": 2.5,
     "etcd-py-agent.service": 2.5,
     "etcd-py-agent@.service": 2.5,
 }

@@ -102,7 +102,7 @@ def debian_repository() -> Path:
 
 @pytest.fixture(scope="module")
 def site(make: Make) -> Iterator[dict[str, Computer]]:
-    """m1, m2, m3 and admin at 10.0.0.1 to 10.0.0.4, without our packages; admin reaches the others by ssh."""
+    """m1, m2, m3 and admin at 10.0.0.1 to 10.0.0.4, without our packages; they reach each other by ssh."""
     network = Network(4)
     site = {
         name: make(name, host) for name, host in zip(("m1", "m2", "m3", "admin"), network.hosts, strict=True)
@@ -110,8 +110,10 @@ def site(make: Make) -> Iterator[dict[str, Computer]]:
     key = site["admin"].shell("ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/key && cat /etc/ssh/key.pub")
     client = "IdentityFile /etc/ssh/key\nStrictHostKeyChecking accept-new\nLogLevel error\n"
     # The default method of key exchange takes a tenth of a second for each connection.
-    site["admin"].write("/etc/ssh/ssh_config.d/test.conf", f"{client}KexAlgorithms curve25519-sha256\n")
+    client += "KexAlgorithms curve25519-sha256\n"
     for name, computer in site.items():
+        computer.write("/etc/ssh/ssh_config.d/test.conf", client)
+        computer.write("/etc/ssh/key", site["admin"].read("/etc/ssh/key"), mode=0o600)
         computer.write("/etc/hosts", f"127.0.0.1 localhost {name}\n")
         computer.write("/etc/apt/sources.list", "")
         computer.write("/etc/ssh/keys", key)

@@ -16,8 +16,11 @@ from tests import markdown
 from tests.packages.booted.computer import Computer
 
 INVENTORY, PLAYBOOK, COMMANDS = (block.text for block in markdown.blocks(markdown.read("docs/ansible.md")))
-PLAY, MEMBER_LIST = (line.removeprefix("$ ") for line in COMMANDS.splitlines())
-CONTROL = f"cd /srv && {MEMBER_LIST.removesuffix(' member list')}"
+PLAY, DOCTOR = (line.removeprefix("$ ") for line in COMMANDS.splitlines())
+CONTROL = (
+    "cd /srv && etcd-pyctl --endpoints https://10.0.0.1:2379 "
+    "--cacert pki/ca.crt --cert pki/client.crt --key pki/client.key"
+)
 PLAY_LIMIT_S = 700
 HOSTS = ("m1", "m2", "m3")
 VARIABLES = {
@@ -31,7 +34,7 @@ etcd_py_agent_labels: {role: web}
     "host_vars/m3.yml": """
 etcd_py_package_manager: dnf
 etcd_py_repository_file: /srv/etcd-py/etcd-py.repo
-etcd_py_agent_writable: [/opt]
+etcd_py_agent_writable: [/opt/new]
 """,
     "agent/conf.d/motd.toml": '[template]\nsrc = "motd.j2"\ndest = "/run/motd"\nkeys = ["/motd"]\n',
     "agent/templates/motd.j2": "{{ getv('/motd') }} {{ host }} {{ labels.role }}\n",
@@ -46,12 +49,14 @@ def admin(site: dict[str, Computer], debian_repository: Path) -> Computer:
     site["m1"].shell("systemctl start firewalld")
     site["m3"].shell("rm /etc/yum.repos.d/etcd-py.repo")
     admin = site["admin"]
-    files = {"inventory.ini": INVENTORY, "site.yml": PLAYBOOK, "deb/etcd-py.sources": sources, **VARIABLES}
+    playbook = PLAYBOOK.replace("    etcd_py_setup: true\n", "")  # test_ansible_setup.py runs it with this.
+    files = {"inventory.ini": INVENTORY, "site.yml": playbook, "deb/etcd-py.sources": sources, **VARIABLES}
     for name, text in files.items():
         admin.write(f"/srv/{name}", text)
     admin.shell("cp /srv/deb/etcd-py.sources /etc/apt/sources.list.d && apt-get update")
     admin.shell("apt-get install -y etcd-py-ansible")
     site["m1"].wait_for("firewall-cmd --state")
+    site["m1"].shell("firewall-cmd --add-port=2380/tcp")
     return admin
 
 
@@ -73,7 +78,7 @@ def process_ids(site: dict[str, Computer], unit: str) -> list[str]:
 def test_the_first_run(admin: Computer, site: dict[str, Computer]) -> None:
     said = play(admin)
     assert counts(said, "failed") == counts(said, "unreachable") == [0, 0, 0], said
-    admin.wait_for(f"cd /srv && {MEMBER_LIST} | grep -c 'started, m., https://.*, https://' | grep -x 3")
+    admin.wait_for(f"{CONTROL} member list | grep -c 'started, m., https://.*, https://' | grep -x 3")
     admin.wait_for(f"{CONTROL} put /motd hello")
     for name in HOSTS:
         site[name].wait_for(f"grep -x 'hello {name} web' /run/motd")
@@ -103,10 +108,10 @@ def test_a_second_run_changes_nothing(admin: Computer, site: dict[str, Computer]
 def test_a_run_with_changes_ends_at_the_member_that_does_not_return(
     admin: Computer, site: dict[str, Computer]
 ) -> None:
-    """All members get a setting, m2 a wrong one. Certificates are renewed, and a source is replaced."""
+    """All members get a setting, m2 a used port. Certificates are renewed, and a source is replaced."""
     before, certificate = process_ids(site, "etcd-py"), site["m1"].read("/etc/etcd-py/tls/server.crt")
     admin.write("/srv/group_vars/etcd_py_members.yml", "etcd_py_settings: {quota-backend-bytes: 123456789}\n")
-    admin.write("/srv/host_vars/m2.yml", "etcd_py_settings: {quota-backend-bytes: much}\n")
+    admin.write("/srv/host_vars/m2.yml", "etcd_py_settings: {listen-metrics-urls: 'http://0.0.0.0:22'}\n")
     admin.shell("cd /srv/pki && etcd-pyctl cert renew --days 10 m1/server.crt")
     said = play(admin, """-e '{"etcd_py_metrics_sources": ["10.0.0.3"]}'""")
     assert counts(said, "failed") == [0, 1, 0], said

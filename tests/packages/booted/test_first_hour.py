@@ -1,31 +1,24 @@
-"""docs/first-hour.md is run line by line. Its machines then show the life of the Debian packages.
-
-The tests depend on each other and run in the order of this file.
-"""
+"""docs/first-hour.md is run line by line, behind firewalld. The tests run in the order of this file."""
 
 from __future__ import annotations
 
 import doctest
 import re
-import shutil
-import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-
-import pytest
 
 from tests import markdown
 from tests.packages.booted.computer import Computer
 from tests.waiting import SCENARIO_S, wait_until
 
-PLACES = {"On `admin`:": ("admin",), "On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
-PACKAGES = "etcd-py etcd-py-agent etcd-py-libs"
-INSTALL = (
-    "apt-get install -y /tmp/packages/etcd-py_* /tmp/packages/etcd-py-libs_* /tmp/packages/etcd-py-agent_*"
+PAGE = markdown.read("docs/first-hour.md").replace(
+    "https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py"
 )
-OWNERS = "root:etcd-py 750\nroot:etcd-py 640\netcd-py:etcd-py 700\n"
-SHOW_OWNERS = "stat -c '%U:%G %a' /etc/etcd-py /etc/etcd-py/etcd-py.conf /var/lib/etcd-py"
+PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}
+CA = "/etc/etcd-py-agent/agent.login/ca.crt"
+AS_AGENT = (
+    f"env ETCDCTL_USER=agent-app1:$(cat /etc/etcd-py-agent/agent.login/password) etcdctl --cacert {CA} "
+    "--endpoints https://10.0.0.2:2379 --dial-timeout 60s --command-timeout 60s"
+)
 
 
 def follow(computer: Computer, text: str) -> None:
@@ -39,7 +32,7 @@ def follow(computer: Computer, text: str) -> None:
         if expected:
             wait_for_output(computer, f"exec 2>&1; {script}", expected)
         else:
-            computer.shell(f'{script} || exit; export FOLDER="$PWD"; export -p >/srv/shell')
+            print(computer.shell(f'{script} || exit; export FOLDER="$PWD"; export -p >/srv/shell'))
 
 
 def wait_for_output(computer: Computer, script: str, expected: str) -> None:
@@ -53,90 +46,74 @@ def wait_for_output(computer: Computer, script: str, expected: str) -> None:
     )
 
 
-def test_the_first_hour(
-    site: dict[str, Computer], debian_repository: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    shutil.copytree(debian_repository, site["admin"].root / "srv/source/build/deb/repository")
-    for name, computer in site.items():
-        computer.write("/srv/shell", f"FOLDER={'/srv/source' if name == 'admin' else '/'}\n")
-    began = time.monotonic()
+def test_the_number_of_commands():
+    def count(text):
+        return sum(block.text.count("$ ") * len(PLACES[block.before]) for block in markdown.blocks(text))
+
+    assert count(PAGE[PAGE.index("## 1. ") : PAGE.index("## Change a key")]) == 20
+    assert count(markdown.section(PAGE, "One more host")) == 3
+
+
+def test_the_first_hour(site):
+    def prepare(computer):
+        computer.write("/srv/shell", "FOLDER=/srv\n")
+        computer.shell("rm /etc/yum.repos.d/etcd-py.repo")
+        if computer.name != "admin":
+            computer.shell("systemctl start nginx firewalld")
+            computer.wait_for("firewall-cmd --state")
+
     with ThreadPoolExecutor() as at_once:
-        for block in markdown.blocks(markdown.read("docs/first-hour.md")):
-            for each in [at_once.submit(follow, site[name], block.text) for name in PLACES[block.before]]:
-                each.result()
-    with capsys.disabled():
-        print(f"\ndocs/first-hour.md took {time.monotonic() - began:.0f} s", file=sys.stderr)
+        list(at_once.map(prepare, site.values()))
+        site["m2"].shell("firewall-cmd --zone=internal --change-interface=eth0")
+        site["m2"].shell("firewall-cmd --zone=internal --add-service=http")
+        for block in markdown.blocks(PAGE):
+            for run in [at_once.submit(follow, site[name], block.text) for name in PLACES[block.before]]:
+                run.result()
 
 
-def test_the_monitoring(site: dict[str, Computer]) -> None:
-    admin = site["admin"]
-    rules = admin.shell("curl -fs localhost:9090/api/v1/rules")
+def test_the_monitoring(site):
+    rules = site["m1"].shell("curl -fs localhost:9090/api/v1/rules")
     assert "EtcdPyNoLeader" in rules and "EtcdPyAgentDown" in rules
-    assert "404" in admin.refuses("curl -fsS 10.0.0.1:9480/status")
-    folder = "$(sed -n 's/ *path: //p' /etc/grafana/provisioning/dashboards/etcd-py.yml)"
-    assert admin.shell(f"ls {folder}").split() == ["fleet.json", "server.json"]
+    assert "etcd_agent_certificate_days_left{" in site["m1"].shell("curl -fs 10.0.0.2:9480/metrics")
+    assert "404" in site["m1"].refuses("curl -fsS 10.0.0.2:9480/status")
+    folder = "$(sed -n 's/ *path: //p' /usr/share/etcd-py/monitoring/grafana-dashboards.yml)"
+    assert site["m1"].shell(f"ls {folder}").split() == ["fleet.json", "server.json"]
 
 
-def test_an_installation_starts_nothing(site: dict[str, Computer]) -> None:
-    admin = site["admin"]
+def test_the_timers_work(site):
+    site["m2"].shell("systemctl start etcd-py-renew etcd-py-backup")
     assert (
-        admin.refuses("systemctl is-enabled etcd-py; systemctl is-active etcd-py") == "disabled\ninactive\n"
+        site["m2"].shell("systemctl is-enabled etcd-py-renew.timer etcd-py-backup.timer") == "enabled\n" * 2
     )
-    assert admin.shell(SHOW_OWNERS) == OWNERS
-    assert (
-        admin.shell("dpkg --verify etcd-py-libs etcd-py-monitoring | grep -v /usr/share/doc/ || true") == ""
-    )
+    assert "invitation-" not in site["m2"].shell("etcd-pyctl user list")
 
 
-def process_ids(computer: Computer) -> list[str]:
-    return computer.shell("systemctl show -p MainPID --value etcd-py etcd-py-agent").split()
+def test_secrets_are_private(site):
+    member = site["m2"]
+    secrets = "-name '*.key' -o -name password -o -name member.json"
+    assert member.shell(f"find /etc/etcd-py* \\( {secrets} \\) -printf '%m '") == "600 " * 6
+    assert "denied" in member.refuses("runuser -u etcd-py cat /etc/etcd-py/ca/ca.key")
+    logs = member.shell("journalctl --no-pager; cat /var/log/etcd-py/audit.log")
+    assert member.shell("etcd-pyctl profile password").strip() not in logs
 
 
-def test_an_upgrade_restarts_only_the_agent(site: dict[str, Computer]) -> None:
-    """dpkg runs the same scripts with the same arguments for a package of the same version."""
-    host = site["m1"]
-    (member, agent), settings = process_ids(host), host.read("/etc/etcd-py/etcd-py.conf")
-    assert "not started" not in host.shell("dpkg -i /tmp/packages/etcd-py_* /tmp/packages/etcd-py-agent_*")
-    assert process_ids(host)[0] == member and process_ids(host)[1] not in (agent, "0")
-    assert host.read("/etc/etcd-py/etcd-py.conf") == settings
-    assert host.shell(SHOW_OWNERS) == OWNERS
+def test_a_stranger_is_refused(site):
+    stranger, curl = site["admin"], f"curl -sS --cacert {CA} https://10.0.0.1:2379"
+    stranger.shell(f"{curl}/console/ -f -o /dev/null")
+    for call in ("range", "put"):
+        assert "user name is empty" in stranger.shell(f"""{curl}/v3/kv/{call} -d '{{"key": "YQ=="}}'""")
+    for request in ("keys/", "keys/a -X PUT -d value=1"):
+        assert "401" in stranger.refuses(f"{curl}/v2/{request} -f")
+    for url in ("https://10.0.0.1:2380/members", "10.0.0.1:2381/metrics", "10.0.0.1:9480/metrics"):
+        stranger.refuses(f"curl -fsk {url}")
 
 
-def test_policy_forbids_a_restart(site: dict[str, Computer]) -> None:
-    host = site["m2"]
-    before = process_ids(host)
-    host.write("/usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n", mode=0o755)
-    host.shell("dpkg -i /tmp/packages/etcd-py-agent_*")
-    assert process_ids(host) == before
-
-
-def test_remove_keeps_settings_and_data(site: dict[str, Computer]) -> None:
-    host = site["m3"]
-    host.shell(f"apt-get remove -y {PACKAGES}")
-    assert "etcd-py/launch" not in host.shell("ps -eo args")
-    host.refuses("ls -d /usr/lib/etcd-py")
-    host.shell(INSTALL)
-    host.reboot()
-    host.wait_for("systemctl is-active etcd-py")
-    host.wait_for("curl -fs localhost:9480/metrics | grep -x 'etcd_agent_store_up 1.0'")
-    assert host.shell("curl -fs -H 'Host: example.com' localhost") == "green\n"
-
-
-def test_purge_keeps_only_the_data_and_the_files_of_the_administrator(site: dict[str, Computer]) -> None:
-    host = site["m3"]
-    host.shell("systemctl enable etcd-py-agent@other etcd-py-backup.timer && rm /etc/yum.repos.d/*")
-    assert "the data in /var/lib/etcd-py are kept" in host.shell(f"apt-get purge -y {PACKAGES}")
-    left = host.shell("find /etc /usr /var/lib /run -path '*etcd-py*' ! -type d ! -path '*/tls/*'").split()
-    assert {path for path in left if not path.startswith("/var/lib/etcd-py/")} == {
-        "/etc/etcd-py-agent/conf.d/nginx.toml",
-        "/etc/systemd/system/etcd-py-agent.service.d/nginx-adopted.conf",
-        "/etc/nginx/etcd-py-agent/upstreams/app.conf",
-    }
-    assert any(path.endswith("state.db") for path in left)
-    assert "etcd-py" not in host.shell("dpkg-statoverride --list")
-
-
-def test_purge_of_an_unused_package_leaves_nothing(site: dict[str, Computer]) -> None:
-    admin = site["admin"]
-    admin.shell("apt-get purge -y etcd-py etcd-py-libs etcd-py-monitoring && rm /etc/yum.repos.d/*")
-    assert admin.shell("find /etc /usr /var/lib -name 'etcd-py*' ! -name '*-pki' ! -path '*grafana*'") == ""
+def test_an_agent_has_only_its_prefixes_until_it_is_revoked(site):
+    host = site["admin"]
+    assert "EUR" in host.shell(f"{AS_AGENT} get /shop/currency")
+    for request in ("get --prefix /nginx/", "put /shop/currency USD", "put /_agents/status/m1 x"):
+        assert "permission denied" in host.refuses(f"{AS_AGENT} {request}")
+    site["m1"].shell("etcd-pyctl revoke agent app1 && etcd-pyctl put /shop/currency USD")
+    assert "authentication failed" in host.refuses(f"{AS_AGENT} get /shop/currency")
+    site["m1"].wait_for("etcd-pyctl doctor")
+    assert "EUR" in host.read("/etc/shop/settings.json")

@@ -6,6 +6,10 @@ etcd_py_repository_file: ""
 etcd_py_package_manager: "{{ ansible_facts.pkg_mgr }}"
 etcd_py_package_state: present
 
+etcd_py_setup: false
+etcd_py_agent_group: default
+etcd_py_agent_read: []
+
 etcd_py_pki_dir: "{{ playbook_dir }}/pki"
 etcd_py_renew_within_days: 30
 

@@ -1,8 +1,28 @@
 - ansible.builtin.import_tasks: copy_certificates.yml
+  when: not etcd_py_setup | bool
   vars:
     folder: /etc/etcd-py-agent/tls
     owner: root
     files: [ca.crt, "{{ inventory_hostname }}/agent.key", "{{ inventory_hostname }}/agent.crt"]
+
+- name: Give a new agent its login
+  ansible.builtin.include_tasks: join.yml
+  vars:
+    program: etcd-py-agent
+    words: [agent, "{{ inventory_hostname }}", "--group={{ etcd_py_agent_group }}"]
+  when:
+    - etcd_py_setup | bool
+    - _installed.files | selectattr('path', 'search', '/agent.login/ca.crt$') | list == []
+
+- name: Let the group read its keys
+  ansible.builtin.command:
+    argv: >-
+      {{ ['etcd-pyctl', '--profile=member', '--command-timeout=30s', 'grant', etcd_py_agent_group]
+         + etcd_py_agent_read | map('regex_replace', '^', '--read=') | list }}
+  delegate_to: "{{ _inviter }}"
+  register: _granted
+  changed_when: _granted.stdout | length > 0
+  when: etcd_py_setup | bool and etcd_py_agent_read | length > 0
 
 - name: Copy the resources and templates of the agent
   ansible.builtin.copy:
@@ -21,6 +41,12 @@
 - name: Permit the agent to write to further directories
   when: etcd_py_agent_writable | length > 0
   block:
+    # The unit does not start if one is missing.
+    - name: Create the directories
+      ansible.builtin.command:
+        argv: [mkdir, -p, "{{ item }}"]
+        creates: "{{ item }}"
+      loop: "{{ etcd_py_agent_writable | select('match', '/') | list }}"
     - name: Create the folder of the drop-in
       ansible.builtin.file:
         path: /etc/systemd/system/etcd-py-agent.service.d

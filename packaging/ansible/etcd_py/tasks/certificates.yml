@@ -6,11 +6,20 @@
     get_checksum: true
   register: _installed
 
+- name: Refuse to change how a cluster is secured
+  vars:
+    of_the_other_way: "{{ '/tls/ca.crt$' if etcd_py_setup | bool else '/(ca/peer-|agent.login/)ca.crt$' }}"
+  ansible.builtin.fail:
+    msg: "this host was installed the other way: expected etcd_py_setup to be {{ not etcd_py_setup | bool }}"
+  any_errors_fatal: true
+  when: _installed.files | selectattr('path', 'search', of_the_other_way) | list | length > 0
+
 - name: Refuse to replace the CAs of a cluster
   ansible.builtin.fail:
     msg: >-
       {{ etcd_py_pki_dir }}/ca.key is missing, but this host has certificates: expected etcd_py_pki_dir to be the folder
       that they came from
+  any_errors_fatal: true
   when:
     - _installed.files | selectattr('path', 'search', '/tls/ca.crt$') | list | length > 0
     - (etcd_py_pki_dir ~ '/ca.key') is not file
@@ -28,3 +37,4 @@
   run_once: true
   register: _issued
   changed_when: _issued.stdout == 'changed'
+  when: not etcd_py_setup | bool

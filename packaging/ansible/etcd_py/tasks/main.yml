@@ -1,7 +1,12 @@
-# A host that fails ends the run for all, so that a wrong setting stops at most one member.
+# Once for each host, because the conditions of all tasks would search the inventory again.
+- name: Find the parts of this host
+  ansible.builtin.set_fact:
+    _is_member: "{{ inventory_hostname in etcd_py_members }}"
+    _is_agent: "{{ inventory_hostname in etcd_py_agents }}"
+
+# A host that fails or is off is left out. Only the tasks that protect the cluster end the run for all.
 - name: Install and configure etcd-py
   when: _is_member or _is_agent
-  any_errors_fatal: true
   block:
     - name: Check the inventory
       ansible.builtin.assert:
@@ -18,6 +23,8 @@
     - ansible.builtin.import_tasks: certificates.yml
     - ansible.builtin.import_tasks: firewall.yml
       when: etcd_py_firewall | bool
+    - ansible.builtin.import_tasks: find_inviter.yml
+      when: etcd_py_setup | bool
     - ansible.builtin.import_tasks: member.yml
       when: _is_member
     - ansible.builtin.import_tasks: agent.yml

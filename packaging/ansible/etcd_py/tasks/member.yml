@@ -1,4 +1,5 @@
 - ansible.builtin.import_tasks: copy_certificates.yml
+  when: not etcd_py_setup | bool
   vars:
     folder: /etc/etcd-py/tls
     owner: etcd-py
@@ -27,6 +28,25 @@
     owner: root
     group: etcd-py
     mode: "0640"
+    # Members before 0.4.0 do not have this command.
+    validate: sh -c 'etcd-py --help | grep -q check-config || exit 0; set -a; . "$0"; etcd-py check-config' %s
+  any_errors_fatal: true
+
+- name: Set up the first member
+  ansible.builtin.command:
+    argv: [etcd-py, setup, --yes, --no-firewall, "--name={{ inventory_hostname }}", "--address={{ _address }}"]
+  any_errors_fatal: true
+  when: etcd_py_setup | bool and not _joined and inventory_hostname == _inviter
+
+- name: Add the new members, one after the other
+  ansible.builtin.include_tasks: join.yml
+  vars:
+    program: etcd-py
+    words: [member, "{{ inventory_hostname }}={{ _address }}"]
+  loop: "{{ etcd_py_members | reject('in', _joined + [_inviter]) | list if etcd_py_setup | bool else [] }}"
+  loop_control:
+    loop_var: member
+  when: member == inventory_hostname
 
 # A new member is ready only when a majority runs, so all are started before any is waited for.
 - name: Start the member

@@ -1,0 +1,271 @@
+"""The commands `invite`, `grant` and `revoke`."""
+
+from __future__ import annotations
+
+import math
+import os
+import stat
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import click
+from cryptography.fernet import Fernet
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from etcd_client._fleet.protocol.paths import host_key
+from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password
+from etcd_client._setup.invitation import Invitation, Kind
+from etcd_client._setup.places import CA_FILES, CA_FOLDER
+from etcd_client.admin.gateway import call
+from etcd_client.admin.permissions import ROOT, Permission
+from etcd_client.admin.users import Users
+from etcd_client.certificates.cluster import PEER_PORT, member_from
+from etcd_client.certificates.pem import read_certificates
+from etcd_client.client import Client
+from etcd_common.display import printable
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
+from etcd_ctl.settings import Duration, Settings, with_settings
+from etcd_ctl.setup import permissions
+
+_READ = click.option("--read", multiple=True, metavar="PREFIX", help="Permit reading the keys below it.")
+_WRITE = click.option("--write", multiple=True, metavar="PREFIX", help="Permit reading and writing them.")
+_TTL = click.option("--ttl", "ttl_s", type=Duration(), help="When it expires. [default: 24h; member: 1h]")
+_HOUR_S = 3600
+
+
+@click.group()
+def invite() -> None:
+    """Print an invitation for a member, an agent or a person.
+
+    Keep it secret until it is used. A new invitation replaces an unused one of the same name.
+
+    \b
+    Examples:
+      etcd-pyctl invite member m2=10.0.0.2 | ssh 10.0.0.2 etcd-py join
+      etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
+      etcd-pyctl invite operator ann --write /nginx/ >ann.invite
+    """
+
+
+@invite.command()
+@click.argument("text", metavar="NAME=ADDRESS")
+@_TTL
+@with_settings
+def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
+    """Invite a further member. Run it as root on a member.
+
+    \b
+    Example:
+      etcd-pyctl invite member m2=10.0.0.2 | ssh 10.0.0.2 etcd-py join
+    """
+    new = member_from(text)
+    if not os.access(CA_FOLDER, os.R_OK):
+        raise Failure(f"{CA_FOLDER} cannot be read: run this as root on a member of `etcd-py setup`")
+    files = {name: (CA_FOLDER / name).read_text() for name in CA_FILES}
+    with settings.client(lasting=True) as client:
+        invitation = _draft(settings, client, Kind.MEMBER, new.name)
+        if invitation.ca != _certificates_in(CA_FOLDER / "ca.crt"):
+            raise Failure("this host is a member of another cluster: use --profile member")
+        for known in client.member_list():
+            # Both are equal if a join was interrupted.
+            if known.name and (known.name == new.name) != (new.url(PEER_PORT) in known.peer_urls):
+                raise Failure(f"the member {known.name} at {known.peer_urls[0]} has this name or address")
+        invitation = replace(invitation, hosts=list(new.hosts), ca=files["ca.crt"])
+        _issue(client, invitation, ttl_s or _HOUR_S, [ROOT], [], files)
+
+
+@invite.command()
+@click.argument("name")
+@click.option(
+    "--group", required=True, help="Its rollout group, such as web-production; it gets --read and --write."
+)
+@_READ
+@_WRITE
+@click.option("--shared", is_flag=True, help="For any number of hosts, with one user; it does not expire.")
+@_TTL
+@with_settings
+def agent(
+    settings: Settings,
+    *,
+    name: str,
+    group: str,
+    read: Sequence[str],
+    write: Sequence[str],
+    shared: bool,
+    ttl_s: float | None,
+) -> None:
+    """Invite the agent of a host.
+
+    \b
+    Example:
+      etcd-pyctl invite agent web1 --group web --read /nginx/ | ssh web1 etcd-py-agent join
+    """
+    if shared and ttl_s:
+        raise Failure("a shared invitation lasts until it is revoked: expected --shared or --ttl", ARGUMENTS)
+    with settings.client(lasting=True) as client:
+        invitation = replace(_draft(settings, client, Kind.AGENT, name), group=group, is_shared=shared)
+        _grant(client, group, read, write)
+        own = permissions.of_agent(name, is_shared=shared)
+        _issue(client, invitation, ttl_s, [permissions.group_role(group)], own, {})
+
+
+@invite.command()
+@click.argument("name")
+@_READ
+@_WRITE
+@click.option("--group", "groups", multiple=True, help="Permit promoting, halting and undoing its rollouts.")
+@click.option("--admin", is_flag=True, help="Permit everything: the role root.")
+@_TTL
+@with_settings
+def operator(
+    settings: Settings,
+    *,
+    name: str,
+    read: Sequence[str],
+    write: Sequence[str],
+    groups: Sequence[str],
+    admin: bool,
+    ttl_s: float | None,
+) -> None:
+    """Invite a person, who then runs `etcd-pyctl join`.
+
+    \b
+    Example:
+      etcd-pyctl invite operator ann --write /nginx/ --group web >ann.invite
+    """
+    own = permissions.of_operator(read, write, groups)
+    with settings.client(lasting=True) as client:
+        _issue(client, _draft(settings, client, Kind.OPERATOR, name), ttl_s, [ROOT] if admin else [], own, {})
+
+
+@click.command()
+@click.argument("group")
+@_READ
+@_WRITE
+@with_settings
+def grant(settings: Settings, *, group: str, read: Sequence[str], write: Sequence[str]) -> None:
+    """Let the agents of a group use further keys.
+
+    \b
+    Example:
+      etcd-pyctl grant web --read /shop/
+    """
+    if not read and not write:
+        raise Failure("expected --read PREFIX or --write PREFIX", ARGUMENTS)
+    role = permissions.group_role(group)
+    with settings.client(lasting=True) as client:
+        users = Users(client)
+        if role not in users.roles():
+            raise Failure(f"no agent was invited to a group {group}; `etcd-pyctl role list` shows the groups")
+        before = set(users.permissions_of(role))
+        _grant(client, group, read, write)
+        added = sorted(set(users.permissions_of(role)) - before)
+    for permission in added:
+        echo(f"granted to {role}: {permission}")
+    if not added:
+        echo(f"{role} has that already", err=True)
+
+
+@click.command()
+@click.argument("kind", type=click.Choice([str(kind) for kind in Kind]))
+@click.argument("name")
+@click.option("--yes", is_flag=True, help="Do not ask before a member is removed.")
+@with_settings
+def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
+    """Lock a host or a person out, and end their invitation.
+
+    An agent keeps its files. A member is removed from the cluster.
+
+    \b
+    Example:
+      etcd-pyctl revoke agent web1
+    """
+    user = Kind(kind).user(name)
+    if user == settings.user_name():
+        raise Failure(f"{user} is your own login: run this on another member, or as another administrator")
+    with settings.client(lasting=True) as client:
+        was_member = kind == Kind.MEMBER and _remove_member(client, name, yes=yes)
+        existed = Accounts(client).revoke(user)
+        if existed and kind == Kind.AGENT:
+            key = host_key(permissions.REPORTS, name)
+            client.delete(key)
+            client.delete_prefix(f"{key}/")
+    if not existed and not was_member:
+        raise Failure(f"there is no {kind} {name}, or no longer; `etcd-pyctl user list` shows the users")
+    echo(f"revoked the {kind} {name}")
+    if was_member:
+        echo("Its disk has all data and the CAs' keys: erase it, or replace the CAs as in docs/setup.md.")
+
+
+def _remove_member(client: Client, name: str, *, yes: bool) -> bool:
+    for known in client.member_list():
+        if known.name == name:
+            confirm(f"Remove the member {name} from the cluster?", yes=yes, otherwise="--yes")
+            call(client, "MemberRemove", {"ID": str(known.member_id)})
+            return True
+    return False
+
+
+def _grant(client: Client, group: str, read: Sequence[str], write: Sequence[str]) -> None:
+    """Add permissions to a group's role. An agent reads one range, so that of /app/ includes /app-old/."""
+    role, wanted = permissions.group_role(group), permissions.of_group(group, read, write)
+    for prefix in read:
+        top = prefix.rstrip("/")
+        if top in ("", prefix):
+            continue
+        for neighbour in client.range(f"{top}\0", f"{top}/", limit=1, keys_only=True).kvs:
+            raise Failure(
+                f"an agent that reads {prefix} can also read {printable(neighbour.key)}: "
+                f"move that key, or accept this with --read {top}"
+            )
+    Accounts(client).grant(role, wanted)
+
+
+def _draft(settings: Settings, client: Client, kind: Kind, name: str) -> Invitation:
+    """Return an invitation that is not stored yet. Raises Failure if the cluster or the name does not fit."""
+    user = kind.user(name)
+    has_tls = all(url.startswith("https://") for url in client.endpoints)
+    if not settings.ca_file or not has_tls or Users(client).is_off():
+        raise Failure("invitations need https, --cacert and authentication; `etcd-py setup` provides them")
+    if Accounts(client).has_joined(user):
+        raise Failure(f"the name {name} is in use: choose another, or run `etcd-pyctl revoke {kind} {name}`")
+    urls = [url for known in client.member_list() for url in known.client_urls if url.startswith("https://")]
+    sources = client.get(METRICS_SOURCES)
+    return Invitation(
+        kind=kind,
+        name=name,
+        endpoints=sorted(urls) or list(client.endpoints),
+        ca=_certificates_in(Path(settings.ca_file)),
+        password=new_password(),
+        key=Fernet.generate_key().decode(),
+        metrics_sources=sources.value.decode(errors="replace").split() if sources else [],
+    )
+
+
+def _certificates_in(path: Path) -> str:
+    """Return only the certificates of a PEM file, which may also hold a key."""
+    return "".join(found.public_bytes(Encoding.PEM).decode() for found in read_certificates(path))
+
+
+def _issue(
+    client: Client,
+    invitation: Invitation,
+    ttl_s: float | None,
+    roles: Sequence[str],
+    own: Sequence[Permission],
+    files: Mapping[str, str],
+) -> None:
+    """Store the invitation, and print it. A file that the shell has opened for it becomes private first."""
+    accounts = Accounts(client)
+    accounts.sweep()
+    accounts.invite(
+        invitation, ttl_s=math.ceil(ttl_s or 24 * _HOUR_S), roles=roles, permissions=own, files=files
+    )
+    with suppress(OSError):  # Not every file system has modes.
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(sys.stdout.fileno(), 0o600)
+    echo(invitation.encode())

@@ -1,0 +1,63 @@
+"""What groups, agents and operators may do, with the default prefixes of agent.toml. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from etcd_client._fleet.protocol.paths import Paths, host_key, key_part
+from etcd_client._setup import SetupError
+from etcd_client._setup.profiles import checked_name
+from etcd_client.admin.permissions import Permission, Span
+from etcd_client.internal_keys import AGENTS, LAST_GOOD, SCHEMAS
+from etcd_client.ops import prefix_of
+
+REPORTS = f"{AGENTS}/status"
+_ROLLOUTS = f"{AGENTS}/rollout"
+
+
+def group_role(group: str) -> str:
+    return f"group-{checked_name(group)}"
+
+
+def of_group(group: str, read: Iterable[str], write: Iterable[str]) -> list[Permission]:
+    """Return the permissions that all agents of a group share. Any of them may coordinate its rollouts."""
+    return [
+        _below("readwrite", Paths(_ROLLOUTS, group).top),
+        _below("readwrite", f"{LAST_GOOD}/{key_part(group)}/"),
+        _below("read", f"{REPORTS}/"),
+        *(Permission("read", subtree(prefix)) for prefix in (SCHEMAS, *read)),
+        *(_below("readwrite", prefix) for prefix in write),
+    ]
+
+
+def of_agent(name: str, *, is_shared: bool) -> list[Permission]:
+    """Return the permissions for a host's reports. The hosts of a shared invitation can have any names."""
+    if is_shared:
+        return [_below("readwrite", f"{REPORTS}/")]
+    key = host_key(REPORTS, name)
+    return [Permission("readwrite", Span(key.encode())), _below("readwrite", f"{key}/")]
+
+
+def of_operator(read: Iterable[str], write: Iterable[str], groups: Iterable[str]) -> list[Permission]:
+    """Return the permissions of a person, who sees the fleet, and controls the rollouts of `groups`."""
+    return [
+        *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/", *read)),
+        *(_below("readwrite", prefix) for prefix in write),
+        *(_below("readwrite", Paths(_ROLLOUTS, checked_name(group)).top) for group in groups),
+    ]
+
+
+def subtree(prefix: str) -> Span:
+    """Return the range that an agent requests for a key and all below it. "0" follows "/"."""
+    top = _checked(prefix).rstrip("/").encode()
+    return Span(top or b"/", top + b"0")
+
+
+def _below(kind: str, prefix: str) -> Permission:
+    return Permission(kind, Span(*prefix_of(_checked(prefix).rstrip("/") + "/")))
+
+
+def _checked(prefix: str) -> str:
+    if not prefix.startswith("/") or not prefix.isprintable():
+        raise SetupError(f"prefix {prefix!r}: expected one that begins with a slash, such as /nginx/")
+    return prefix

@@ -1,0 +1,163 @@
+"""The commands `join` and `profile`."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import click
+
+from etcd_client._setup import files, profiles
+from etcd_client._setup.invitation import Kind
+from etcd_client._setup.joining import read_invitation, redeemed
+from etcd_client._setup.places import MEMBER_PROFILE
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.settings import common_options, ignored_options, taken
+
+
+@click.command()
+@click.argument("file", type=click.File("rb"), default="-")
+@common_options(shown=False)
+def join(file: BinaryIO, **options: Any) -> None:
+    """Accept an invitation, and save it as a profile.
+
+    The profile has the name of --profile, or "default". Further commands use it.
+
+    \b
+    Example:
+      etcd-pyctl join ann.invite
+    """
+    invitation = read_invitation(file, Kind.OPERATOR)
+    name = options["profile"] or "default"
+    path = _own_path(name)
+    ca_path = path.with_suffix(".crt")
+    saved = profiles.load(path) if path.exists() else None
+    if saved and not (
+        saved.user == invitation.user and ca_path.exists() and ca_path.read_text() == invitation.ca
+    ):
+        raise Failure(f"the profile {name} has another login: choose a name with --profile NAME")
+    certificate = _absolute(options["cert_file"]), _absolute(options["key_file"])
+    with redeemed(invitation, saved.password if saved else None, *certificate) as login:
+        files.write(ca_path, invitation.ca)
+        replace(login.profile, ca_file=str(ca_path)).save(path)
+        profiles.choose(name)
+    echo(
+        f"Commands now use the profile {name}, with the user {invitation.user}.",
+        f"The console is at {login.profile.endpoints[0]}/console/; let your browser trust {ca_path}.",
+        "`etcd-pyctl profile password` prints your password.",
+    )
+
+
+@click.group()
+def profile() -> None:
+    """Saved logins: list, use, save, password, remove.
+
+    Options and ETCDCTL_ variables come first. A profile's login is sent only to its own endpoints.
+
+    \b
+    Examples:
+      etcd-pyctl profile use staging
+      etcd-pyctl --profile production get /motd
+    """
+
+
+@profile.command("list")
+@ignored_options
+def list_() -> None:
+    """List the profiles; * marks the one in use.
+
+    \b
+    Example:
+      etcd-pyctl profile list
+    """
+    for name in profiles.names():
+        saved = profiles.load(profiles.path_of(name))
+        mark = "*" if name == profiles.current() else " "
+        echo(f"{mark} {name}: {saved.user or 'no user'} at {','.join(saved.endpoints)}")
+
+
+@profile.command()
+@click.argument("name")
+@ignored_options
+def use(name: str) -> None:
+    """Use this profile from now on.
+
+    \b
+    Example:
+      etcd-pyctl profile use staging
+    """
+    profiles.load(profiles.path_of(name))
+    profiles.choose(name)
+
+
+@profile.command()
+@click.argument("name")
+@common_options(shown=False)
+def save(name: str, **options: Any) -> None:
+    """Test the connection options, and save them.
+
+    \b
+    Example:
+      etcd-pyctl profile save staging --endpoints 10.0.1.1:2379 --cacert ca.crt --user ann
+    """
+    path = _own_path(name)
+    if path.exists():
+        raise Failure(f"the profile {name} exists: choose another name, or remove it first")
+    settings = taken(options).with_password()
+    if settings.token or settings.server_name or settings.insecure_skip_tls_verify or settings.discovery_srv:
+        raise Failure("a profile holds only --endpoints, --cacert, --cert, --key and --user", ARGUMENTS)
+    with settings.client() as client:
+        client.member_list()
+        profiles.Profile(
+            endpoints=client.endpoints,
+            ca_file=_absolute(settings.ca_file),
+            user=settings.user,
+            password=settings.password,
+            cert_file=_absolute(settings.cert_file),
+            key_file=_absolute(settings.key_file),
+        ).save(path)
+    echo(f"saved {path}; to use it: etcd-pyctl profile use {name}")
+
+
+@profile.command()
+@common_options(shown=False)
+def password(**options: Any) -> None:
+    """Print the profile's password, for the console.
+
+    \b
+    Example:
+      etcd-pyctl profile password
+    """
+    name = options["profile"] or profiles.current() or "default"
+    saved = profiles.load(profiles.path_of(name))
+    if not saved.password:
+        raise Failure(f"the profile {name} has no password")
+    echo(saved.password)
+
+
+@profile.command()
+@click.argument("name")
+@ignored_options
+def remove(name: str) -> None:
+    """Delete a profile. Its user stays in the cluster.
+
+    \b
+    Example:
+      etcd-pyctl profile remove staging
+    """
+    if not _own_path(name).exists():
+        raise Failure(f"there is no profile {name}")
+    profiles.remove(name)
+
+
+def _own_path(name: str) -> Path:
+    if name == MEMBER_PROFILE.stem:
+        raise Failure(f"the profile {name} belongs to the host's member: expected another name", ARGUMENTS)
+    return profiles.path_of(name)
+
+
+def _absolute(path: str | None) -> str | None:
+    return os.path.abspath(path) if path else None

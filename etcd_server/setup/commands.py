@@ -1,0 +1,170 @@
+"""The options, questions and output of `etcd-py setup`, `join` and `renew`."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import subprocess
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import BinaryIO
+
+import click
+
+from etcd_client._setup import SetupError, host, profiles
+from etcd_client._setup.accounts import Accounts
+from etcd_client._setup.invitation import Kind
+from etcd_client._setup.joining import read_invitation
+from etcd_client._setup.places import CA_FOLDER, CONFIGURATION, MEMBER_PROFILE
+from etcd_client.certificates.cluster import Member
+from etcd_client.certificates.issue import hosts_from
+from etcd_client.errors import EtcdError, InputError, NotNow, OutcomeUnknown
+from etcd_common.display.questions import NoTerminal, is_confirmed
+from etcd_common.display.streams import echo
+from etcd_server.setup import certificates, first_member, further_member, unit
+
+_FIREWALL = click.option(
+    "--firewall/--no-firewall", default=True, help="Open the ports in firewalld, or not."
+)
+
+
+@click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+def commands() -> None:
+    """Prepare the host of a member."""
+
+
+@commands.command()
+@click.option(
+    "--address",
+    required=True,
+    metavar="HOST,...",
+    help="Where others reach this host; then further names for its certificate.",
+)
+@click.option("--name", help="The name of the member.  [default: that of the host]")
+@click.option(
+    "--metrics-from",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Let this address or network read the metrics, also of the hosts that join.",
+)
+@_FIREWALL
+@click.option("--dry-run", is_flag=True, help="Only show the plan.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def setup(
+    address: str, name: str | None, metrics_from: Sequence[str], firewall: bool, dry_run: bool, yes: bool
+) -> None:
+    """Make this host the first member of a cluster with TLS, users and backups.
+
+    It keeps the keys of a member that has run alone. After an interruption, run it again.
+
+    \b
+    Example:
+      etcd-py setup --address 10.0.0.1
+    """
+    _take_host()
+    name = name or unit.read_variables(unit.SETTINGS).get("ETCD_NAME") or socket.gethostname().split(".")[0]
+    own = unit.inspect(
+        Member(profiles.checked_name(name), hosts_from(address)), metrics_from, firewall=firewall
+    )
+    is_secured = first_member.is_secured(own)
+    if is_secured:
+        echo(f"{name} is set up already.")
+    else:
+        echo("The plan:", *(f"  {step}" for step in first_member.plan(own)))
+    if dry_run:
+        return
+    if not is_secured:
+        if not (yes or is_confirmed("Set up this member?")):
+            raise SetupError("nothing was changed")
+        first_member.secure(own)
+    first_member.finish(own)
+    echo(
+        f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts:",
+        "  etcd-pyctl invite member NAME=ADDRESS | ssh ADDRESS etcd-py join",
+        "  etcd-pyctl invite agent NAME --group GROUP --read PREFIX | ssh NAME etcd-py-agent join",
+    )
+    _doctor()
+
+
+@commands.command()
+@click.argument("file", type=click.File("rb"), default="-")
+@_FIREWALL
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.IntRange(1),
+    default=60,
+    show_default=True,
+    metavar="SECONDS",
+    help="Give up if no data arrive for so long.",
+)
+def join(file: BinaryIO, firewall: bool, wait_s: int) -> None:
+    """Make this host a further member, with an invitation from FILE or standard input.
+
+    It gets a vote only when it has caught up. After an interruption, run it again.
+
+    \b
+    Example:
+      etcd-pyctl invite member m2=10.0.0.2 | ssh 10.0.0.2 etcd-py join
+    """
+    invitation = read_invitation(file, Kind.MEMBER)
+    _take_host()
+    member = Member(invitation.name, hosts_from(",".join(invitation.hosts)))
+    further_member.join(
+        unit.inspect(member, invitation.metrics_sources, firewall=firewall), invitation, wait_s
+    )
+    echo(f"{member.name} is a voter.")
+    _doctor()
+
+
+@commands.command()
+def renew() -> None:
+    """Renew this member's certificates if they are due, and end used and expired invitations.
+
+    etcd-py-renew.timer runs this on each member of `setup` and `join`.
+    """
+    for path in certificates.renew(datetime.now(UTC)):
+        echo(f"renewed {path}")
+    profile = profiles.load(MEMBER_PROFILE)
+    try:
+        with profile.client() as client:
+            Accounts(client).sweep()
+    except (NotNow, OutcomeUnknown) as error:  # Usual at the boot.
+        echo(f"the invitations are left to the next run: {error}", err=True)
+
+
+def _take_host() -> None:
+    """Exclude other runs until this process ends. Raises SetupError."""
+    host.require_unit(unit.NAME)
+    os.umask(0o022)  # The server must be able to enter new folders; secrets get their own modes.
+    try:
+        fcntl.flock(os.open(CONFIGURATION, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise SetupError("another `etcd-py setup` or `join` is running on this host") from None
+
+
+def _doctor() -> None:
+    """Show the state of the cluster. Raises SetupError for more than warnings."""
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
+    command = ["etcd-pyctl", "--profile", MEMBER_PROFILE.stem, "--command-timeout", "15s", "doctor"]
+    if subprocess.run(command, env=variables, check=False).returncode not in (0, 1):
+        raise SetupError("this member is set up, but the cluster needs attention")
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run one of the commands; returns the exit status."""
+    try:
+        commands.main(arguments, "etcd-py", standalone_mode=False)
+    except click.ClickException as error:
+        text, status = f"{error.format_message().rstrip('.')}; see etcd-py {arguments[0]} --help", 2
+    except NoTerminal:
+        text, status = "there is no terminal for the question: pass --yes; nothing was changed", 1
+    except click.Abort:
+        raise KeyboardInterrupt from None
+    except (InputError, EtcdError, OSError) as error:
+        text, status = str(error), 1
+    else:
+        return 0
+    echo(f"etcd-py: {text}", err=True)
+    return status

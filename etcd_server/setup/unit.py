@@ -1,0 +1,212 @@
+"""The packaged unit of this host's member: its settings, its data, its start.
+
+etcd-py.conf stays the administrator's. A drop-in gives defaults that it can override, and names member.conf,
+which overrides it.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import re
+import shutil
+import socket
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from etcd_client._setup import SetupError, files, host
+from etcd_client._setup.places import CONFIGURATION
+from etcd_client.certificates import cluster
+from etcd_server.setup import certificates
+from etcd_server.startup.bootstrap import is_new
+
+NAME = USER = "etcd-py"
+SETTINGS = CONFIGURATION / "member.conf"
+ARCHIVE = Path("/var/backups/etcd-py")
+METRICS_PORT = 2381
+_UNITS = Path("/etc/systemd/system")
+_HEAD = "# Written by `etcd-py setup` or `etcd-py join`."
+_CONFLICTING = (
+    "CONFIG_FILE",
+    "CERT_FILE",
+    "PEER_CERT_FILE",
+    "TRUSTED_CA_FILE",
+    "CLIENT_CERT_AUTH",
+    "AUTO_TLS",
+    "PEER_AUTO_TLS",
+    "LISTEN_CLIENT_HTTP_URLS",
+    "DISCOVERY",
+    "DISCOVERY_SRV",
+    "DISCOVERY_TOKEN",
+    "FORCE_NEW_CLUSTER",
+)
+Flags = Mapping[str, cluster.Setting]
+
+
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """The unit as it is found.
+
+    variables: those that the administrator has set. zones: of firewalld, in which ports are to be opened.
+    """
+
+    member: cluster.Member
+    variables: Mapping[str, str]
+    zones: Sequence[str]
+    metrics_sources: Sequence[host.Network]
+
+    @property
+    def data_dir(self) -> Path:
+        return Path("/var/lib/etcd-py", self.variables["ETCD_DATA_DIR"])
+
+    @property
+    def has_data(self) -> bool:
+        return not is_new(self.data_dir)
+
+    @property
+    def is_running(self) -> bool:
+        return host.unit_property(NAME, "MainPID") != "0"
+
+    @property
+    def client_url(self) -> str:
+        return self.member.url(cluster.CLIENT_PORT)
+
+    @property
+    def peer_url(self) -> str:
+        return self.member.url(cluster.PEER_PORT)
+
+    def stored_members(self) -> int:
+        """Return the number of members that the data directory knows. The member may be running."""
+        if not self.has_data:
+            return 0
+        key_file = self.variables.get("ETCD_DATA_KEY_FILE", "")
+        options = ("--data-dir", str(self.data_dir), "--data-key-file", key_file, "-w", "json")
+        owner = (self.data_dir / "state.db").owner()  # Root, after a restore.
+        query = "SELECT member FROM members"
+        return len(json.loads(host.run("etcd-pyutl", "sql", query, *options, user=owner)))
+
+    def flags(self) -> dict[str, cluster.Setting]:
+        """Return the flags of a member whose clients have passwords, and whose peers have certificates."""
+        flags = cluster.settings(self.member, [self.member], str(certificates.FOLDER))
+        for name in ("client-cert-auth", "trusted-ca-file", "client-crl-file", "peer-crl-file"):
+            del flags[name]
+        # With "new", an emptied data directory would become a cluster without users.
+        return flags | {"initial-cluster-state": "existing"}
+
+    def configure(self, flags: Flags) -> None:
+        """Write the settings for the next start."""
+        note = f"{_HEAD} These settings override those of etcd-py.conf."
+        files.write(SETTINGS, "\n".join([note, *cluster.lines(flags, "env"), ""]), mode=0o644)
+        self.write_drop_ins()
+
+    def write_drop_ins(self) -> bool:
+        """Write the defaults for backups, audit log and metrics. Returns whether they have changed."""
+        backup = f"{_HEAD} etcd-py.conf overrides Environment=.\n[Service]\n"
+        backup += f"Environment=ETCD_ARCHIVE_DIR={ARCHIVE}\n"
+        metrics = host.metrics_address(self.metrics_sources, METRICS_PORT)
+        _write_drop_in(f"{NAME}-backup", backup)
+        has_changed = _write_drop_in(
+            NAME,
+            f"{backup}Environment=ETCD_AUDIT_LOG=/var/log/etcd-py/audit.log\n"
+            f"Environment=ETCD_LISTEN_METRICS_URLS=http://{metrics}\nEnvironmentFile={SETTINGS}\n"
+            # Removing the package disables the timers; a member that is started again still needs them.
+            f"[Unit]\nWants={NAME}-renew.timer {NAME}-backup.timer\n",
+        )
+        host.run("systemctl", "daemon-reload")
+        return has_changed
+
+    def unconfigure(self) -> None:
+        for unit in (NAME, f"{NAME}-backup"):
+            _drop_in(unit).unlink(missing_ok=True)
+        SETTINGS.unlink(missing_ok=True)
+        host.run("systemctl", "daemon-reload")
+
+    def prepare_archive(self) -> None:
+        """Create the directory of the archive. That of earlier data cannot be continued, and is renamed."""
+        if self.variables.get("ETCD_ARCHIVE_DIR", str(ARCHIVE)) != str(ARCHIVE):
+            return
+        if any(ARCHIVE.glob("*")) and not (self.data_dir / "archive.claim").exists():
+            ARCHIVE.rename(f"{ARCHIVE}.until-{time.strftime('%Y%m%d-%H%M%S')}")
+        ARCHIVE.mkdir(mode=0o700, parents=True, exist_ok=True)
+        shutil.chown(ARCHIVE, USER, USER)
+
+    def open_ports(self) -> None:
+        host.open_services(self.zones, ["etcd-client", "etcd-server"])
+        host.open_port(self.zones, METRICS_PORT, self.metrics_sources)
+
+    def control(self, *verb: str) -> None:
+        """Run systemctl for the unit. Raises SetupError with the member's last words."""
+        try:
+            host.run("systemctl", *verb, NAME)
+        except SetupError as error:
+            raise SetupError(f"{error} Its log ends with: {self.last_log_line()}") from None
+
+    def last_log_line(self) -> str:
+        return host.run("journalctl", f"_SYSTEMD_UNIT={NAME}.service", "--lines=1", "--output=cat")
+
+    def enable(self) -> None:
+        host.run("systemctl", "enable", "--now", NAME, f"{NAME}-backup.timer", f"{NAME}-renew.timer")
+
+
+def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall: bool) -> Unit:
+    """Check that this host can run the member. Changes nothing. Raises SetupError."""
+    variables: dict[str, str] = {}
+    for line in host.unit_property(NAME, "EnvironmentFiles").splitlines():
+        if (path := Path(line.rpartition(" (")[0])) != SETTINGS:
+            variables |= read_variables(path)
+    for name in _CONFLICTING:
+        if variables.get(f"ETCD_{name}", "") not in ("", "false"):
+            raise SetupError(
+                f"this member is configured by hand, with ETCD_{name}: remove that from "
+                f"{CONFIGURATION}/etcd-py.conf, or go on by hand as in docs/certificates.md"
+            )
+    if not variables.get("ETCD_DATA_DIR"):
+        raise SetupError(f"{CONFIGURATION}/etcd-py.conf: expected ETCD_DATA_DIR")
+    address = _own_address(member.hosts[0])
+    zones = host.firewall_zones([address]) if firewall else []
+    unit = Unit(member, variables, zones, host.networks(metrics_sources))
+    if not unit.is_running:
+        for port in (cluster.CLIENT_PORT, cluster.PEER_PORT, METRICS_PORT):
+            _try_to_listen(address, port)
+            _try_to_listen("127.0.0.1", port)
+    return unit
+
+
+def read_variables(path: Path) -> dict[str, str]:
+    """Return the one-line settings of an environment file; none if it is missing."""
+    text = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""
+    found = re.findall(r"^[ \t]*(ETCD_\w+)[ \t]*=(.*)", text, re.MULTILINE)
+    return {name: value.strip().strip("\"'") for name, value in found}
+
+
+def _own_address(name: str) -> str:
+    try:
+        address = str(socket.getaddrinfo(name.strip("[]"), None)[0][4][0])
+    except OSError as error:
+        raise SetupError(f"{name}: {error.strerror}") from None
+    if address in ("0.0.0.0", "::"):
+        raise SetupError(f"{name}: expected the address at which other hosts reach this one")
+    _try_to_listen(address, 0)
+    return address
+
+
+def _try_to_listen(address: str, port: int) -> None:
+    try:
+        socket.create_server(
+            (address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET
+        ).close()
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            raise SetupError(f"another program listens on port {port} of {address}: stop it") from None
+        raise SetupError(f"{address} is not an address of this host; `ip address` shows them") from None
+
+
+def _drop_in(unit: str) -> Path:
+    return _UNITS / f"{unit}.service.d/setup.conf"
+
+
+def _write_drop_in(unit: str, text: str) -> bool:
+    _drop_in(unit).parent.mkdir(exist_ok=True)
+    return files.write(_drop_in(unit), text, mode=0o644)

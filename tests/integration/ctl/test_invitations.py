@@ -1,0 +1,144 @@
+"""Invitations and profiles, on a member with TLS and users that was set up by hand."""
+
+import os
+import random
+import time
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from etcd_agent.cli.main import cli as agent_cli
+from etcd_agent.config.agent_file import load
+from etcd_agent.errors import StoreError
+from etcd_agent.store.expiry import expiries
+from etcd_agent.store.follower import Store
+from etcd_agent.store.members import known_nodes
+from etcd_client._setup import SetupError, profiles
+from etcd_client._setup.accounts import record_key
+from etcd_client._setup.invitation import Invitation, Kind, decode
+from etcd_ctl.settings import taken
+from tests.ctl import run_ctl
+from tests.servers import EtcdPy, free_ports
+from tests.tls import Issuer
+from tests.waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def admin(tmp_path_factory):
+    """Runs a command as root."""
+    folder = tmp_path_factory.mktemp("member")
+    issuer, server, url = Issuer(folder), EtcdPy(folder), f"https://127.0.0.1:{free_ports(1)[0]}"
+    cert, key = issuer.issue("m1")
+    server.add_flags("--listen-client-urls", f"{server.url},{url}", "--advertise-client-urls", url)
+    server.add_flags("--cert-file", cert, "--key-file", key, "--bcrypt-cost", "4")
+    with server:
+        run_ctl(server.url, "user", "add", "root:secret")
+        run_ctl(server.url, "auth", "enable")
+        yield lambda line: run_ctl(url, "--cacert", issuer.ca, "--user", "root:secret", *line.split())
+
+
+@pytest.fixture(autouse=True)
+def _home(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+
+
+def person(line, stdin=""):
+    return run_ctl("", *line.split(), stdin=stdin.encode())
+
+
+def test_an_operator_from_invitation_to_revocation(admin):
+    replaced, text = (admin("invite operator ann --write /nginx/").stdout for _ in range(2))
+    assert "replaced" in person("join", replaced).stderr
+    for _ in range(2):
+        assert person("join", text).stderr == ""
+    assert os.stat(profiles.path_of("default")).st_mode & 0o777 == 0o600
+    assert "was used" in person("join --profile thief", text).stderr
+    assert "is in use" in admin("invite operator ann").stderr
+    assert person("put /nginx/a 1").stdout == "OK\n"
+    for line in ("put /nginx-old 1", "get /other", "invite operator eve --admin"):
+        assert "permission denied" in person(line).stderr
+    assert admin("revoke operator ann").returncode == 0
+    assert "authentication failed" in person("get /nginx/a").stderr
+    assert "revoked" in person("join", text).stderr
+
+
+def test_an_expired_invitation_loses_its_user_and_frees_the_name(admin):
+    text = admin("invite operator late --ttl 1s").stdout
+    wait_until(lambda: not admin(f"get {record_key('late')}").stdout, "the lease expires")
+    assert "expired" in person("join", text).stderr
+    admin("invite operator other")
+    assert "invitation-late" not in admin("user list").stdout
+    assert person("join", admin("invite operator late").stdout).returncode == 0
+
+
+def test_refusals_change_nothing(admin, tmp_path, monkeypatch):
+    text = admin("invite operator bob").stdout
+    closed = replace(
+        decode(text.encode(), Kind.OPERATOR), endpoints=[f"https://127.0.0.1:{free_ports(1)[0]}"]
+    )
+    assert "port is open" in person("join", closed.encode()).stderr
+    assert "truncated" in person("join", text[:-20]).stderr
+    assert "etcd-py-agent join" in person("join", admin("invite agent a --group g").stdout).stderr
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda now=time.time: now() + 1800)
+        assert "clock of this host differs" in person("join", text).stderr
+    assert not list(tmp_path.iterdir())
+    assert person("join", text).returncode == 0
+    admin("user add manual:secret")
+    assert "is in use" in admin("invite operator manual").stderr
+    assert "reserved" in admin("revoke operator root").stderr
+
+
+def test_a_profile_serves_only_its_own_endpoints():
+    profiles.Profile(("https://127.0.0.1:1",), "ca.crt", "ann", "secret").save(profiles.path_of("own"))
+    profiles.choose("own")
+    assert taken({}).password == taken({"endpoints": "127.0.0.1:1"}).password == "secret"
+    for options in (
+        {"endpoints": "127.0.0.1:1,127.0.0.1:2"},
+        {"endpoints": "http://127.0.0.1:1"},
+        {"discovery_srv": "example.invalid"},
+        {"insecure_skip_tls_verify": True},
+        {"user": "bob"},
+    ):
+        assert taken(options).password is None
+
+
+def test_hosts_share_an_invitation_and_are_told_what_to_grant(admin, tmp_path):
+    text = admin("invite agent pool --shared --group web --read /nginx/").stdout
+    for host in ("a", "b"):
+        path = str(tmp_path / host / "agent.toml")
+        CliRunner().invoke(agent_cli, ["--config", path, "join"], input=text, catch_exceptions=False)
+        admin("invite operator sweeps")
+    config = load(path)
+    assert (
+        round((expiries(config.credentials)[config.credentials.client_cakeys] - time.time()) / 86400) == 900
+    )
+    stale = replace(config, nodes=(*config.nodes, "https://127.0.0.1:1"))
+    store = Store(stale)
+    store.learn_members()
+    assert store.nodes == known_nodes(stale) == config.nodes
+    with pytest.raises(StoreError, match="`etcd-pyctl grant web --read /shop/`"):
+        store.read(["/shop"])
+    admin("put /shop-secrets/a 1")
+    assert "can also read /shop-secrets/a" in admin("grant web --read /shop/").stderr
+    admin("del /shop-secrets/a")
+    admin("put /shop/a 1")
+    admin("grant web --read /shop/")
+    assert "/shop/a" in store.read(["/shop", "/nginx"]).entries
+    store.close()
+
+
+def test_damage_never_yields_another_invitation():
+    invitation = Invitation(Kind.AGENT, "web1", ["https://127.0.0.1:1"], "CA", "password", "key")
+    text, chance = invitation.encode(), random.Random(1)
+    for encoding in ("utf-8-sig", "utf-16"):
+        assert decode(f"{text[:70]}\r\n {text[70:]}\r\n".encode(encoding), Kind.AGENT) == invitation
+    content = text.encode()
+    for at in range(len(content)):
+        with pytest.raises(SetupError):
+            decode(content[:at], Kind.AGENT)
+        try:
+            assert decode(content[:at] + chance.randbytes(1) + content[at + 1 :], Kind.AGENT) == invitation
+        except SetupError as error:
+            assert "invit" in str(error)
