@@ -1,4 +1,4 @@
-"""What `setup`, `invite` and `join` share: profiles, invitations, and changes of the host (decision 58)."""
+"""What `setup`, `invite` and `join` share: profiles, invitations, and changes of the host (decision 44)."""
 
 from etcd_client.errors import InputError
 

@@ -120,7 +120,7 @@ def export(
     help='With --nested: how to store strings such as "8080", which have another type without quotes.',
 )  # fmt: skip
 @click.option(
-    "--profile",
+    "--spring-profile",
     "profiles",
     multiple=True,
     metavar="NAME",
@@ -166,7 +166,7 @@ def apply(
     if quotes and not nested:
         raise Failure("--quotes needs --nested", ARGUMENTS)
     if profiles and not nested:
-        raise Failure("--profile needs --nested", ARGUMENTS)
+        raise Failure("--spring-profile needs --nested", ARGUMENTS)
     if nested:
         if not selection.prefix or path.is_dir() or kind == "whole":
             raise Failure("--nested expects one file, and a --prefix to put before its keys", ARGUMENTS)

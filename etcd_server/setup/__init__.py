@@ -1,1 +1,1 @@
-"""The commands `setup`, `join` and `renew`, which prepare the host of a packaged member (decision 58)."""
+"""The commands `setup`, `join` and `renew`, which prepare the host of a packaged member (decision 44)."""
