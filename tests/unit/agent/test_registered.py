@@ -127,7 +127,7 @@ def test_an_odd_registration_is_left_out_with_a_warning(reader: str) -> None:
 def test_a_wrong_address_that_was_typed_is_refused(reader: str) -> None:
     key = f"{READERS[reader][2]}/a"
     with pytest.raises(RenderError, match=f"key {key}: address: expected"):
-        text_of(reader, {key: "10.0.0.1"})
+        text_of(reader, {key: "10.0.0.1:" if reader == "prometheus" else "10.0.0.1"})
 
 
 @pytest.mark.parametrize("plugin", ["nginx", "haproxy", "prometheus", "hosts"])
