@@ -42,7 +42,7 @@ def combined(documents: Sequence[Document], profiles: Collection[str], form: str
         if not profiles and (overridden := keys.items() - result.items()):
             raise TextError(
                 f"this document overrides {printable(min(overridden)[0])} of an earlier one; give "
-                f"--profile {_DEFAULT} to let the later one win, as Spring does, or split the file",
+                f"--spring-profile {_DEFAULT} to let the later one win, or split the file",
                 document.line,
             )
         keys = result
@@ -56,7 +56,7 @@ def _active(documents: Sequence[Document], profiles: Collection[str]) -> set[str
     choices = printable(", ".join(sorted(known)).encode())
     if conditional and not profiles:
         raise TextError(
-            f"this document is for a profile; choose with --profile: {choices}", conditional[0].line
+            f"this document is for a profile; choose with --spring-profile: {choices}", conditional[0].line
         )
 
     def members(group: str) -> list[str]:
