@@ -22,6 +22,7 @@ HOSTS = """
 [all:vars]
 ansible_python_interpreter=/usr/bin/python3
 ansible_pipelining=true
+ansible_user=root
 etcd_py_package_manager=dnf
 etcd_py_agent_labels={"role": "web"}
 etcd_py_agent_writable=["/opt/new"]
