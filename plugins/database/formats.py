@@ -59,7 +59,7 @@ def _credentials(database: Database) -> str:
 
 def bracketed(host: str) -> str:
     """An IPv6 address in brackets; any other host as it is."""
-    return f"[{host}]" if ":" in host else host
+    return f"[{host}]" if ":" in host and not host.startswith("/") else host
 
 
 def libpq_uri(database: Database, driver: Driver = postgresql_drivers.LIBPQ, scheme: str = POSTGRESQL) -> str:
@@ -87,7 +87,7 @@ def _libpq_hosts(database: Database) -> tuple[str, list[tuple[str, str]]]:
 
 
 def _url_host(host: str) -> str:
-    return bracketed(quote(host, safe=":"))
+    return encoded(host) if host.startswith("/") else bracketed(quote(host, safe=":"))
 
 
 def libpq_dsn(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> str:
@@ -314,8 +314,8 @@ def _django_options(database: Database) -> dict[str, Any]:
         if not all(part.isidentifier() for part in name.split(".")):
             database.refuse(f"for Django, the option {name!r} is no name of an argument")
         is_text = name in POSTGRESQL_OPTIONS and database.engine == POSTGRESQL
-        is_literal = not is_text and _LITERAL.fullmatch(value) and not _DJANGO_TEXTS.fullmatch(name)
-        options[name] = json.loads(value) if is_literal else value
+        is_literal = not is_text and _LITERAL.fullmatch(value.lower()) and not _DJANGO_TEXTS.fullmatch(name)
+        options[name] = json.loads(value.lower()) if is_literal else value
     for outer in {name.partition(".")[0]: None for name in options if "." in name}:
         options[outer] = _taken(options, f"{outer}.")
     return options
@@ -378,7 +378,7 @@ def _pdo(database: Database, options: Mapping[str, str]) -> str:
 def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str = "shell") -> str:
     """``DATABASE_URL``, ``DATABASE_HOST``, ... for a shell, systemd and dotenv (see ``envfile``)."""
     fields = {
-        "URL": _application_url(database),
+        "URL": _with_given_plus(_application_url(database), database.notation),
         "HOST": database.host_list,
         "PORT": database.port_list,
         "NAME": database.database,
@@ -391,6 +391,13 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str =
             fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
     return envfile.lines(variables, variables, reader)
+
+
+def _with_given_plus(url: str, notation: Notation) -> str:
+    """Restore each bare "+" of an unchanged option, so that any application reads it as before."""
+    given = {f"{name}={encoded(value)}": f"{name}={text}" for name, value, text in notation.with_plus}
+    start, mark, parameters = url.partition("?")
+    return start + mark + "&".join(given.get(pair, pair) for pair in parameters.split("&"))
 
 
 def _application_url(database: Database) -> str:

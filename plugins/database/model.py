@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 from etcd_agent import RenderError, View, syntax, warn
 
 from ..common.extra_lines import Extra, Lines
-from ..common.key_reader import FILE, HOST, NAME, Reader, choice, matching, port, shown
+from ..common.key_reader import HOST, NAME, Reader, choice, matching, port, shown
 from . import patroni, urls
 
 PLUGIN = "database"
@@ -35,6 +35,7 @@ LEVELS = ("/pgbouncer", "/pgbouncer/users", "/pgbouncer/peers", "/databases")
 _HOST_SETTINGS = ("logfile", "pidfile", "unix_socket_dir", "user")
 _OPTION = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,99}")
 _CLUSTER = matching(re.compile(r"(?:/[^/\s]+)+"), "the key of a cluster, such as /service/main")
+_SOCKET = re.compile(r"/[A-Za-z0-9._+/:-]*")  # those of Cloud SQL have colons
 _NUMBER = re.compile(r"[0-9]{1,5}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
@@ -319,7 +320,7 @@ def _host(name: str) -> str:
     try:
         return str(syntax.ip_address(plain))
     except ValueError:
-        known = (FILE if name.startswith("/") else HOST).fullmatch(name)
+        known = (_SOCKET if name.startswith("/") else HOST).fullmatch(name)
     if not known or re.fullmatch(r"[0-9.]+", name):
         raise ValueError(f"host: expected a host name, an IP address or a folder, not {shown(name)}")
     return name

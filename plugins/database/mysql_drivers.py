@@ -161,6 +161,7 @@ PDO = Driver(
         "compress": switch("MYSQL_ATTR_COMPRESS"),
         "connect-timeout": renamed("ATTR_TIMEOUT"),
         "default-character-set": renamed("charset"),
+        "encoding": renamed("charset"),  # in the URLs of Rails
         "init-command": renamed("MYSQL_ATTR_INIT_COMMAND"),
         "local-infile": switch("MYSQL_ATTR_LOCAL_INFILE"),
     },

@@ -105,6 +105,7 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
             f"set ssl-mode to {REQUIRED} or {DISABLED} under {driver.group}"
         )
         options, own = _without_standard_tls(options), _without_standard_tls(own)
+    _warn_of_plus(database, driver, given)
     found: dict[str, str] = {}
     for name, value in _with_tls_check(database, driver, options).items():
         parameters = _parameters(database.engine, driver, name, value)
@@ -223,6 +224,18 @@ def _parameters(engine: str, driver: Driver, name: str, value: str) -> Mapping[s
         return {name: value} if driver.takes_standard else None
     is_known = not is_about_security(name) or re.fullmatch(driver.own_tls, name)
     return {name: value} if driver.takes_others and is_known else None
+
+
+def _warn_of_plus(database: Database, driver: Driver, given: Mapping[str, str]) -> None:
+    """Warn of a "+" that is read by libpq's rule, where the URL may come from a framework with another."""
+    if not (driver.group and database.notation.is_of_libpq):
+        return
+    for name, value, _ in database.notation.with_plus:
+        if given.get(name) == value:
+            warn(
+                f"/databases/{database.name}: {driver.title} gets the + in the option {name!r} as a plus "
+                "sign; in the URL, write %20 for a space or %2B for a plus sign"
+            )
 
 
 def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:

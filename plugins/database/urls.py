@@ -7,9 +7,9 @@ be a piece of the password.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from .option_names import POSTGRESQL_OPTIONS, REPEATABLE, is_about_security, standard_name
 
@@ -48,10 +48,17 @@ class Notation:
     """The first host before the path. A parameter may override it."""
     parameters: tuple[str, ...] = ()
     """The names of the parameters, as often as they occur."""
+    with_plus: tuple[tuple[str, str, str], ...] = ()
+    """Name, value and encoded text of each option with a bare "+", which some readers take as a space."""
 
     @property
     def is_of_jdbc(self) -> bool:
         return self.scheme.startswith("jdbc:")
+
+    @property
+    def is_of_libpq(self) -> bool:
+        """Whether libpq reads this scheme. It takes a "+" in a parameter as it is."""
+        return self.scheme == "postgresql"
 
     @property
     def host_parameter(self) -> str:
@@ -85,17 +92,20 @@ def read(text: str) -> tuple[dict[str, Any], Notation]:
         fields["password"] = _decoded(password)
     if url["path"]:
         fields["database"] = _decoded(url["path"])
-    # Only libpq takes a "+" in a parameter as it is, and it reads only these two schemes.
-    is_of_libpq = scheme in ("postgresql", "postgres") and not url["jdbc"]
-    options = _parameters(url["query"] or "", is_plus_a_space=not is_of_libpq)
+    options = _parameters(url["query"] or "", is_plus_a_space=not notation.is_of_libpq)
     fields |= {_FIELDS[each]: options.pop(each) for each in list(options) if each in _FIELDS}
+    with_plus = tuple(
+        (option, options[option], "+".join(quote(_decoded(part), safe="") for part in written.split("+")))
+        for option, _, written in (pair.partition("=") for pair in (url["query"] or "").split("&"))
+        if "+" in written and option in options and notation.parameters.count(option) == 1
+    )
     if re.search(r"(?:^|,)(?:\[[^\]]+\]|[^:,/]+):[0-9]+(?:,|$)", fields.get("host", "")):
         fields |= _servers(fields["host"], default_port)  # SQLAlchemy's form: host=a:1&host=b:2
     if scheme.partition("+")[0] == "rediss" or scheme in ("redis+ssl", "redis+tls"):
         options["ssl"] = "true"
     if url["jdbc"]:
         fields["jdbc"] = _of_jdbc(engine, options)
-    return {**fields, "options": options}, notation
+    return {**fields, "options": options}, replace(notation, with_plus=with_plus)
 
 
 def _servers(text: str, default_port: int) -> dict[str, str]:

@@ -279,3 +279,23 @@ def test_django_gets_a_default_or_a_warning(names, setting, aliases, warnings) -
     entries = ast.literal_eval(text.partition("=")[2].strip())
     assert {alias: entry["NAME"] for alias, entry in entries.items()} == aliases
     assert bool(warnings) == ("default" not in aliases)
+
+
+def test_a_plus_that_may_be_a_space_is_a_warning(warnings) -> None:
+    def text(form, **beside):
+        keys = {"/databases/app": json.dumps({"url": "postgres://u@a/d?options=-c+a%3Db", **beside})}
+        return rendered("database", resource_of("database"), keys, f"{form}.j2")
+
+    assert "options=-c+a%3Db" in text("env")
+    assert "options=x%2By" in text("env", options={"options": "x+y"})
+    text("django.py", options={"options": "x+y"})
+    text("django.py", django={"options": "-c a=b"})
+    assert warnings == []
+    for form in ("django.py", "sqlalchemy.url", "go.dsn", "php"):
+        text(form)
+        assert "write %20 for a space" in warnings.pop()
+
+
+def test_the_spellings_of_python_and_rails_keep_their_meaning() -> None:
+    assert django_entry("mysql", {"autocommit": "False"})["OPTIONS"] == {"autocommit": False}
+    assert ";charset=utf8mb4" in text_of("php", "mysql", {"encoding": "utf8mb4"})

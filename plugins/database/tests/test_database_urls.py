@@ -170,6 +170,10 @@ def database_url(url: str, **beside: Any) -> Any:
         "mysql://u:old@localhost/d?unix_socket=%2Fs",
         "mariadb+mariadbconnector://u:old@a:1/d?ssl=true",
         "postgis://u:old@a:1/d",
+        "postgresql://u:old@a:1/d?application_name=a%2Bb+c%20d&options=-c+search_path%3Dfoo",
+        "mysql2://u:old@a:1/d?time_zone=+00%3A00",
+        "postgresql://u:old@%2Fcloudsql%2Fp%3Ar%3AInst:5432/d",
+        "postgresql://u:old@/d?host=%2Fcloudsql%2Fp%3Ar%3Ai",
         "postgresql://u:old@localhost:1/d?host=%2Fs&schema=public",
         "postgresql+pg8000://u:old@/d?unix_sock=%2Fs",
         "jdbc:postgresql://a:1/d?password=old&tcpKeepAlive=true&user=u",
@@ -204,6 +208,7 @@ def as_sqlalchemy_connects(text: str) -> tuple[str, dict[str, str]]:
         "postgresql+asyncpg:///d",
         "postgresql+psycopg2://u@:1/d",
         "postgresql+psycopg2://u@/d?host=/s",
+        "postgresql+psycopg2://u@/d?host=/cloudsql/p:r:i",
         "postgresql+psycopg2://u@/d?host=a:1&host=b:2",
     ],
 )
