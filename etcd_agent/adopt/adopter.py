@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_agent.adopt import backup as backups
-from etcd_agent.adopt import sandbox_check, settings_files
+from etcd_agent.adopt import main_file, sandbox_check, settings_files
 from etcd_agent.adopt.backup import Backup, digests
 from etcd_agent.adopt.draft import Draft, extended, new_resource, with_services
 from etcd_agent.adopt.one_apply import OneApply, one_apply
@@ -151,6 +151,8 @@ class Adopter:
             raise ConfigError(f"{path} is the file of another resource: choose another --name")
         if present is not None and present.settings(plugin) is None:
             raise ConfigError(f"{path}: the resource {name} has no [plugins.{plugin}]: choose another --name")
+        if present is not None:
+            main_file.refuse_other(present, plugin, request.settings.get("conf"))
         if present and request.prefix and present.prefix != self._config.prefix + request.prefix:
             raise ConfigError(
                 f"{path} has the prefix {present.prefix}: omit --prefix, or choose another --name"

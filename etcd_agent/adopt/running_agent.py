@@ -12,16 +12,16 @@ from etcd_agent.disk.locks import is_locked
 from etcd_agent.errors import AgentError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
-from etcd_client import PermissionDenied
+from etcd_client import PermissionDenied, Unauthenticated
 
 
 def is_denied(config: AgentConfig, resource: Resource) -> bool:
-    """Whether the agent's user may not read the keys, which another user may have written."""
+    """Whether the agent's user cannot log in or may not read the keys, which another may have written."""
     try:
         with closing(Store(config)) as store:
             store.read(resource.ranges)
     except AgentError as error:
-        return isinstance(error.__cause__, PermissionDenied)
+        return isinstance(error.__cause__, PermissionDenied | Unauthenticated)
     return False
 
 

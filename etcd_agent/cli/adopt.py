@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 
 import click
 
-from etcd_agent.adopt import running_agent, settings_files
+from etcd_agent.adopt import main_file, running_agent, settings_files
 from etcd_agent.adopt.adopter import Adopter, AdoptionPlan, Request
 from etcd_agent.adopt.draft import Draft
 from etcd_agent.adopt.undo import Undo
@@ -102,14 +102,17 @@ def adopt(context: click.Context, /, **options: Any) -> None:
         load(place.path, place.instance)  # its errors have the real line numbers
     agent_text = settings_files.agent_file(place, options, agent_setup.dns_options(context))
     draft = Draft(place, agent_text)
+    request = _request(name, options)
     if options["undo"]:
-        _undo(Undo(draft, name), options)
+        undo = Undo(draft, name)
+        main_file.refuse_other(undo.resource, request.plugin, request.settings.get("conf"))
+        _undo(undo, options)
         return
     config = _as_user(draft.config, options["user"])
     if config.backend.type == "etcd":
         raise ConfigError('adopt writes keys of v3: expected another backend than "etcd"')
     with store_of(config) as store:
-        _adopt(draft, store, _request(name, options), options)
+        _adopt(draft, store, request, options)
 
 
 def _as_user(config: AgentConfig, user: str | None) -> AgentConfig:

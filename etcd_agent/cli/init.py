@@ -49,7 +49,7 @@ from etcd_agent.daemon.passes import applier_of
 from etcd_agent.errors import CheckError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.systemd import drop_in
-from etcd_client import PermissionDenied
+from etcd_client import PermissionDenied, Unauthenticated
 from etcd_common.display.streams import styled
 
 _NO_PLUGIN = "none"
@@ -221,7 +221,11 @@ def _first_plan(
             echo(styled(f"There is no plan: {error}", fg="red"), err=True)
             if isinstance(error.__cause__, PermissionDenied):
                 return error.exit_status, {}
-            echo(f"Start the store, or correct its address and credentials in {place.path}.", err=True)
+            if isinstance(error.__cause__, PermissionDenied | Unauthenticated):
+                remedy = f"Run the commands that `{place.command} roles` prints, or correct the credentials"
+            else:
+                remedy = "Start the store, or correct its address and credentials"
+            echo(f"{remedy} in {place.path}.", err=True)
             return error.exit_status, examples
         if examples:
             echo(

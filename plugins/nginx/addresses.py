@@ -15,8 +15,8 @@ from itertools import count
 from pathlib import PurePath
 
 from ..common.key_reader import NAME
-from . import grammar, references
-from .configuration import Directive, File
+from . import access, fields, grammar, references
+from .configuration import Configuration, Directive, File
 from .grammar import Edit, Statement
 
 _ADOPTABLE = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass")
@@ -73,13 +73,20 @@ class Target:
 class Sites:
     """The sites of one configuration, and the edits that move their addresses into upstreams."""
 
-    def __init__(self, directives: Sequence[Directive]) -> None:
+    def __init__(self, configuration: Configuration) -> None:
+        directives = access.real_directives(configuration)
         self._uses = Counter(directive.statement for directive in directives)
         self._bodies: dict[Directive, list[Directive]] = defaultdict(list)
         for directive in directives:
             if directive.blocks:
                 self._bodies[directive.blocks[-1]].append(directive)
         self._passes = [found for found in directives if found.name in references.PASSES and found.arguments]
+        self._computed = [found for found in self._passes if "$" in found.arguments[0]]
+        with_map_rows = list(configuration.directives())
+        self._variables = {
+            context: references.Uses([found for found in with_map_rows if found.context == context])
+            for context in fields.FOLDERS
+        }
         self._upstreams = {
             (found.context, found.arguments[0].lower()) for found in directives if found.is_upstream
         }
@@ -126,6 +133,7 @@ class Sites:
         statement = directive.statement
         if self._uses[statement] > 1:
             raise CannotMoveError("its file is included in several places")
+        self._refuse_shared_name(directive, target)
         word = statement.words[1]
         edits = [(word.start, word.end, _word(f"{target.scheme}{name}{target.uri}"))]
         added = list(self._tls_name(directive, target))
@@ -190,6 +198,20 @@ class Sites:
             if target.socket:
                 raise CannotMoveError(f"TLS to a socket needs {setting}")
             yield f"{setting} {_word(target.host)};"
+
+    def _refuse_shared_name(self, directive: Directive, target: Target) -> None:
+        """Raise CannotMoveError if a directive with variables may depend on this one.
+
+        A fixed host name defines an implicit upstream, which nginx prefers to its resolver in all sites.
+        """
+        if target.socket or _IP_ADDRESS.fullmatch(target.host):
+            return
+        for other in (found for found in self._computed if found.context == directive.context):
+            if self._variables[other.context].may_become(other.arguments[0], target.address):
+                raise CannotMoveError(
+                    f"{other.name} {other.arguments[0]} in {other.where} may need this line to resolve "
+                    f"{target.host}; write an IP address or the name of an upstream in both"
+                )
 
     def _refuse_readers(self, directive: Directive) -> None:
         for reader in self._readers:

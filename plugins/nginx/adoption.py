@@ -19,7 +19,7 @@ from etcd_agent import Adoption, CheckError, View
 from ..common import processes
 from ..common.directives import Keys, Values, converted, parameters
 from ..common.key_reader import NAME
-from . import access, fields, grammar
+from . import fields, grammar
 from .addresses import CannotMoveError, Sites, Target, new_block
 from .blocks import NO_SERVER
 from .configuration import Configuration, Directive, File
@@ -89,7 +89,7 @@ def propose(nginx: Nginx, keys: View, generated: Collection[str], *, addresses: 
             proposal.add(upstream)
         except CannotMoveError as reason:
             proposal.unmoved.append(f"{upstream}: {reason}")
-    sites = Sites(access.real_directives(configuration))
+    sites = Sites(configuration)
     for directive in sites.direct_passes():
         try:
             if not addresses:

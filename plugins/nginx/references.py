@@ -35,7 +35,7 @@ _UNKNOWN = "\0"
 
 def host_of(target: str) -> str:
     """The host and port in an argument of ``proxy_pass``; "unix:" for a socket."""
-    return re.sub(r"\A[\w\0]+://", "", target).partition("/")[0]
+    return re.sub(r"\A(?!unix:)[\w\0]+://", "", target).partition("/")[0]
 
 
 def adapt(view: View, conf: str, files: Mapping[str, bytes], previous: Mapping[str, bytes]) -> Adapted:
@@ -89,7 +89,7 @@ def _missing(
     view: View, context: str, directives: Sequence[Directive], before: str, *, is_alone: bool
 ) -> list[tuple[str, str]]:
     """The names to define, each with a comment. ``is_alone``: no other resource may get keys for a name."""
-    resource, uses = view.resource, _Uses(directives)
+    resource, uses = view.resource, Uses(directives)
     defined = {each.arguments[0].lower() for each in directives if each.is_upstream}
 
     def is_missing(name: str) -> bool:
@@ -136,7 +136,7 @@ def _upstream(view: View, place: str, comment: str) -> str:
     return f"\nupstream {grammar.quoted(place.rpartition('/')[2])} {{{comment}\n{body}}}\n"
 
 
-class _Uses:
+class Uses:
     """The names to which the directives of ``http``, or of ``stream``, pass clients. Case does not count."""
 
     def __init__(self, directives: Sequence[Directive]) -> None:
@@ -161,16 +161,19 @@ class _Uses:
         self.computed = {each.partition(":")[0] for each in hosts}
         # Without a resolver nginx answers 502 for a computed name that is no upstream.
         has_resolver = any(each.name == "resolver" for each in directives)
-        self._patterns = [
-            re.compile(".*".join(map(re.escape, each.split(_UNKNOWN))))
-            for each in self.computed
-            if _UNKNOWN in each and has_resolver
-        ]
+        self._patterns = [_pattern(host) for host in self.computed if _UNKNOWN in host and has_resolver]
 
     def may_use(self, name: str) -> bool:
         name = name.lower()
         is_named = name in self.literal or name in self.computed
         return is_named or any(pattern.fullmatch(name) for pattern in self._patterns)
+
+    def may_become(self, target: str, address: str) -> bool:
+        """Whether an argument with variables may name this host and port."""
+        # An empty variable is usually one that a script sets.
+        hosts = {host_of(text).partition("?")[0].lower() or _UNKNOWN for text in self._expand(target)}
+        spellings = {address.lower(), re.sub(r":(?:80|443)\Z", "", address.lower())}
+        return any(_pattern(host).fullmatch(spelling) for host in hosts for spelling in spellings)
 
     def _expand(self, text: str) -> set[str]:
         """The texts that ``text`` can become with the values that the files give to its variables."""
@@ -191,6 +194,10 @@ class _Uses:
             if given := self._values.get(variable):
                 self._expanded[variable] = {each for value in given for each in self._expand(value)}
         return self._expanded[variable]
+
+
+def _pattern(host: str) -> re.Pattern[str]:
+    return re.compile(".*".join(map(re.escape, host.split(_UNKNOWN))))
 
 
 def _is_address(host: str) -> bool:

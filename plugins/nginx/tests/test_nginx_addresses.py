@@ -162,3 +162,36 @@ def test_what_cannot_be_kept_is_listed_and_left(tmp_path, location, reason):
     site = f"server {{ location / {{ {location} }} }}"
     found = of_site(tmp_path, site, shared="proxy_pass http://a:1;", redirect="proxy_redirect default;")
     assert (found.files, found.keys) == ({}, {}) and reason in found.unmoved[0]
+
+
+@pytest.mark.parametrize(
+    ("address", "other", "stays"),
+    [
+        ("a:1", "proxy_pass http://A:1/v1/$1;", True),
+        ("a:1", "proxy_pass $scheme://a:1$is_args$args;", True),
+        ("a:1", "proxy_pass http://a:1?$args;", True),
+        ("a:1", "proxy_pass http://a:$arg_port;", True),
+        ("a:1", "set $u a:1; proxy_pass http://$u;", True),
+        ("a:1", "set $u ''; access_by_lua_file x; proxy_pass http://$u;", True),
+        ("a:1", "fastcgi_pass $mapped;", True),
+        ("a:1", "proxy_pass $upstream_http_location;", True),
+        ("a", "proxy_pass http://a$request_uri;", True),
+        ("a:1", "proxy_pass http://a:2/$1;", False),
+        ("a:1", "proxy_pass http://a/$1;", False),
+        ("b:1", "fastcgi_pass $mapped;", False),
+        ("127.0.0.1:1", "proxy_pass http://$arg_to;", False),
+        ("unix:/s", "proxy_pass http://$arg_to;", False),
+    ],
+)
+def test_a_host_name_stays_if_a_directive_with_variables_may_need_it(tmp_path, address, other, stays):
+    locations = (f"proxy_pass http://{address};", other)
+    servers = "".join(f"server {{ location / {{ {location} }} }}\n" for location in locations)
+    found = of_site(tmp_path, servers + "map $host $mapped { default a:1; }")
+    assert bool(found.files) != stays
+    assert any("site:2 may" in line for line in found.unmoved) == stays
+
+
+def test_a_socket_with_three_slashes_is_adopted(tmp_path):
+    found = of_site(tmp_path, "server { location / { uwsgi_pass unix:///run/app.sock; } }")
+    assert found.keys == {"/upstreams/backend-app/servers/1": "unix:/run/app.sock"}
+    assert b"uwsgi_pass backend-app;" in found.files[f"{tmp_path}/site"]

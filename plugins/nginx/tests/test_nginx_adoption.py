@@ -5,12 +5,16 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from etcd_agent import Adoption, CheckError
+from etcd_agent.adopt import main_file
+from etcd_agent.errors import ConfigError
 from tests.plugin_support import plugin_module, resource_of, view_of
 
 
@@ -130,3 +134,16 @@ def test_the_usual_file_is_not_adopted_while_nginx_runs_with_another(monkeypatch
     resource = resource_of("nginx")
     with pytest.raises(CheckError, match=r"but with /srv/nginx\.conf: name the file with --conf"):
         plugin_module("nginx").agent_adopt(resource, view_of(resource, {}), ())
+
+
+def test_a_resource_without_conf_stays_with_the_usual_file(tmp_path, monkeypatch) -> None:
+    resource = resource_of("nginx")
+    assert main_file.USUAL["nginx"] == plugin_module("nginx").settings_of(resource).conf
+    (usual := tmp_path / "nginx.conf").touch()
+    (tmp_path / "link").symlink_to(usual)
+    monkeypatch.setitem(main_file.USUAL, "nginx", str(usual))
+    template: Any = SimpleNamespace(dest=f"{tmp_path}/conf.d/keys.conf")
+    resource = replace(resource, templates=(template,))
+    main_file.refuse_other(resource, "nginx", f"{tmp_path}/link")
+    with pytest.raises(ConfigError, match="choose another --name"):
+        main_file.refuse_other(resource, "nginx", f"{tmp_path}/second.conf")

@@ -161,7 +161,8 @@ def test_a_host_goes_to_keys_and_back_under_traffic(new_host, client: Client, ba
     assert host.files() == before
 
 
-def test_adopt_says_when_the_agent_may_not_read_the_new_keys(tmp_path: Path, backends: Backends) -> None:
+@pytest.mark.parametrize("user", ["agent", "missing"])
+def test_adopt_says_when_the_agent_may_not_read_the_new_keys(tmp_path, backends, user) -> None:
     with start_server("etcd-py", tmp_path, flags=["--bcrypt-cost", "4"]) as store, ExitStack() as stack:
         for command in ("user add agent:a", "user add root:b", "user grant-role root root", "auth enable"):
             assert run_ctl(store.url, *command.split()).returncode == 0
@@ -170,7 +171,7 @@ def test_adopt_says_when_the_agent_may_not_read_the_new_keys(tmp_path: Path, bac
         settings = host.agent.folder / "etc/agent.toml"
         (password := tmp_path / "password").write_text("a")
         password.chmod(0o600)
-        settings.write_text(f'username = "agent"\npassword_file = "{password}"\n{settings.read_text()}')
+        settings.write_text(f'username = "{user}"\npassword_file = "{password}"\n{settings.read_text()}')
         host.wait_for("one", "one")
         status, said = host.adopt("--user", "root:b", "--yes")
         assert status == 0 and "may not read the keys yet" in said and " roles`" in said, said
@@ -221,6 +222,21 @@ def test_adopt_does_not_end_a_rollback_by_hand(new_host, client: Client, backend
     status, said = host.adopt("--yes")
     assert (status, host.files()) == (3, before) and "by hand, and adopt would apply" in said
     assert host.command("apply", "--force", "nginx")[0] == 0 and host.adopt("--dry-run")[0] == 6
+
+
+def test_a_second_nginx_needs_a_resource_of_its_own(new_host, client: Client, backends: Backends) -> None:
+    first, second = new_host("a"), new_host("b")
+    assert first.adopt("--yes")[0] == 0
+    before, conf = first.files() | second.files(), f"{second.etc}/nginx.conf"
+    for options in (("--conf", conf), ("--set", f"conf={conf}"), ("--conf", conf, "--undo")):
+        status, said = first.command("adopt", "nginx", "--yes", *options)
+        assert status == 1 and f"{first.etc}/nginx.conf" in said and "--name" in said, said
+        assert first.files() | second.files() == before
+    assert first.command("adopt", "nginx", "--yes", "--conf", conf, "--name", "second")[0] == 0
+    client.put(KEY, backends.address("two"))
+    assert first.command("once")[0] == 0
+    first.wait_for("two")
+    second.wait_for("two")
 
 
 def test_further_hosts_use_the_keys_unless_they_differ(new_host, client: Client) -> None:
