@@ -5,7 +5,9 @@ Real threads do not survive a fork. Greenlets do, and would read the parent's wa
 
 from __future__ import annotations
 
+import os
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -19,10 +21,31 @@ class Abandoned(BaseException):
     """Raised in a greenlet that belongs to the parent process."""
 
 
+def _are_threads_greenlets() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def start_in_this_process(thread: threading.Thread, discard: Callable[[], None]) -> None:
+    """Starts a thread. A child that is forked before its first turn calls `discard` instead of running it."""
+    if _are_threads_greenlets():
+        parent = os.getpid()
+
+        def bootstrap() -> None:
+            del vars(thread)["_bootstrap"]
+            if os.getpid() == parent:
+                thread._bootstrap()  # type: ignore[attr-defined]
+            else:
+                discard()
+
+        # `run` is too late: `threading` has forgotten the thread in the child, and raises KeyError before it.
+        vars(thread)["_bootstrap"] = bootstrap
+    thread.start()
+
+
 def run_in_this_process(function: Callable[[], None]) -> None:
     """Calls the function of a new thread, which will not continue in a forked child."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("threading"):
+    if not _are_threads_greenlets():
         function()
         return
     greenlet = sys.modules["greenlet"].getcurrent()

@@ -83,6 +83,18 @@ def _without_the_system(context: ssl.SSLContext) -> ssl.SSLContext:
     return context
 
 
+def adapt_to_patch(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make a context usable if gevent or eventlet has patched `ssl` since it was made, and return it.
+
+    Their subclasses add no state, so all its settings stay. A new context would need the key file, which a
+    worker that has dropped its privileges may be unable to read.
+    """
+    patched = ssl.SSLContext
+    if patched.__module__.startswith(("gevent.", "eventlet.")) and type(context) in patched.__bases__:
+        context.__class__ = patched
+    return context
+
+
 def present(context: ssl.SSLContext, certificate: str, key: str, issuers: Iterable[Certificate] = ()) -> None:
     """Load the client's certificate. Raises ValueError with the file and the reason.
 

@@ -173,4 +173,6 @@ def _validate_without_identifiers(path: list[Certificate], now: datetime) -> Non
         # cryptography has no codes; its words choose only the message.
         if "name constraint" in str(error):
             raise refusal(_FORBIDDEN_NAME) from None
-        raise refusal(f"{_OTHER_CA}; if that CA was renewed, issue the certificate again") from None
+        raise refusal(
+            f"{_OTHER_CA}; check the CA file, or if that CA was renewed, issue the certificate again"
+        ) from None

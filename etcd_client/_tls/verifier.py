@@ -44,8 +44,7 @@ class _Pin:
 class Verifier:
     """Opens verified connections with one version of the files. Thread-safe.
 
-    context: the one for ordinary certificates. objection: gets the certificates of a server that `connect`
-    has verified; a sentence refuses them.
+    objection: gets the certificates of a server that `connect` has verified; a sentence refuses them.
     """
 
     def __init__(self, ca_file: str | None, *, insecure: bool = False) -> None:
@@ -55,11 +54,16 @@ class Verifier:
         self._pins: dict[Server, _Pin] = {}
         self.objection: Callable[[Sequence[Certificate]], str] | None = None
         if insecure:
-            self.context = contexts.unverified()
+            self._context = contexts.unverified()
         elif ca_file is None:
-            self.context = contexts.trusting_the_system()
+            self._context = contexts.trusting_the_system()
         else:
-            self.context = contexts.trusting(self._trusted)
+            self._context = contexts.trusting(self._trusted)
+
+    @property
+    def context(self) -> ssl.SSLContext:
+        """The context for ordinary certificates."""
+        return contexts.adapt_to_patch(self._context)
 
     def present(self, certificate: str, key: str) -> None:
         """Load the client's certificate, before the first connection. Raises ValueError."""
@@ -100,7 +104,7 @@ class Verifier:
     def _context_and_name(self, server: Server) -> tuple[ssl.SSLContext, str]:
         pin = self._pins.get(server)
         if pin is not None and datetime.now(UTC) <= pin.expires:
-            return pin.context, pin.name
+            return contexts.adapt_to_patch(pin.context), pin.name
         return self.context, server.name
 
     def _objection_to(self, secured: ssl.SSLSocket) -> str:

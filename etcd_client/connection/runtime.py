@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, ParamSpec, Protocol, Self, TypeVar
 
 from etcd_client._fork import ForkAware, ProcessLock
-from etcd_client._greenlets import Abandoned, run_in_this_process
+from etcd_client._greenlets import Abandoned, run_in_this_process, start_in_this_process
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -108,7 +108,7 @@ class _Thread:
         self._thread = threading.Thread(
             target=run_in_this_process, args=(lambda: finish(coroutine),), name=name, daemon=True
         )
-        self._thread.start()
+        start_in_this_process(self._thread, coroutine.close)
 
     async def join(self, timeout_s: float | None = None) -> None:
         if self._thread is not threading.current_thread():
@@ -134,7 +134,7 @@ class _Threads:
     def call_later(self, delay_s: float, function: Callable[[], None]) -> Callable[[], None]:
         timer = threading.Timer(delay_s, function)
         timer.daemon = True
-        timer.start()
+        start_in_this_process(timer, timer.cancel)
         return timer.cancel
 
     async def offload(self, function: Callable[[], T]) -> T:

@@ -29,9 +29,11 @@ from etcd_client.connection.session import Backoff
 
 Backoff.next_s = lambda self: 10 * {WAIT_S}  # A client gives up after one attempt.
 options = dict(ca_file=sys.argv[1], timeout_s={WAIT_S}, connect_timeout_s={WAIT_S})
+clients = {{url: Client(url, **options) for url in sys.argv[2:]}}
+# LATE PATCH
 
 def put(url):
-    with Client(url, **options) as client:
+    with clients[url] as client:
         client.put("password", "secret")
 
 async def put_async(url):
@@ -46,6 +48,10 @@ for call in [put, lambda url: run(put_async(url))] if "run" in globals() else [p
         except EtcdError as error:
             print(url, error)
 """
+PROGRAMS = {library: patch + PROGRAM for library, patch in PATCHES.items()} | {
+    f"{library} after the client": PROGRAM.replace("# LATE PATCH", PATCHES[library])
+    for library in ("eventlet", "gevent", "truststore")
+}
 OF_THE_SYSTEM = m.make("system", None, m.authority())
 CASES = [
     (leaf(ROOT), "served"),
@@ -57,7 +63,7 @@ CASES = [
 ]
 
 
-@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.parametrize("library", PROGRAMS)
 def test_only_a_valid_server_gets_data(library, tmp_path):
     (tmp_path / "system").write_bytes(OF_THE_SYSTEM.pem)
     with ExitStack() as stack:
@@ -70,7 +76,7 @@ def test_only_a_valid_server_gets_data(library, tmp_path):
             [
                 sys.executable,
                 "-c",
-                PATCHES[library] + PROGRAM,
+                PROGRAMS[library],
                 files / "ca",
                 *(server.url for server in servers),
             ],

@@ -115,6 +115,16 @@ def orphan():
     follow()
 
 
+def fork_at_once():
+    """Under gevent, the fork finds a thread that was started and has not run yet."""
+    with LiveConfig(client, f"{PREFIX}/other/"):
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+        else:
+            follow()
+            os._exit(0)
+
+
 def fork_in_on_change():
     """If the child called that `on_change` too, each change would double the processes."""
     parent, children = os.getpid(), []

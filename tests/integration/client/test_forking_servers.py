@@ -103,6 +103,7 @@ def test_celery(client, tmp_path):
         ("daemonize", ""),
         ("fork_in_on_change", ""),
         ("helpers", ""),
+        ("fork_at_once", "early"),
         ("orphan", "early"),
     ],
 )
