@@ -206,6 +206,7 @@ install -D -m 644 packaging/rpm/macros.etcd-py %{buildroot}%{_rpmmacrodir}/macro
 install -D -m 644 packaging/rpm/etcd-py.logrotate %{buildroot}%{_sysconfdir}/logrotate.d/etcd-py
 install -D -m 640 generated/etcd-py.conf %{buildroot}%{_sysconfdir}/etcd-py/etcd-py.conf
 install -m 640 generated/etcd-py.toml %{buildroot}%{_sysconfdir}/etcd-py/etcd-py.toml
+install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/services.d
 install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/conf.d %{buildroot}%{_sysconfdir}/etcd-py-agent/templates
 install -d %{buildroot}%{_sysconfdir}/etcd-py-agent/plugins.d
 install -m 640 packaging/rpm/agent.toml %{buildroot}%{_sysconfdir}/etcd-py-agent/agent.toml
@@ -387,6 +388,7 @@ fi
 %dir %{agent_site}
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/conf.d
+%dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/services.d
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/templates
 %dir %attr(0750,root,root) %{_sysconfdir}/etcd-py-agent/plugins.d
 %config(noreplace) %attr(0640,root,root) %{_sysconfdir}/etcd-py-agent/agent.toml
