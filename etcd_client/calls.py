@@ -87,12 +87,14 @@ class BaseClient(Scope, Generic[W]):
         server_name: str | None = None,
         insecure_skip_tls_verify: bool = False,
         user: str | None = None,
-        password: str | Callable[[], str] = "",
+        password: str | Callable[[], str] | None = "",
         token: str | None = None,
         random: Random | None = None,
         transport: Transport | AsyncTransport | None = None,
     ) -> None:
-        check(timeout_s=timeout_s, connect_timeout_s=connect_timeout_s, password=password)
+        check(timeout_s=timeout_s, connect_timeout_s=connect_timeout_s)
+        if user is not None or password is not None:
+            check(password=password)
         check(insecure_skip_tls_verify=insecure_skip_tls_verify)
         check_given(
             ca_file=ca_file, cert=cert, server_name=server_name, user=user, token=token, random=random
@@ -102,7 +104,7 @@ class BaseClient(Scope, Generic[W]):
         self.random = random or Random()
         tokens: Tokens | None = GivenToken(token) if token else None
         if user and not token:
-            tokens = Tokens(Credentials(user, password), self._runtime)
+            tokens = Tokens(Credentials(user, password or ""), self._runtime)
         tls = Tls(ca_file, cert, server_name, insecure_skip_tls_verify)
         self._session = self._new_session(
             () if isinstance(endpoints, Srv) else parse_endpoints(endpoints),

@@ -54,6 +54,9 @@ class Snapshot:
     revision: int
     values: Mapping[str, str]
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickle, (type(self), self.revision, dict(self.values))
+
 
 @dataclass(frozen=True, slots=True)
 class Changes:
@@ -65,6 +68,14 @@ class Changes:
     revision: int
     changed: Mapping[str, str]
     removed: frozenset[str]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickle, (type(self), self.revision, dict(self.changed), self.removed)
+
+
+def _unpickle(kind: Callable[..., object], revision: int, values: dict[str, str], *rest: object) -> object:
+    """Makes a Snapshot or Changes again; pickle cannot store their read-only mapping."""
+    return kind(revision, MappingProxyType(values), *rest)
 
 
 class BaseLiveConfig(Scope, VersionedMapping):

@@ -22,6 +22,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 from etcd_client._background import Background
@@ -210,6 +211,7 @@ class BaseService(Scope):
     It loads them, and raises the errors of `etcd_client.errors` if it cannot. `on_change` is called with all
     endpoints after every change, from that thread or task. Iterating gives them now and after every
     change, and ends with `close`. Thread-safe; each iterator belongs to one thread.
+    `cache_file` keeps a local copy, which is loaded if the store is down at the start.
     """
 
     def __init__(
@@ -219,6 +221,7 @@ class BaseService(Scope):
         on_change: Callable[[tuple[Endpoint, ...]], object] | None = None,
         *,
         idle_timeout_s: float = DEFAULT_IDLE_TIMEOUT_S,
+        cache_file: str | os.PathLike[str] | None = None,
     ) -> None:
         runtime_of(client, self)
         check(prefix=prefix)
@@ -229,7 +232,9 @@ class BaseService(Scope):
         self._next = client.random.randrange(1 << 16)
         self._parsed = _Parsed({}, (), ())
         self._reported: tuple[Endpoint, ...] | None = None  # the last argument of `on_change`
-        self._live = BaseLiveConfig(client, prefix, self._changed, idle_timeout_s=idle_timeout_s)
+        self._live = BaseLiveConfig(
+            client, prefix, self._changed, idle_timeout_s=idle_timeout_s, cache_file=cache_file
+        )
         self._constructed()
 
     def _constructed(self) -> None:
@@ -243,7 +248,7 @@ class BaseService(Scope):
     def _parse(self) -> _Parsed:
         values, parsed = self._live.snapshot().values, self._parsed
         if values is not parsed.values:
-            endpoints = _endpoints(values)
+            endpoints = _endpoints(values, self.prefix)
             serving = tuple(endpoint for endpoint in endpoints if formats.weight_of(endpoint.metadata) != 0)
             parsed = self._parsed = _Parsed(values, endpoints, serving)
         return parsed
@@ -318,10 +323,33 @@ def find(client: Client, prefix: str) -> tuple[Endpoint, ...]:
 
 def endpoints_in(kvs: tuple[KeyValue, ...], prefix: str) -> tuple[Endpoint, ...]:
     """The endpoints in the keys of a prefix, by name."""
-    return _endpoints({_text(kv.key.removeprefix(to_bytes(prefix))): _text(kv.value) for kv in kvs})
+    return _endpoints({_text(kv.key.removeprefix(to_bytes(prefix))): _text(kv.value) for kv in kvs}, prefix)
 
 
-def _endpoints(values: Mapping[str, str]) -> tuple[Endpoint, ...]:
+def _without_other_services(values: Mapping[str, str], prefix: str) -> Mapping[str, str]:
+    """Leaves out the folder `/orders-admin/` if the prefix is `/orders`.
+
+    Adding a slash would not do: a prefix may be a whole key, or the start of keys such as `/orders/host1`.
+    """
+    if not prefix[-1:].isalnum():
+        return values
+    beside = {name for name in values if name and not name.startswith("/")}
+    if beside:
+        _warn_once_of_missing_slash(prefix)
+    return {name: value for name, value in values.items() if name not in beside or "/" not in name}
+
+
+@lru_cache
+def _warn_once_of_missing_slash(prefix: str) -> None:
+    logger.warning(
+        "the prefix %r also matches longer names: such keys count as endpoints, such folders do not; "
+        'end it with "/" to get one service',
+        prefix,
+    )
+
+
+def _endpoints(values: Mapping[str, str], prefix: BytesLike) -> tuple[Endpoint, ...]:
+    values = _without_other_services(values, _text(to_bytes(prefix)))
     made: list[Endpoint] = []
     marks = drain.marks_in(values.items())
     for name in sorted(name for name in values if not drain.is_mark(name)):

@@ -81,3 +81,27 @@ def test_find() -> None:
     transport = FakeTransport(a=[ok(kvs=[kv(f"{PREFIX}a", dump("h:1", {"zone": "x"}), 3)])])
     with Client(A, transport=transport) as client:
         assert find(client, PREFIX) == (Endpoint("a", "h:1", {"zone": "x"}),)
+
+
+@pytest.mark.parametrize(
+    ("prefix", "stored", "expected", "warns"),
+    [
+        ("/a/orders", ["-admin/1", "/2", "2/1", ".v2/eu/1"], ["/2"], True),
+        ("/b/orders", ["-admin/1"], [], True),
+        ("/c/orders", ["/1", "/2", "/_drained/1"], ["/2"], False),
+        ("/d/orders/host1", [""], [""], False),
+        ("/e/orders/host", ["1", "2"], ["1", "2"], True),
+        ("/f/orders-", ["eu/1", "us/1"], ["eu/1", "us/1"], False),
+        ("orders:", ["1", "eu/2"], ["1", "eu/2"], False),
+        ("", ["orders/1"], ["orders/1"], False),
+    ],
+)
+def test_a_prefix_without_a_slash_excludes_other_services(prefix, stored, expected, warns, caplog):
+    kvs = [kv(prefix + name, "h:1", 3) for name in stored]
+    script = [ok(kvs=kvs), ok(kvs=kvs), Stream(created(5), end=Stream.hold)]
+    with Client(A, transport=FakeTransport(a=script)) as client:
+        found = find(client, prefix)
+        with Service(client, prefix) as service:
+            assert service.endpoints == found
+    assert [endpoint.name for endpoint in found] == expected
+    assert caplog.text.count('end it with "/"') == warns
