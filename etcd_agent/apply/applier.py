@@ -252,7 +252,9 @@ class ResourceApplier:
         with contextlib.suppress(RenderError):  # rendering reports it
             sources = self._planner.renderer.sources(resource)
             resource = replace(resource, sources=tuple(sorted(sources.items())))
-        observe = partial(self._host_files, resource, snapshot)
+        # This may run a command, so it is asked here: the gate calls `observe` under its lock.
+        is_stopped = wanted.installer.service.awaits_boot(self.manifest(resource).current)
+        observe = partial(self._host_files, resource, snapshot, is_stopped)
         apply = partial(self._run_step, gate, wanted.timing)
         return gate.reconcile(resource, snapshot, observe, apply, force=wanted.override is Override.ALL)
 
@@ -272,7 +274,7 @@ class ResourceApplier:
             replace(one_pass, on_rendered=partial(gate.rendered, step.resource)), Pass.apply
         )
 
-    def _host_files(self, resource: Resource, snapshot: Snapshot | None) -> HostFiles:
+    def _host_files(self, resource: Resource, snapshot: Snapshot | None, is_stopped: bool) -> HostFiles:
         manifest = self.manifest(resource)
         current, bad = manifest.current, manifest.bad
         is_repaired = resource.drift == "repair" and manifest.target is None
@@ -282,7 +284,7 @@ class ResourceApplier:
             current.revision,
             is_unfinished=manifest.target is not None,
             is_missing=is_repaired and not all(map(os.path.lexists, current.files)),
-            is_service_stopped=lambda: self._context.begin(resource).service.is_stopped(current),
+            is_service_stopped=is_stopped,
             is_held_by_hand=bool(
                 bad and bad.is_by_hand and snapshot and bad.data_revision == snapshot.data_revision
             ),

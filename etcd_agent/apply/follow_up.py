@@ -39,7 +39,7 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
         manifest = state.manifest()
         states = _look(installer, manifest)
         if rolled_back := _roll_back_after_crash(installer, manifest, states):
-            return rolled_back
+            return replace(rolled_back, is_late=True)
         if not needs_reload(states, state.due()):
             break
         if reloads == _MOST_RELOADS:
@@ -48,7 +48,7 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
             raise error
         reloaded = _make_up_reload(installer, manifest)
         if reloaded.kind is not RESUMED:
-            return reloaded
+            return replace(reloaded, is_late=True)
         outcome = _combined(outcome, reloaded)
     installer.retries.forget_failed_reload()
     return _with_health(installer, manifest, states, _with_states(installer, states, outcome))

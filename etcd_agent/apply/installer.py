@@ -280,6 +280,8 @@ class Installer:
         self.retries.note_failed_content(target, message, attempt)
         have_others_failed = self.reloads.failures_of_others(self.resource) != self.memory.failures_of_others
         was_stopped = bool(baseline.stopped) and not baseline.running
+        # In a group, a retry would pass its bake time again, and let the next hosts follow.
+        gets_benefit_of_doubt = probation is not None and self.gate is None
         facts = RollbackFacts(
             failed_before=was_stopped or bool(baseline.failing_checks),
             broke=(has_crashed or isinstance(error, HealthError)) and not was_stopped,
@@ -288,7 +290,7 @@ class Installer:
             and reloading is not None
             and reloading.was_interrupted(now),
             ignored_reload=isinstance(error, NoEffectError),
-            may_have_other_cause=have_others_failed or probation is not None,
+            may_have_other_cause=have_others_failed or gets_benefit_of_doubt,
             is_repeated=attempt > 1,
         )
         return self._end_rollback(manifest, judge(facts), str(error), message)

@@ -97,6 +97,10 @@ class ServiceControl:
         """Whether no service runs, and the agent has none to bring back."""
         return are_left_alone(self._states(content), self._to_bring_back(self._state.manifest()))
 
+    def awaits_boot(self, content: Content) -> bool:
+        """Whether the agent is not ready yet and the service is stopped, so that it may start any moment."""
+        return not self._startup.is_over and self.is_stopped(content)
+
     def has_crashed(self, content: Content) -> bool:
         """Whether a service that ran before the last change has failed."""
         was_running = self._state.baseline().running
@@ -318,6 +322,8 @@ class ServiceControl:
 
     def _reload(self, reloading: Reloading, applied: Applied) -> str | None:
         self._begin_reload(reloading)
+        left_alone = (state.name for state in reloading.before if is_left_alone(state, applied.was_running))
+        applied = replace(applied, was_stopped=tuple(dict.fromkeys((*applied.was_stopped, *left_alone))))
         try:
             done: str | None = self._plugins.provide("agent_reload", resource=self._resource, applied=applied)
         except ReloadError as error:

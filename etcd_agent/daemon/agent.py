@@ -42,7 +42,7 @@ from etcd_agent.errors import AgentError, ConfigError, GuardError
 from etcd_agent.fleet.plans import PlanResponder
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
-from etcd_agent.model.results import ResourceStatus, Snapshot
+from etcd_agent.model.results import PassOutcome, ResourceStatus, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.process.workers import Workers
 from etcd_agent.store import members
@@ -51,6 +51,7 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
 from etcd_agent.store.sources import Sources
 from etcd_agent.store.watch_groups import GroupChanged, GroupFailed, GroupListed
+from etcd_client._fleet.protocol.codes import WaitReason
 
 if TYPE_CHECKING:
     from etcd_agent.daemon.metrics import Metrics
@@ -60,6 +61,10 @@ logger = logging.getLogger(__name__)
 STOP_LIMIT_S = 20.0
 _LONGEST_WAIT_S = 1.0
 _STUCK_AFTER_S = 60.0
+# Passes that are still running hold up the boot this long after `start_grace`, at most.
+_LONGEST_START_S = 120.0
+# As a rule, a rollout group ends these waits within a moment.
+_SHORT_WAITS = (WaitReason.NO_ANSWER, WaitReason.KEYS, WaitReason.SLOT)
 
 
 class StoppedError(AgentError):
@@ -130,6 +135,7 @@ class Agent:
         self._ready = False
         self._startup = Startup(self._note_written if self._notifier.is_heard else None)
         self._written: set[str] = set()
+        self._expecting_slot: set[str] = set()
         self._reload_error = ""
         self._exit_status = 0
         self._orders: dict[str, Order] = {}
@@ -332,6 +338,7 @@ class Agent:
                 self._scheduler.swapping(name)
             case _Written(name):
                 self._written.add(name)
+                self._expecting_slot.discard(name)
             case _ServiceChanged(resource):
                 self._scheduler.service_changed(resource, now)
             case Order():
@@ -345,6 +352,9 @@ class Agent:
     def _finish(self, message: Finished, now: float) -> None:
         resource, result = message.resource, message.result
         self._reloads.dismiss(resource)
+        self._expecting_slot.discard(resource.name)
+        if isinstance(result, PassOutcome) and result.wait_reason in _SHORT_WAITS:
+            self._expecting_slot.add(resource.name)
         self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
@@ -501,7 +511,7 @@ class Agent:
             self._ready = True
             self._file.touch()
             logger.info("ready: %s", summary(self.status()))
-        if not self._startup.is_over and (self._ready or self._are_files_written(now)):
+        if not self._startup.is_over and self._are_files_written(now):
             self._notify_ready()
         if not self._startup.is_over and self._scheduler.running:
             self._notifier.extend_start(30.0)
@@ -516,9 +526,11 @@ class Agent:
     def _are_files_written(self, now: float) -> bool:
         """Whether only reloads are left, or files that must not hold up the boot after ``start_grace``."""
         if now < self._grace_ends_at:
-            return bool(self._written) and self._scheduler.passed(self._written)
+            return not self._expecting_slot and self._scheduler.passed(self._written)
+        is_overdue = bool(self._scheduler.running) and now >= self._grace_ends_at + _LONGEST_START_S
         # No waiting ends a refusal of the store.
-        return bool(self._written) or any(map(self._watch_groups.is_refused, self._config.resources))
+        is_refused = any(map(self._watch_groups.is_refused, self._config.resources))
+        return self._ready or bool(self._written) or is_overdue or is_refused
 
     def _may_be_ready(self) -> bool:
         """Whether the agent may report that it is ready: after the first complete pass of all resources;

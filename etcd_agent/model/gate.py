@@ -46,8 +46,8 @@ class HostFiles:
     is_unfinished: bool = False
     is_missing: bool = False
     is_held_by_hand: bool = False
-    is_service_stopped: Callable[[], bool] = field(default=lambda: False, compare=False)
-    """Asks whether the service is stopped, which may run a command."""
+    is_service_stopped: bool = False
+    """The agent is starting, and the service has not started yet."""
 
 
 class Gate(Protocol):

@@ -261,6 +261,8 @@ class PassOutcome:
     hash: str = ""
     verdict: Verdict | None = None
     findings: Findings = Findings()
+    is_late: bool = field(default=False, kw_only=True)
+    """The rollback is of files that an earlier pass has applied."""
     wait_reason: WaitReason | None = None
     """Why the rollout group has not permitted the change; ``detail`` has it in words."""
 

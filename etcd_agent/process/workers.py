@@ -64,6 +64,7 @@ class Workers:
 def idle() -> Iterator[None]:
     """Wrap a wait in this context, so that another pass may work.
 
+    Hold no lock that passes take outside such a context: they would keep all places while they wait for it.
     No effect outside the threads of Workers.
     """
     places: threading.Semaphore | None = getattr(_here, "places", None)

@@ -127,8 +127,16 @@ class Unit:
     def _start_again(self, state: UnitState) -> str:
         with contextlib.suppress(ReloadError):  # the restart reports what is wrong
             self._act(state, "reset-failed")
+        self._restart_failed_sockets(state)
         self._act(state, "restart")
         return "restart"
+
+    def _restart_failed_sockets(self, state: UnitState) -> None:
+        """Restart the sockets that systemd has closed because their service has failed too often."""
+        for name in state.text("TriggeredBy").split():
+            if name.endswith(".socket") and is_broken(self.systemctl, name, self.resource.reload.timeout_s):
+                for verb in ("reset-failed", "restart"):
+                    self._act(UnitState(name, {}), verb)
 
     def _act(self, state: UnitState, verb: str) -> None:
         self._run(state, (self.systemctl, *self.options, verb, "--", state.name), None)

@@ -58,6 +58,7 @@ class OwnRecords:
         self.grant: Grant | None = None
         """The coordinator's latest grant, even if it answers an earlier ticket."""
         self.attempt: GrantInUse | None = None
+        self._passed_attempt: GrantInUse | None = None
         self._wall = wall
         self._last_rendered: HostVersion | None = None
         self._last_rendered_hash = ""
@@ -125,7 +126,11 @@ class OwnRecords:
         """End the attempt, if there is one, and record its failure or the result of its bake."""
         attempt = self.attempt
         self.drop_attempt()
-        if attempt is None or attempt.grant.verdict != GrantVerdict.GO:
+        if attempt is None:
+            self._note_late_rollback(result, resource)
+            return
+        self._passed_attempt = None if failure_text(result, resource) else attempt
+        if attempt.grant.verdict != GrantVerdict.GO:
             return
         if is_change_blamed(result):
             self.unwritten_failure = self._failure_of(attempt, result, resource)
@@ -135,6 +140,19 @@ class OwnRecords:
             self.exposure = replace(self.exposure, is_baking=False, has_baked=True)
         elif isinstance(result, PassOutcome):  # A stopped service, say, leaves the bake to be repeated.
             self.exposure = replace(self.exposure, is_baking=result.kind != ROLLED_BACK)
+
+    def _note_late_rollback(self, result: PassResult, resource: Resource) -> None:
+        """Count a rollback against the last attempt, if the service has crashed after the end of that."""
+        passed = self._passed_attempt
+        if (
+            passed is None
+            or passed.kind is not ApplyKind.CHANGE
+            or passed.status.change != self.status.change
+        ):
+            return
+        if isinstance(result, PassOutcome) and result.is_late and is_change_blamed(result):
+            self.unwritten_failure = self._failure_of(passed, result, resource)
+            self._passed_attempt = None
 
     def _failure_of(self, attempt: GrantInUse, result: PassResult, resource: Resource) -> HostFailure:
         """Return the record of a failed attempt."""

@@ -94,7 +94,7 @@ class StepRunner:
         That disturbs nobody, and the service must not start with old files while the host waits for a slot.
         """
         needs_slot = kind is ApplyKind.RESTORE and self._records.attempt is None
-        return needs_slot and self._versions.files.is_service_stopped()
+        return needs_slot and self._versions.files.is_service_stopped
 
     def _skips_guards(self, kind: ApplyKind, version: HostVersion) -> bool:
         """Whether the guards about content, such as against vanished keys, would misjudge the step."""

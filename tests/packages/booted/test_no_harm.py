@@ -22,6 +22,7 @@ from tests.packages.booted.judge.services import (
     SERVERS,
     STOPPED,
     TIMER,
+    Kind,
 )
 from tests.packages.booted.network import Network
 from tests.waiting import WAIT_S, wait_until
@@ -197,6 +198,41 @@ def test_a_boot_without_the_store(judge):
         judge.host.start()
     with judge.event(judge.value, starts=0):
         judge.store.shell("systemctl start etcd-py")
+
+
+@whole_table
+def test_a_socket_is_opened_again_after_a_bad_change(judge):
+    host, units = judge.host, "/etc/systemd/system"
+    host.write(f"{units}/lazy.socket", "[Socket]\nListenStream=127.0.0.1:8008\n")
+    host.write(f"{units}/lazy.service", Kind("lazy", 0, "0 1").unit)
+    host.write("/etc/etcd-py-agent/conf.d/lazy.toml", Kind("lazy", 8008).resource.replace(KEY, "/lazy"))
+    host.write("/etc/judge/lazy.env", "VALUE=old")
+    judge.store.shell("etcdctl put /lazy good")
+    host.shell("systemctl start lazy.socket && systemctl reload etcd-py-agent && etcd-py-agent apply lazy")
+    judge.store.shell("etcdctl put /lazy bad")
+    host.wait_for("journalctl -u etcd-py-agent | grep 'lazy: rolled back'")
+    assert host.shell("curl -fs 127.0.0.1:8008") == "good"
+
+
+@whole_table
+def test_a_new_host_of_a_rollout_group(judge):
+    """Its many resources ask for the slot at once. A crash after the bake time counts for the group."""
+    host = judge.host
+    nodes = f'nodes = ["http://{judge.store.host.address}:2379"]'
+    host.shell("systemctl stop etcd-py-agent && rm -r /var/lib/etcd-py-agent/* /etc/judge/*")
+    host.shell("rm -f /etc/etcd-py-agent/conf.d/lazy.toml")
+    host.write("/etc/etcd-py-agent/agent.toml", f'{nodes}\n[rollout]\ngroup = "web"\nmax_failures = 0\n')
+    with judge.event("grouped", starts=1, boots=True):
+        judge.shut_down()
+        judge.put("grouped")
+        host.start()
+    host.shell(f"sed -i s,{KEY},/late, /etc/etcd-py-agent/conf.d/unchecked.toml")
+    judge.store.shell("etcdctl put /late grouped")
+    host.shell("systemctl reload etcd-py-agent && etcd-py-agent apply unchecked")
+    judge.store.shell("etcdctl put /late bad")
+    host.wait_for("sleep 1; etcd-py-agent rollout status web --resource unchecked | grep HALTED")
+    with judge.event("grouped", starts=0):
+        judge.store.shell("etcdctl put /late grouped")
 
 
 def test_a_mistake_in_a_resource_file(judge):

@@ -100,6 +100,9 @@ class MemoryStore:
             self.watches[above] = watch
             return watch
 
+    def learn_members(self) -> None:
+        """It has one member for ever."""
+
     def close(self) -> None:
         for watch in self.watches.values():
             watch.cancel()

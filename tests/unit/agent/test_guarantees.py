@@ -5,8 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_agent import AgentError, Applied, ReloadError, hookimpl, units
+from etcd_agent import Activity, AgentError, Applied, ReloadError, ServiceState, hookimpl, units
 from etcd_agent.apply.applier import exit_status
+from etcd_agent.apply.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
 from etcd_agent.model.results import APPLIED, ROLLED_BACK
 from etcd_client import PermissionDenied
@@ -116,3 +117,24 @@ def test_keys_that_the_agent_may_not_read_do_not_hold_up_the_boot(tmp_path, monk
     with running(monkeypatch, configure(tmp_path, head='start_grace = "10ms"'), Denying()) as live:
         wait_until(lambda: "READY=1" in live.sent)
         assert not live.agent.ready
+
+
+def test_no_plugin_is_called_under_the_lock_of_the_gate(tmp_path):
+    """It could run a command, and then wait for a worker's place that another pass keeps at that lock."""
+    calls = []
+
+    class Stopped:
+        @hookimpl
+        def agent_observe(self):
+            calls.append("plugin")
+            return ServiceState("app", Activity.STOPPED)
+
+    class Gate:
+        def reconcile(self, resource, snapshot, observe, apply, force):
+            calls.extend(["lock", observe().is_service_stopped])
+
+    config = configure(tmp_path, head='[rollout]\ngroup = "web"')
+    applier, context = make_applier(config, Stopped())
+    applier._gate, context._startup = Gate(), Startup(print)
+    applier.run(config.resources[0], snapshot({KEY: "new"}))
+    assert calls == ["plugin", "lock", True]

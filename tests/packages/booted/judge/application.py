@@ -1,7 +1,7 @@
 """An application for booted machines: application.py PORT SECONDS_TO_START ON_BAD_VALUE.
 
 It answers with the variable VALUE. With a value that begins with "bad" it answers 503 ("sick"), or exits
-with the given status.
+with the given status. With port 0 it takes its socket from systemd.
 """
 
 import http.server
@@ -28,7 +28,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 time.sleep(float(start_s))
 if is_bad and on_bad_value != "sick":
     sys.exit(int(on_bad_value))
-server = http.server.HTTPServer(("127.0.0.1", int(port)), Handler)
+is_socket_activated = port == "0"
+server = http.server.HTTPServer(("127.0.0.1", int(port)), Handler, bind_and_activate=not is_socket_activated)
+if is_socket_activated:
+    server.socket = socket.socket(fileno=3)
 if address := os.environ.get("NOTIFY_SOCKET"):
     socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1", address)
 server.serve_forever()
