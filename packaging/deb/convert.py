@@ -37,7 +37,7 @@ NAMES = {
     r"libgcc_s\.so\.1.*": "libgcc-s1",
     r"libstdc\+\+\.so\.6.*": "libstdc++6",
     r"libz\.so\.1.*": "zlib1g",
-    r"(systemd|ansible-core|prometheus)": r"\1",
+    r"(systemd|logrotate|ansible-core|prometheus)": r"\1",
     r"etcd|etcdutl": "etcd-server",
     r"etcdctl": "etcd-client",
     # Essential on Debian, replaced by systemd-sysusers, or internal to rpm.

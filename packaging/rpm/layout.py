@@ -24,7 +24,7 @@ FOLDER_OF = {"encryption": "sqlite3mc"}
 """The folder below ROOT of a package whose modules have the names of others; the rest is in site-packages."""
 
 PACKAGE_OF = {
-    "apsw": "server", "protobuf": "server", "google-crc32c": "server", "javaproperties": "server",
+    "apsw": "server", "protobuf": "server", "google-crc32c": "server",
     "jinja2": "agent", "markupsafe": "agent", "pluggy": "agent", "tomli-w": "agent", "tomlkit": "agent",
     "jsonschema": "agent", "jsonschema-specifications": "agent", "referencing": "agent", "rpds-py": "agent",
     "attrs": "agent", "google-re2": "agent", "apsw-sqlite3mc": "encryption",
