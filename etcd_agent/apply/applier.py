@@ -19,12 +19,13 @@ from functools import partial
 from etcd_agent.apply.announcer import Announcer
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.declared_secrets import DeclaredSecrets
 from etcd_agent.apply.hardening import with_remedy
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.one_pass import Pass, unchanged
 from etcd_agent.apply.plan import Plan
 from etcd_agent.apply.planner import Planner
-from etcd_agent.apply.redact import cleaned, concealed, masked
+from etcd_agent.apply.redact import Result, cleaned, concealed, masked
 from etcd_agent.apply.sensitive import SensitiveKeys
 from etcd_agent.disk.generations import Generation
 from etcd_agent.disk.manifest import Manifest, Phase
@@ -54,6 +55,7 @@ class ResourceApplier:
         gate: Gate | None = None,
         audit: Audit | None = None,
         limits: RenderLimits | None = None,
+        declared: DeclaredSecrets | None = None,
     ) -> None:
         """Raises ConfigError for a resource whose plugin settings are refused, and for a broken plugin that
         could have refused a change.
@@ -64,6 +66,7 @@ class ResourceApplier:
         self._plugins = plugins
         self._context = context
         self._gate = gate
+        self._declared = declared
         self._sensitive = SensitiveKeys(config.resources, context)
         self._announcer = Announcer(config.host_id, plugins, audit, context.manifest)
         self._planner = Planner(config, plugins, context)
@@ -208,9 +211,11 @@ class ResourceApplier:
         with self._concealed(resource, snapshot):
             try:
                 outcome, before = self._pass(resource, snapshot, Timing.NOW, Override.NONE).roll_back(number)
+            except AgentError as error:
+                raise self._without_declared(resource, snapshot, error) from error.__cause__
             finally:
                 self._context.end(resource)
-            outcome = cleaned(outcome)
+            outcome = self._without_declared(resource, snapshot, cleaned(outcome))
             self._announcer.announce(resource, outcome, before, None, time.monotonic() - started_s)
         return outcome
 
@@ -233,11 +238,15 @@ class ResourceApplier:
                 logger.debug("%s: unexpected", resource.name, exc_info=True)
                 result = unexpected(error)
             self._context.end(resource)
-            result = cleaned(result)
+            result = self._without_declared(resource, one_pass.snapshot, cleaned(result))
             self._announcer.announce(
                 resource, result, before, one_pass.snapshot, time.monotonic() - started_s
             )
         return result
+
+    def _without_declared(self, resource: Resource, snapshot: Snapshot | None, result: Result) -> Result:
+        """Mask the declared secrets in a result, from which reports and a group's records are made."""
+        return self._declared.cleaned(resource.name, snapshot, result) if self._declared else result
 
     def _concealed(
         self, resource: Resource, snapshot: Snapshot | None

@@ -8,6 +8,7 @@ otherwise do the work themselves.
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
 from collections.abc import Mapping
@@ -38,6 +39,8 @@ from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
 from etcd_agent.store.layers import with_readable_layers
 
+_PATIENCE_S = 20.0
+
 
 @click.command()
 @resource_argument
@@ -62,18 +65,24 @@ def apply(load_config: LoadConfig, name: str, force: bool) -> None:
         config = with_readable_layers(config, store)
         (resource,) = selected(config, [name])
         with group_applier(config, store, [resource]) as applier:
-            outcome = _apply(config, store, applier, resource, force=force)
+            outcome = _apply(config, store, applier, resource, force=force, patience_s=_PATIENCE_S)
     _end(answer_of(outcome))
 
 
 def _apply(
-    config: AgentConfig, store: Store, applier: ResourceApplier, resource: Resource, *, force: bool = False
+    config: AgentConfig,
+    store: Store,
+    applier: ResourceApplier,
+    resource: Resource,
+    *,
+    force: bool = False,
+    patience_s: float = math.inf,
 ) -> PassOutcome:
     def run() -> PassOutcome:
         return applier.run(resource, read(config, store, resource), force=force)
 
     with progress(f"applying {resource.name}"):
-        return in_turn(resource, run, waits_for_people=False)
+        return in_turn(resource, run, waits_for_people=False, patience_s=patience_s)
 
 
 @click.command()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ from etcd_agent.fleet.sharing import open_gate
 from etcd_agent.model.results import WAITING, PassOutcome
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
+from etcd_client._fleet.protocol.codes import WaitReason
 
 _SLOT_WAIT_S = 1.0
 
@@ -29,16 +31,28 @@ def group_applier(
     own = replace(config, resources=tuple(resources))  # the group must not wait for the others
     gate = open_gate(own, store.client, lambda name: None) if config.rollout.group else None
     try:
-        yield applier_of(config, gate)
+        yield applier_of(config, gate, store if gate else None)
     finally:
         if gate is not None:
             gate.close()
 
 
-def in_turn(resource: Resource, run: Callable[[], PassOutcome], *, waits_for_people: bool) -> PassOutcome:
-    """Repeat a pass until its group lets it through, or until only a person can change that."""
+def in_turn(
+    resource: Resource,
+    run: Callable[[], PassOutcome],
+    *,
+    waits_for_people: bool,
+    patience_s: float = math.inf,
+) -> PassOutcome:
+    """Repeat a pass until its group lets it through, or the rollout has stopped.
+
+    It waits for other hosts, which may bake for hours, no longer than ``patience_s``.
+    """
+    gives_up_at = time.monotonic() + patience_s
     while (outcome := run()).kind == WAITING:
         if not waits_for_people and outcome.wait_reason and outcome.wait_reason.needs_operator:
+            break
+        if outcome.wait_reason in (WaitReason.STAGE, WaitReason.SLOT) and time.monotonic() >= gives_up_at:
             break
         with progress(f"{resource.name} waits for a slot of its rollout group"):
             time.sleep(_SLOT_WAIT_S)

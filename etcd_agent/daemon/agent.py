@@ -148,7 +148,7 @@ class Agent:
         self._store = Store(config)
         config = self._config = with_readable_layers(config, self._store)
         self._services = Services(config, self._store.client, self._wake)
-        self._applier = self._make_applier(config, self._services, plugins)
+        self._applier = self._make_applier(config, self._services, self._store, plugins)
         self._scheduler = Scheduler(
             config.backend.retry,
             config.interval_s,
@@ -165,7 +165,7 @@ class Agent:
         self._planner: PlanResponder | None = None
 
     def _make_applier(
-        self, config: AgentConfig, services: Services, plugins: PluginSet | None = None
+        self, config: AgentConfig, services: Services, store: Store, plugins: PluginSet | None = None
     ) -> ResourceApplier:
         plugins = plugins or PluginSet(config.plugins, passes.builtin_plugins())
         return passes.make_applier(
@@ -177,6 +177,7 @@ class Agent:
             startup=self._startup,
             sleep=self._sleep,
             on_swap=lambda name: self._inbox.put(_Swapping(name)),
+            store=store if config.report.enabled or config.rollout.group else None,
         )
 
     def _sleep(self, seconds: float) -> None:
@@ -356,6 +357,8 @@ class Agent:
         if isinstance(result, PassOutcome) and result.wait_reason in _SHORT_WAITS:
             self._expecting_slot.add(resource.name)
         self._scheduler.finished(resource, result, now, pending=message.pending, complete=message.complete)
+        if message.key_mark is not None:
+            self._services.saw_keys(resource.name, message.key_mark)
         if message.went_back and resource in self._config.resources:
             self._scheduler.changed(resource, now)  # only a pass with the keys can tell whether they are held
         self._metrics.passed(resource.name, result, message.duration_s)
@@ -457,7 +460,7 @@ class Agent:
         if new_store or self._services.differ(config):
             services = Services(config, store.client, self._wake)
         try:
-            applier = self._make_applier(config, services)
+            applier = self._make_applier(config, services, store)
             for resource in config.resources:
                 applier.check_templates(resource)
             self._endpoints.change(config)

@@ -7,11 +7,13 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.apply.audit import Audit
 from etcd_agent.apply.context import ApplyContext
+from etcd_agent.apply.declared_secrets import DeclaredSecrets
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.startup import Startup
 from etcd_agent.daemon.control import Order
@@ -24,6 +26,7 @@ from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import APPLIED, WAITING, PassOutcome, Snapshot
 from etcd_agent.model.service import LONGEST_START_TIMEOUT_S
 from etcd_agent.model.settings import AgentConfig, Resource
+from etcd_agent.store.follower import Store, declared_secrets
 
 logger = logging.getLogger(__name__)
 
@@ -45,8 +48,9 @@ def make_applier(
     startup: Startup | None = None,
     sleep: Callable[[float], None] = time.sleep,
     on_swap: Callable[[str], None] = lambda name: None,
+    store: Store | None = None,
 ) -> ResourceApplier:
-    """The applier for the resources of a configuration.
+    """The applier for the resources of a configuration. With ``store``, it masks the secrets declared there.
 
     Raises ConfigError for refused settings of a plugin.
     """
@@ -66,12 +70,15 @@ def make_applier(
         on_swap=on_swap,
     )
     audit = Audit(f"{config.state_dir}/audit.jsonl")
-    return ResourceApplier(config, plugins, context, gate=gate, audit=audit, limits=config.render)
+    declared = DeclaredSecrets(partial(declared_secrets, store)) if store else None
+    return ResourceApplier(
+        config, plugins, context, gate=gate, audit=audit, limits=config.render, declared=declared
+    )
 
 
-def applier_of(config: AgentConfig, gate: Gate | None = None) -> ResourceApplier:
+def applier_of(config: AgentConfig, gate: Gate | None = None, store: Store | None = None) -> ResourceApplier:
     """An applier with plugins of its own. Raises ConfigError."""
-    return make_applier(config, PluginSet(config.plugins, builtin_plugins()), gate=gate)
+    return make_applier(config, PluginSet(config.plugins, builtin_plugins()), gate=gate, store=store)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +93,8 @@ class Finished:
     complete: bool
     duration_s: float
     went_back: bool = False
+    key_mark: tuple[int, int] | None = None
+    """The newest revision and the number of its keys: a put raises the one, a deletion lowers the other."""
 
 
 def run(
@@ -134,7 +143,8 @@ def run(
         logger.exception("%s: unexpected", resource.name)
         result = AgentError(f"{type(error).__name__}: {error} (a bug of the agent; see its log)")
     took_s = time.monotonic() - started_s
-    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back))
+    key_mark = (snapshot.data_revision, len(snapshot.entries)) if snapshot else None
+    report(Finished(resource, result, pending, snapshot is not None, took_s, goes_back, key_mark))
     if order is not None:
         order.answer.put(answer_of(result))
 

@@ -2,8 +2,9 @@
 
 The states are those of OpAMP's remote configuration status. Only changes are written, and changes within
 ``settle_s`` are written together. A resource that passes through PENDING and APPLYING back to its old state
-causes no report, and a new revision alone waits for another change or ``REVISION_S``. A report contains no
-value from the store, and for a resource with a sensitive file not even the text of an error.
+causes no report. A new revision alone is reported only if the resource's keys have changed, and waits for
+``REVISION_S``; so an idle agent writes nothing. A report contains no value from the store, and for a resource
+with a sensitive file not even the text of an error.
 
 The main loop passes each status on without waiting; a thread writes them. While the store is unreachable,
 the newest status of each resource is kept, and written afterwards.
@@ -125,6 +126,8 @@ class StoreReporter:
         self._news = threading.Condition()
         self._latest: dict[str, dict[str, Any]] = {}
         self._written: dict[str, dict[str, Any]] = {}
+        self._key_marks: dict[str, object] = {}
+        self._written_key_marks: dict[str, object] = {}
         self._lease: Lease | None = None
         self._closing = False
         self._revisions_at = clock() + REVISION_S
@@ -138,6 +141,11 @@ class StoreReporter:
         with self._news:
             self._latest[status.name] = document
             self._news.notify()
+
+    def saw_keys(self, name: str, mark: object) -> None:
+        """Note which keys a pass has had, after its status. ``mark`` differs whenever the keys do."""
+        with self._news:
+            self._key_marks[name] = mark
 
     def offered(self, services: Sequence[Document]) -> None:
         """Queue the state of the host's registered services, if it has changed."""
@@ -196,8 +204,13 @@ class StoreReporter:
             name: document
             for name, document in self._latest.items()
             if is_news(self._written.get(name), document)
-            or (are_revisions_due and document != self._written.get(name))
+            or (are_revisions_due and self._has_newer_keys(name))
         }
+
+    def _has_newer_keys(self, name: str) -> bool:
+        """Whether the written revision may be from before the resource's keys last changed. With the lock."""
+        has_changed = self._key_marks.get(name) != self._written_key_marks.get(name)
+        return has_changed and self._latest[name] != self._written.get(name)
 
     def _write(self) -> None:
         """Write the due reports, and the host's own if it has changed. Raises EtcdError."""
@@ -205,6 +218,7 @@ class StoreReporter:
         lease = self._renewed_lease()
         with self._news:
             due, about = self._due(), self._about
+            marks = {name: self._key_marks.get(name) for name in due}
             if self._clock() >= self._revisions_at:
                 self._revisions_at = self._clock() + REVISION_S
         puts = [self._put(self._resource_key(name), document) for name, document in due.items()]
@@ -214,6 +228,7 @@ class StoreReporter:
             self._client.txn(success=batch)
         with self._news:
             self._written.update(due)
+            self._written_key_marks.update(marks)
             self._written_about = about
 
     def _note_expiry(self) -> None:

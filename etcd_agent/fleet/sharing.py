@@ -73,6 +73,11 @@ class Services:
         if self._reporter is not None:
             self._reporter.changed(status)
 
+    def saw_keys(self, name: str, mark: object) -> None:
+        """Tell the reporter which keys a pass has had."""
+        if self._reporter is not None:
+            self._reporter.saw_keys(name, mark)
+
     def report_offered(self) -> None:
         """Report the state of the host's services, if it has changed."""
         if self._reporter is not None:

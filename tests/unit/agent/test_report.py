@@ -8,15 +8,25 @@ from unittest.mock import Mock
 
 import pytest
 
+from etcd_agent.apply.declared_secrets import DeclaredSecrets
 from etcd_agent.daemon.scheduler import Scheduler
-from etcd_agent.errors import ConfigError
-from etcd_agent.fleet.report import check_prefixes, document_of, is_news
+from etcd_agent.errors import CheckError, ConfigError, StoreError
+from etcd_agent.fleet.report import StoreReporter, check_prefixes, document_of, is_news
 from etcd_agent.fleet.sharing import open_gate
-from etcd_agent.model.results import UNCHANGED, PassOutcome, ResourceStatus, State
+from etcd_agent.model.results import (
+    ROLLED_BACK,
+    UNCHANGED,
+    Entry,
+    PassOutcome,
+    ResourceStatus,
+    Snapshot,
+    State,
+)
 from etcd_agent.model.settings import Report, Retry, Rollout
 from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client._fleet.protocol.paths import host_key
 from etcd_client._fleet.protocol.records import MAX_ERROR
+from etcd_client._tools.secrets import Secrets
 from tests.unit.agent.support import load_config
 
 STATUS = ResourceStatus("web", State.APPLIED, 7, 10.0004, hash="abc", drift=("/etc/web.conf",))
@@ -106,3 +116,32 @@ def test_a_pass_without_keys_is_not_reported_as_applied(tmp_path: Path) -> None:
     scheduler.started(resource, 0.2)
     scheduler.finished(resource, PassOutcome(UNCHANGED, 5, hash="h"), 0.3, pending=False, complete=True)
     assert (said[-1].state, said[-1].revision) == (State.APPLIED, 5)
+
+
+def test_a_revision_is_reported_only_after_a_change_of_the_keys(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(StoreReporter, "_run", lambda _: None)
+    monkeypatch.setattr(StoreReporter, "_renewed_lease", Mock())
+    client, clock = Mock(), Mock(return_value=0.0)
+    reporter = StoreReporter(load_config(tmp_path, {}, {}), client, clock=clock)
+    for revision, mark, writes in ((7, (5, 2), 1), (8, (5, 2), 1), (9, (5, 1), 2), (10, (5, 1), 2)):
+        reporter.changed(replace(STATUS, revision=revision, since=revision))
+        reporter.saw_keys("web", mark)
+        clock.return_value += 600
+        reporter._write()
+        assert client.txn.call_count == writes
+
+
+def test_declared_secrets_are_in_no_result() -> None:
+    def keys(password: bytes) -> Snapshot:
+        return Snapshot(1, 2, {"/app/password": Entry(password, 2), "/app/host": Entry(b"db.example", 2)})
+
+    read = Mock(side_effect=[StoreError("down"), Secrets({"/app": ["password"]}), StoreError("down")])
+    declared, text = DeclaredSecrets(read), "Tulip8garden, Rose9meadow at db.example"
+    declared.cleaned("web", keys(b"Tulip8garden"), PassOutcome(UNCHANGED, 2))
+    assert not read.called
+    for shown in ("***, *** at ***", "***, *** at db.example"):
+        assert str(declared.cleaned("web", keys(b"Rose9meadow"), CheckError(text))) == shown
+    outcome = PassOutcome(ROLLED_BACK, 2, error=text).with_findings(
+        held=text, unhealthy=text, warnings=(text,)
+    )
+    assert str(declared.cleaned("web", None, outcome)).count(shown) == 4

@@ -1,0 +1,64 @@
+"""Masks what ``etcd-pyctl secret add`` has declared in the result of a pass, which other people can read.
+
+The declarations are read only for a result with an error or a warning, so a good pass costs no request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from etcd_agent.apply import redact
+from etcd_agent.errors import AgentError, StoreError
+from etcd_agent.model.results import APPLIED, UNCHANGED, Entry, Snapshot
+from etcd_client._tools.secrets import Secrets
+from etcd_client.types import to_bytes
+
+
+class DeclaredSecrets:
+    """``read`` returns the store's declarations, or raises StoreError."""
+
+    def __init__(self, read: Callable[[], Secrets]) -> None:
+        self._read = read
+        self._declared = Secrets({"/**": ()})  # Until the store has answered, any value may be a secret.
+        self._latest: dict[str, Mapping[str, Entry]] = {}
+        self._applied: dict[str, Mapping[str, Entry]] = {}
+
+    def cleaned(self, name: str, snapshot: Snapshot | None, result: redact.Result) -> redact.Result:
+        """Return the result without the secrets among the resource's newest keys and those of its files."""
+        if snapshot is not None:
+            self._latest[name] = snapshot.entries
+        tables = [self._latest.get(name, {}), self._applied.get(name, {})]
+        secrets = redact.Secrets(
+            lambda: self._parts(tables, is_store_up=snapshot is not None),
+            lambda: (key for entries in tables for key in entries),
+        )
+
+        def masked(text: str) -> str:
+            return text and secrets.masked(text)
+
+        if isinstance(result, StoreError):  # It quotes no file, and another request would fail too.
+            return result
+        if isinstance(result, AgentError):
+            text = masked(str(result))
+            return result if text == str(result) else type(result)(text)
+        if result.kind in (APPLIED, UNCHANGED):
+            self._applied[name] = tables[0]
+        findings = result.findings
+        findings = replace(
+            findings,
+            held=masked(findings.held),
+            unhealthy=masked(findings.unhealthy),
+            warnings=tuple(map(masked, findings.warnings)),
+        )
+        return replace(result, error=masked(result.error), findings=findings)
+
+    def _parts(self, tables: Sequence[Mapping[str, Entry]], *, is_store_up: bool) -> Iterator[bytes]:
+        """Yield the secret parts of the values, by the newest declarations that can be had."""
+        if is_store_up:
+            with suppress(StoreError):
+                self._declared = self._read()
+        for entries in tables:
+            for key, entry in entries.items():
+                yield from self._declared.parts(to_bytes(key), entry.value)
