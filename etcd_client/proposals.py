@@ -129,10 +129,11 @@ class Proposals:
             text = f"this user may not read proposals below {printable(self._span.key)}"
             raise PermissionDenied(text, code=error.code) from error
 
-    def propose(self, changes: Sequence[KeyChange], *, note: str = "") -> int:
+    def propose(self, changes: Sequence[KeyChange], *, note: str = "", reuse: bool = False) -> int:
         """Returns the number. Raises InputError, PermissionDenied, and FailedPrecondition at MAX_OPEN.
 
-        Keys keep their leases when they are approved, whatever `keeps_lease` says.
+        Keys keep their leases when they are approved, whatever `keeps_lease` says. reuse: if a proposal of
+        the same changes is open, return its number instead.
         """
         check_note(note)
         folder = check(changes)
@@ -142,6 +143,8 @@ class Proposals:
             spans = self._spans() if self._given_user else [Span(*prefix_of(prefix))]
             for _ in range(MAX_OPEN):  # an attempt only fails if another proposal was made
                 counts = [self._client.range(*_ends(each), count_only=True) for each in spans]
+                if reuse and (number := self._same_as(changes, prefix)):
+                    return number
                 if sum(each.count for each in counts) >= MAX_OPEN:
                     raise FailedPrecondition(
                         f"{MAX_OPEN} proposals are open, which is the limit: approve, reject or withdraw some"
@@ -157,9 +160,21 @@ class Proposals:
             ) from error
         raise Conflict("other proposals keep being made")
 
+    def _same_as(self, changes: Sequence[KeyChange], prefix: bytes) -> int:
+        """The number of an open proposal with the same values for the same versions of the keys, or 0."""
+        essence = attrgetter("key", "value", "mod_revision")
+        wanted = set(map(essence, changes))
+        for proposal in self._open_in([Span(*prefix_of(prefix))])[0]:
+            if not proposal.problem and set(map(essence, proposal.changes)) == wanted:
+                return proposal.number
+        return 0
+
     def open(self) -> tuple[list[Proposal], int]:
         """The oldest MAX_OPEN proposals, and the number of all."""
-        pages = (self._client.range(*_ends(each), keys_only=True) for each in self._spans())
+        return self._open_in(self._spans())
+
+    def _open_in(self, spans: Sequence[Span]) -> tuple[list[Proposal], int]:
+        pages = (self._client.range(*_ends(span), keys_only=True) for span in spans)
         listed = sorted((kv for page in pages for kv in page.kvs), key=attrgetter("mod_revision"))
         uses = Counter(kv.mod_revision for kv in listed)
         # One at a time, because all values together can exceed the size of a response.

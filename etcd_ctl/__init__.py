@@ -46,6 +46,10 @@ FAMILIES = {
         "secret": "data.secrets:secret",
         "service": "data.services:service",
     },
+    "Hosts": {
+        "fleet": "fleet.commands:fleet",
+        "rollout": "fleet.commands:rollout",
+    },
     "Cluster": {
         "endpoint": "cluster.endpoints:endpoint",
         "cluster-health": "v2.cluster:cluster_health_v3",
@@ -114,6 +118,11 @@ def commands(**options: Any) -> None:
       3    txn, watch: the input cannot be used
       4    the value of an option, or the output format, is not supported
       5    the server ended the watch, or there is no whole snapshot
+      6    fleet, rollout: hosts need attention; --wait: the rollout is paused
+      7    --check, --wait: the hosts or an approver have rejected the change
+      8    --wait: it has failed, or was undone
+      9    --wait: another write has replaced it
+      10   --wait: the time is up
       128  the arguments are wrong
       130  interrupted
     """

@@ -32,7 +32,7 @@ def options(context: click.Context) -> None:
     click.echo(formatter.getvalue(), nl=False)
 
 
-@click.command()
+@click.command(short_help="Print the version.")
 @ignored_options
 def version() -> None:
     """Print the version of etcdctl whose commands this program has, and its own.

@@ -17,6 +17,8 @@ from etcd_common.display.questions import NoTerminal, require_confirmation
 
 FAILED, CONNECTION, INPUT, FEATURE, ENDED, ARGUMENTS, INTERRUPTED = 1, 2, 3, 4, 5, 128, 130
 """etcdctl's exit statuses (pkg/cobrautl/error.go), and that of an interruption from the keyboard."""
+NEEDS_OPERATOR, REJECTED, NOT_APPLIED, REPLACED, TIMED_OUT = 6, 7, 8, 9, 10
+"""Those for hosts and rollouts."""
 UTILITY = "etcd-pyutl"
 ON_FILES = frozenset({"backup", "hashkv", "import", "sql", "snapshot restore", "snapshot status"})
 """Commands that are passed on to UTILITY, which is a part of the server."""
@@ -26,7 +28,7 @@ _OPTIONS_OF_V2 = frozenset(
      "--timeout", "--total-timeout", "--username"}
 )  # fmt: skip
 """Those with a value, which looks like a command to v3."""
-_ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "secret"})
+_ADDED = frozenset({"doctor", "grep", "log", "replace", "revert", "rollout", "secret"})
 """They do not take the beginning of an older command away: `g` stays `get`."""
 _ONLY_IN_FULL = frozenset({"grant", "invite", "join", "profile", "revoke"})
 """At the top level these have no short form, so that `rev` stays `revert`."""

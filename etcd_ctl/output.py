@@ -8,19 +8,17 @@ from typing import TYPE_CHECKING, Any
 from etcd_client.admin.gateway import call
 from etcd_common.display.progress import waiting
 from etcd_ctl.formats import show, write
-from etcd_ctl.notes import warn_of_lost_note
 
 if TYPE_CHECKING:
     from etcd_ctl.settings import Settings
 
 
 def show_answer(
-    settings: Settings, method: str, request: Mapping[str, Any] | None = None, *, note: str = "", **given: Any
+    settings: Settings, method: str, request: Mapping[str, Any] | None = None, **given: Any
 ) -> None:
     """Send a request and print the response. given: what the output has besides the response."""
     with settings.client() as client, waiting("waiting for the server"):
-        found = call(client, method, request, note=note)
-        warn_of_lost_note(client, note)
+        found = call(client, method, request)
     show(settings, method, found, **given)
 
 

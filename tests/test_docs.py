@@ -285,6 +285,20 @@ def all_commands(group: click.Group, names: str = "") -> dict[str, click.Command
     return found
 
 
+def test_no_summary_of_a_command_is_cut_off() -> None:
+    groups = [
+        ctl.commands,
+        *(group for group in ctl.commands.commands.values() if isinstance(group, click.Group)),
+    ]
+    for group in groups:
+        width = 72 - max(map(len, group.commands))  # on a terminal of 80 columns
+        assert not [
+            name
+            for name, command in group.commands.items()
+            if command.get_short_help_str(width).endswith("...")
+        ]
+
+
 def test_the_commands_of_the_command_line() -> None:
     text = section(read("docs/client.md"), "The command line")
     commands = all_commands(ctl.commands)

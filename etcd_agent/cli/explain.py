@@ -16,7 +16,6 @@ from itertools import islice
 import click
 
 from etcd_agent.apply.applier import ResourceApplier, snapshot_with
-from etcd_agent.cli.fleet import read_reports
 from etcd_agent.cli.support import CHANGES, LoadConfig, complete_key, store_of, unread
 from etcd_agent.cli.terminal import counted, echo, json_option, progress
 from etcd_agent.daemon import logs
@@ -28,6 +27,7 @@ from etcd_agent.store.follower import Store
 from etcd_agent.store.keyspace import View, in_subtree
 from etcd_agent.store.layers import with_readable_layers
 from etcd_client import EtcdError, PermissionDenied
+from etcd_client._fleet.commands.fleet import read_reports
 from etcd_client._fleet.protocol.reports import HostReports
 from etcd_client._fleet.views.hosts import table
 from etcd_common.display.streams import styled

@@ -42,6 +42,7 @@ from etcd_agent.operations.other_readers import other_readers
 from etcd_agent.operations.previews import preview_all
 from etcd_agent.operations.put import Put, affected_resources, check_unread_values
 from etcd_agent.store.follower import Store
+from etcd_client._fleet.operator.undone import write_warnings
 from etcd_client.changelog import note_warning
 from etcd_common.display.questions import is_confirmed
 from etcd_common.display.streams import joined, styled
@@ -349,7 +350,7 @@ def put(
     affected = affected_resources(config, change)
     check_access(config, (top for resource in affected for top in resource.ranges), change.keys)
     with store_of(config) as store:
-        pending = _prepare(store, change, guarded=planned)
+        pending = _prepare(config, store, change, guarded=planned)
         found = previews(config, store, affected, change, show_secrets=show_secrets)
         _warn_of_unread(config, change)
         if planned:
@@ -374,18 +375,22 @@ def put(
 def _put_unchecked(config: AgentConfig, change: Change, note: str, *, asks: bool) -> None:
     echo(styled("No host has checked this change: there is no agent on this machine.", fg="yellow"), err=True)
     with store_of(config) as store:
-        pending = _prepare(store, change, guarded=asks)
+        pending = _prepare(config, store, change, guarded=asks)
         if asks:
             echo(*map(str, pending.changes), err=True)
             warn_of_other_readers(config, store, change.keys)
         _write(store, pending, note, (), asks=asks)
 
 
-def _prepare(store: Store, change: Change, *, guarded: bool) -> Put:
+def _prepare(config: AgentConfig, store: Store, change: Change, *, guarded: bool) -> Put:
     pending = Put(store, change, guarded=guarded)
     for key in pending.losing_leases:
         name = printable(key.decode(errors="surrogateescape"))
         echo(f"Warning: {name} has a lease, and put makes it permanent; `etcd-pyctl edit` keeps it", err=True)
+    for warning in write_warnings(
+        store.client, config.rollout.prefix, config.credentials.username, change.keys
+    ):
+        echo(warning, err=True)
     return pending
 
 

@@ -6,13 +6,9 @@ import click
 
 from etcd_common.display.progress import waiting as progress
 from etcd_common.display.questions import is_confirmed, is_interactive
+from etcd_common.display.sizes import counted
 from etcd_common.display.streams import echo
 
 __all__ = ["counted", "echo", "is_confirmed", "is_interactive", "json_option", "progress"]
 
 json_option = click.option("--json", "as_json", is_flag=True, help="print JSON, for programs")
-
-
-def counted(count: int, noun: str) -> str:
-    """A number with its noun: ``"1 file"``, ``"2 files"``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -1,6 +1,7 @@
 """Answers the question what a value would change on this host, before the value is put.
 
     <prefix>/request/<id>         {key, value}, both in base64; written by the console, with a lease
+                                  or {changes: [{key, value}]}, where a value of null is a deletion
                                   or {proposal, number}: the key of a proposal in base64, and its number
     <prefix>/answer/<host>/<id>   {resources: [{name, diff, error}]}, with a lease of ``ANSWER_TTL_S``
 
@@ -54,13 +55,19 @@ def answers_prefix(config: AgentConfig) -> str:
 
 
 def parse_request(value: bytes) -> Change | None:
-    """Return the change in a request for one key; None if the request is not valid."""
+    """Return the change in a request with values; None if the request is not valid."""
     document = parse_object(value)
+    values, deleted = {}, []
     try:
-        key, proposed = (b64decode(document[name], validate=True) for name in ("key", "value"))
+        for change in document.get("changes", [document]):
+            key = key_text(b64decode(change["key"], validate=True))
+            if change["value"] is None and change is not document:
+                deleted.append(key)
+            else:
+                values[key] = b64decode(change["value"], validate=True)
     except (KeyError, TypeError, ValueError):
         return None
-    return Change({key_text(key): proposed})
+    return Change(values, tuple(deleted))
 
 
 def parse_proposal_request(value: bytes) -> tuple[bytes, int] | None:

@@ -1,5 +1,6 @@
 """What agents share through the store, for the agent and the command lines. No part of the public API.
 
+    commands/   ``fleet`` and ``rollout``, for both programs
     views/      lines and JSON documents for commands to print
     operator/   what people see of a rollout group, and what they can do with it
     state/      a group's records in memory, and the values of its last good state

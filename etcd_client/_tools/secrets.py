@@ -28,7 +28,7 @@ PREFIX = f"{SECRETS}/"
 _COPIES = (f"{LAST_GOOD}/".encode(), f"{PROPOSALS}/".encode())
 """These have values of any keys, compressed or in base64."""
 _PLAN_REQUEST = re.compile(rb"/plan/request/[^/]*\Z")
-"""Below the agents' prefix. Its value has a key and the value that is proposed for it, both in base64."""
+"""Below the agents' prefix. Its value has keys and the values that are proposed for them, in base64."""
 
 
 class Secrets:
@@ -97,8 +97,10 @@ class Secrets:
         return places(value, Fields([name for fields in found for name in fields]))
 
     def _proposes_secret(self, request: bytes) -> bool:
-        with suppress(ValueError, LookupError, TypeError, RecursionError):
-            return self.covers(b64decode(json.loads(request)["key"]))
+        with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            document = json.loads(request)
+            changes = document.get("changes", [document])
+            return any(self.covers(b64decode(change["key"])) for change in changes)
         return False
 
 

@@ -13,3 +13,8 @@ def size(size_bytes: int) -> str:
     tenths = (size_bytes * 20 // 1000**power + 1) // 2
     number = f"{tenths / 10:.1f}" if tenths < 100 else f"{tenths / 10:.0f}"
     return f"{number} {_SIZES[power]}"
+
+
+def counted(count: int, noun: str) -> str:
+    """A number with its noun: ``"1 file"``, ``"2 files"``."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -49,7 +49,7 @@ SCALE = {
 }
 
 
-@click.group()
+@click.group(short_help="Measure whether the cluster is fast enough.")
 def check() -> None:
     """Measure whether the cluster is fast enough: perf, datascale. Both write keys, and delete them.
 
@@ -119,7 +119,7 @@ def judged(measured: Measured, writes_per_s: int) -> bool:
     return good
 
 
-@check.command()
+@check.command(short_help="Measure the memory that many keys need.")
 @_LOAD
 @click.option("--prefix", default="/etcdctl-check-datascale/", show_default=True, help="Prefix of the keys.")
 @_COMPACT

@@ -13,7 +13,7 @@ SIZE = click.option(
 )
 
 
-@click.group()
+@click.group(short_help="Create tokens for new clusters.")
 def discovery() -> None:
     """Tokens at which the first members of a new cluster find each other: new.
 

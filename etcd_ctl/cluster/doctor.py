@@ -11,7 +11,15 @@ from etcd_client.internal_keys import AGENTS
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, styled
 from etcd_ctl.cluster.examination import Scope, are_all_down, examine, examine_endpoints, separate_endpoints
-from etcd_ctl.cluster.findings import CRITICAL, Finding, certificates, findings, no_quorum, separate_clusters
+from etcd_ctl.cluster.findings import (
+    CRITICAL,
+    Finding,
+    certificates,
+    findings,
+    no_quorum,
+    notices,
+    separate_clusters,
+)
 from etcd_ctl.cluster.observed import Cluster
 from etcd_ctl.commandline import Failure
 from etcd_ctl.faults import is_down
@@ -36,7 +44,7 @@ class _Plugin(click.Command):
             raise Failure(error.format_message().rstrip("."), UNKNOWN) from error
 
 
-@click.command(cls=_Plugin)
+@click.command(cls=_Plugin, short_help="Check the cluster, and say what to do.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON object.")
 @click.option(
     "--hashes/--no-hashes", default=True, help="Compare the members' keys; each reads all of its own."
@@ -114,6 +122,8 @@ def _show(cluster: Cluster, found: list[Finding], status: int) -> None:
             styled(f"{each.level}: {each.text}", fg="red" if each.level == CRITICAL else "yellow"),
             f"  {each.fix}",
         )
+    for text in notices(cluster):
+        echo(f"note: {text}")
     for text in sorted(cluster.unchecked):
         echo(f"not checked: {text}")
 
@@ -124,6 +134,7 @@ def _show_json(cluster: Cluster, found: list[Finding], status: int) -> None:
             "status": _STATUSES[status],
             "survives_failures": max(cluster.survives, 0),
             "findings": [each._asdict() for each in found],
+            **({"notes": notes} if (notes := list(notices(cluster))) else {}),
             "not_checked": sorted(cluster.unchecked),
         }
     )

@@ -100,7 +100,7 @@ def _asked(settings: Settings, endpoints: Sequence[str], method: str, what: str,
     return rows, complete
 
 
-@endpoint.command()
+@endpoint.command(short_help="Show the state of each endpoint.")
 @CLUSTER
 @with_settings
 def status(settings: Settings, *, cluster: bool) -> None:
@@ -116,7 +116,7 @@ def status(settings: Settings, *, cluster: bool) -> None:
         raise SystemExit(1)
 
 
-@click.command("status")
+@click.command("status", short_help="Show the state and version of each endpoint.")
 @CLUSTER
 @with_settings
 def own_status(settings: Settings, *, cluster: bool) -> None:
@@ -149,7 +149,7 @@ def own_version(settings: Settings, endpoint: str) -> str:
     return str(document.get("etcdpy", "")) if isinstance(document, dict) else ""
 
 
-@endpoint.command()
+@endpoint.command(short_help="Show the hash of the keys at each endpoint.")
 @CLUSTER
 @click.option("--rev", "revision", type=int, default=0, help="Hash the history up to this revision.")
 @with_settings

@@ -17,10 +17,12 @@ from typing import Any
 from etcd_client._fleet.protocol.codes import State
 from etcd_client._fleet.protocol.reports import hosts_of
 from etcd_client.admin.gateway import Message, call
+from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
 from etcd_client.changeset import stored
 from etcd_client.client import Client
 from etcd_client.errors import Corrupt, EtcdError, PermissionDenied, RequestError, Unavailable, Unsupported
+from etcd_client.internal_keys import PROPOSALS
 from etcd_client.ops import prefix_of, range_body
 from etcd_client.past import revision_at
 from etcd_client.types import KeyValue
@@ -77,6 +79,7 @@ def examine(settings: Settings, scope: Scope) -> Cluster:
         return cluster
     # The endpoints that were given may be those of the sick member.
     with settings.client(*(each.url for each in cluster.reading), lasting=True) as client:
+        cluster.proposals = _proposals(client, settings.user_name())
         _examine_keys(settings, client, cluster, scope)
     cluster.now_s = time.time()
     return cluster
@@ -326,8 +329,13 @@ def _agents(client: Client, prefix: str) -> dict[str, Agent]:
     agents = {}
     for host in hosts_of(prefix.removesuffix("/"), (kv for _, kv in _below(client, prefix))):
         failed = [name for name, report in host.resources.items() if report.get("state") in _FAILED]
+        unproven = [
+            (name, report["state"])
+            for name, report in host.resources.items()
+            if report.get("state") in (State.UNKNOWN, State.NOT_RUNNING)
+        ]
         expires = (host.about or {}).get("certificate_expires")
-        agents[host.name] = Agent(host.is_alive, failed, expires if isinstance(expires, int) else 0)
+        agents[host.name] = Agent(host.is_alive, failed, expires if isinstance(expires, int) else 0, unproven)
     return agents
 
 
@@ -342,6 +350,17 @@ def _rollouts(client: Client, prefix: str) -> dict[str, bytes]:
         if key.split("/")[1:2] in (["state"], ["halt"], ["coordinator"])
     }
     return {wanted[key]: kv.value for key, kv in stored(client, list(wanted)).items()}
+
+
+def _proposals(client: Client, user: str | None) -> list[int]:
+    """Read the numbers of the open proposals that the user may read. They say nothing about health."""
+    numbers = []
+    with suppress(EtcdError):
+        for span in Users(client).readable(user, Span(*prefix_of(f"{PROPOSALS}/"))):
+            numbers += [
+                kv.mod_revision for kv in client.range(span.key, span.range_end or None, keys_only=True).kvs
+            ]
+    return sorted(numbers)
 
 
 def _past(client: Client) -> dict[str, int]:

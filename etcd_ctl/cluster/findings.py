@@ -426,6 +426,23 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
                 yield Finding(WARNING, "rollout", text, show)
 
 
+def notices(cluster: Cluster) -> Iterator[str]:
+    """Yield what a person should know although it is no fault, and so does not change the exit status."""
+    if cluster.proposals:
+        numbers = _listed(list(map(str, cluster.proposals)))
+        yield f"proposals wait for approval: {numbers}; see etcd-pyctl proposal list"
+    for group in cluster.groups:
+        name = shlex.quote(group.paths.group)
+        for rollout in rollouts_of(group):
+            if rollout.state == RolloutPhase.PAUSED:
+                yield f"the rollout of {rollout.resource} is paused; see etcd-pyctl rollout status {name}"
+    running = [(host, agent) for host, agent in sorted(cluster.agents.items()) if agent.running]
+    if unproven := [
+        f"{name} on {host} is {state}" for host, agent in running for name, state in agent.unproven
+    ]:
+        yield f"{_listed(unproven)}; see etcd-pyctl fleet"
+
+
 def _listed(names: Sequence[str]) -> str:
     more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
     return ", ".join(names[:_MOST_NAMES]) + more

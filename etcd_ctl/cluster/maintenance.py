@@ -39,7 +39,7 @@ def list_(settings: Settings) -> None:
     show_answer(settings, "Alarm", {"action": "GET"})
 
 
-@alarm.command()
+@alarm.command(short_help="End all alarms.")
 @with_settings
 def disarm(settings: Settings) -> None:
     """End all alarms, after their cause has been removed, and print them.
@@ -57,7 +57,7 @@ def disarm(settings: Settings) -> None:
     show(settings, "Alarm", {"header": None, "alarms": ended})
 
 
-@click.command()
+@click.command(short_help="Return free space of the databases to the disk.")
 @CLUSTER
 @with_settings
 def defrag(settings: Settings, *, cluster: bool) -> None:
@@ -85,7 +85,7 @@ def defrag(settings: Settings, *, cluster: bool) -> None:
         raise SystemExit(1)
 
 
-@click.group()
+@click.group(short_help="Downgrade a cluster by one minor version.")
 def downgrade() -> None:
     """Downgrades by one minor version: validate, enable, cancel. etcd has them from version 3.5 on.
 

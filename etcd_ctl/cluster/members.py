@@ -36,7 +36,7 @@ _MEMBER = click.argument("name", metavar="MEMBER")
 _URLS = click.option("--peer-urls", default="", help="URLs of the member for other members, comma-separated.")
 
 
-@click.group()
+@click.group(short_help="List and change the members of the cluster.")
 def member() -> None:
     """Members of the cluster: list, add, remove, update, promote, replace. MEMBER is a name or an ID.
 
@@ -63,7 +63,7 @@ def list_(settings: Settings, *, consistency: str) -> None:
     show_answer(settings, "MemberList", {"linearizable": consistency == "l"})
 
 
-@member.command()
+@member.command(short_help="Add a member.")
 @click.argument("name")
 @click.argument("more", nargs=-1, metavar="")
 @_URLS

@@ -28,6 +28,8 @@ class Agent(NamedTuple):
     running: bool
     failed: Sequence[str] = ()
     certificate_expires: float = 0
+    unproven: Sequence[tuple[str, str]] = ()
+    """Its resources that are UNKNOWN or NOT_RUNNING, each with that state."""
 
 
 @dataclass(slots=True)
@@ -47,6 +49,8 @@ class Cluster:
     rollouts: Mapping[str, bytes] = field(default_factory=dict)
     past: Mapping[str, int] = field(default_factory=dict)
     unchecked: list[str] = field(default_factory=list)
+    proposals: Sequence[int] = ()
+    """The numbers of the open proposals that the user may read."""
 
     @property
     def running(self) -> list[tuple[Seen, Message]]:

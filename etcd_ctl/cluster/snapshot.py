@@ -26,7 +26,7 @@ def snapshot() -> None:
     """
 
 
-@snapshot.command()
+@snapshot.command(short_help="Save all data of one member to a file.")
 @click.argument("file")
 @with_settings
 def save(settings: Settings, file: str) -> None:

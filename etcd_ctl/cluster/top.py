@@ -46,7 +46,7 @@ class Sample(NamedTuple):
     error: str = ""
 
 
-@click.command()
+@click.command(short_help="Show live rates and latencies of the members.")
 @CLUSTER
 @click.option("--interval", type=click.FloatRange(min=0.1), default=2.0, show_default=True, help="Seconds.")
 @click.option("--count", type=click.IntRange(min=1), help="End after so many measurements.")

@@ -42,19 +42,20 @@ def transactions(
     return checked
 
 
-def make(client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "") -> None:
-    """Make the `transactions`. Raises Failure, which says what was made."""
-    made, total = 0, sum(map(len, parts))
+def make(client: Client, parts: Sequence[Sequence[KeyChange]], note: str = "") -> int:
+    """Make the `transactions`, and return the last revision. Raises Failure, which says what was made."""
+    made, revision, total = 0, 0, sum(map(len, parts))
     for each in parts:
         so_far = f"{made} of {total} changes were made"
         try:
-            changeset.write(client, each, note=note)
+            revision = changeset.write(client, each, note=note)
         except KeysChanged as error:
             raise Failure(f"{error}; {so_far}; run the command again") from None
         except EtcdError as error:
             unknown = f", and perhaps {len(each)} more" if isinstance(error, OutcomeUnknown) else ""
             raise Failure(f"{told(error)}; {so_far}{unknown}") from error
         made += len(each)
+    return revision
 
 
 def _accepted(

@@ -16,8 +16,8 @@ from etcd_ctl.data.changes import make, transactions
 from etcd_ctl.data.proposing import submit
 from etcd_ctl.data.secrets import secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
+from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.notes import NOTE, warn_of_lost_note
-from etcd_ctl.settings import Settings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -54,16 +54,17 @@ def carry_out(
     dry_run: bool,
     yes: bool,
     note: str,
-    propose_as: Settings | None = None,
+    propose: bool,
+    delivery: Delivery,
 ) -> None:
     """Check the changes, ask, and make or propose them.
 
     Raises Failure. Reviewers often may only read, so in a dry run that is no failure.
 
-    propose_as: with --propose, the settings. A proposal changes no key, so nobody is asked.
+    A proposal changes no key, so nobody is asked.
     """
-    if propose_as is not None:
-        submit(propose_as, client, changes, note, dry_run=dry_run)
+    if propose:
+        submit(delivery, client, changes, note, dry_run=dry_run)
         return
     denials: list[bool] = []
     with waiting(f"checking {len(changes)} changes"):
@@ -74,9 +75,11 @@ def carry_out(
         echo(
             f"Warning: these changes need {len(parts)} transactions; agents can see a part of them", err=True
         )
+    delivery.before(client, changes)
     if not dry_run:
         confirm(f"Make these {len(changes)} changes?", yes=yes)
         with waiting(f"making {len(changes)} changes"):
-            make(client, parts, note)
+            revision = make(client, parts, note)
         echo(f"{len(changes)} changes made")
         warn_of_lost_note(client, note)
+        delivery.after(client, changes, revision)

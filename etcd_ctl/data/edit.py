@@ -22,13 +22,14 @@ from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, submit
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference
+from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 
 _KEPT = re.compile(r"etcd-pyctl-(?P<key>[0-9a-f]{8})-rev(?P<revision>[0-9]{1,18})-")
 
 
-@click.command()
+@click.command(short_help="Edit a value in your editor.")
 @click.argument("key", shell_complete=complete_key)
 @click.option(
     "--file", "begun", type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -79,9 +80,10 @@ def edit(
                     os.unlink(path)
                     echo(f"saved at revision {revision}")
                     warn_of_lost_note(client, note)
+                    Delivery(settings).warn_of_undone(client, [key], revision - 1)
                     return
             elif _revision(client.get(key)) == change.mod_revision:
-                submit(settings, client, [change], note)
+                submit(Delivery(settings), client, [change], note)
                 os.unlink(path)
                 return
             now, secrets = client.get(key), secrets_of(client, show_secrets)

@@ -27,6 +27,7 @@ from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked,
 from etcd_ctl.data.selection import Selection
 from etcd_ctl.data.transfer import as_folder, some, warn
 from etcd_ctl.data.value_diff import difference, echo_diff
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.notes import warn_of_lost_note
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings, with_settings
@@ -118,7 +119,7 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
     return keys[name].value if name in keys else None
 
 
-@click.command()
+@click.command(short_help="Copy keys from one prefix to another.")
 @click.argument("source", shell_complete=complete_key)
 @click.argument("target", shell_complete=complete_key)
 @click.argument("names", nargs=-1)
@@ -132,9 +133,11 @@ def _value(keys: Keys, name: bytes) -> bytes | None:
 @plan_options
 @PROPOSE
 @with_settings
+@with_delivery
 def copy(
     settings: Settings,
     *,
+    delivery: Delivery,
     source: str,
     target: str,
     names: tuple[str, ...],
@@ -175,6 +178,10 @@ def copy(
         ]
         if not changes:
             echo("nothing to copy")
+            delivery.after(
+                client,
+                (KeyChange(present[name].key, present[name].value) for name in set(chosen) - set(differing)),
+            )
             return
         _refuse_foreign_keys(changes, origin, destination)
         show_plan(changes)
@@ -184,16 +191,17 @@ def copy(
         copied = {destination.prefix + name: wanted[name] for name in planned if name in wanted}
         _check_secrets(copied, secrets, is_allowed=allow_unmasked)
         if propose:
-            submit(settings, client, changes, note, dry_run=dry_run)
+            submit(delivery, client, changes, note, dry_run=dry_run)
             return
         unchanged = [
             compare.mod_revision(origin.prefix + name) == (wanted[name].mod_revision if name in wanted else 0)
             for name in planned
         ]
         _check_limits(client, changes, dry_run=dry_run)
+        delivery.before(client, changes)
         if not dry_run:
             confirm(f"Make these {len(changes)} changes?", yes=yes)
-            _write(client, changes, unchanged, note)
+            delivery.after(client, changes, _write(client, changes, unchanged, note))
 
 
 def _check_limits(client: Client, changes: Sequence[KeyChange], *, dry_run: bool) -> None:
@@ -211,14 +219,15 @@ def _check_limits(client: Client, changes: Sequence[KeyChange], *, dry_run: bool
         warn("this user may not make all of these changes")
 
 
-def _write(client: Client, changes: Sequence[KeyChange], conditions: Sequence[Compare], note: str) -> None:
+def _write(client: Client, changes: Sequence[KeyChange], conditions: Sequence[Compare], note: str) -> int:
     try:
-        changeset.write(client, changes, note=note, conditions=conditions)
+        revision = changeset.write(client, changes, note=note, conditions=conditions)
     except changeset.KeysChanged as error:
         cause = error if error.keys else "a key of the source has changed since the plan"
         raise Failure(f"{cause}; nothing was changed; run the command again") from None
     echo(f"{len(changes)} changes made")
     warn_of_lost_note(client, note)
+    return revision
 
 
 def _chosen(known: Sequence[bytes], names: Sequence[str], excluded: Sequence[str]) -> list[bytes]:

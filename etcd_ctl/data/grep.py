@@ -26,7 +26,7 @@ _CONTEXT = 100
 """Characters of a long line on each side of the match."""
 
 
-@click.command()
+@click.command(short_help="Find text in keys and values.")
 @click.argument("text")
 @click.argument("prefix", default="", shell_complete=complete_key)
 @click.option("-i", "--ignore-case", is_flag=True, help="Capital and small letters are the same.")

@@ -23,9 +23,9 @@ from etcd_common.display.streams import echo, write_lines
 from etcd_ctl.commandline import ARGUMENTS, FEATURE, Failure
 from etcd_ctl.completion import complete_key
 from etcd_ctl.data.proposing import PROPOSE, propose_deletion, propose_put
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.formats import as_text, show, write
-from etcd_ctl.notes import NOTE
-from etcd_ctl.output import show_answer
+from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
 
@@ -59,7 +59,7 @@ def span(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tu
     return to_bytes(key), None if range_end is None else to_bytes(range_end)
 
 
-@click.command()
+@click.command(short_help="Read a key, a range or a prefix.")
 @_KEY
 @_END
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
@@ -152,7 +152,8 @@ def range_request(
 @NOTE
 @PROPOSE
 @with_settings
-def put(settings: Settings, /, **options: Any) -> None:
+@with_delivery
+def put(settings: Settings, /, *, delivery: Delivery, **options: Any) -> None:
     """Write KEY. Without VALUE the value is read from standard input.
 
     \b
@@ -165,9 +166,42 @@ def put(settings: Settings, /, **options: Any) -> None:
     if options["propose"]:
         _refuse_in_proposal(options, "lease", "prev_kv", "ignore_value")
         value = b64decode(put_request(**options).get("value", ""))
-        propose_put(settings, to_bytes(options["key"]), value, note)
+        propose_put(delivery, to_bytes(options["key"]), value, note)
+    elif delivery.check or delivery.wait:
+        if options["ignore_value"]:
+            raise Failure("--check and --wait need a value: they exclude --ignore-value", ARGUMENTS)
+        _put_for_hosts(delivery, put_request(**options), note)
     else:
-        show_answer(settings, "Put", put_request(**options), note=note)
+        write_and_show(delivery, "Put", put_request(**options), note)
+
+
+def _put_for_hosts(delivery: Delivery, request: Json, note: str) -> None:
+    from etcd_client.changeset import KeyChange
+
+    changes = [KeyChange(b64decode(request.get("key", "")), b64decode(request.get("value", "")))]
+    with delivery.settings.client(lasting=True) as client:
+        delivery.before(client, changes)
+        response = call(client, "Put", request, note=note)
+        warn_of_lost_note(client, note)
+        show(delivery.settings, "Put", response)
+        delivery.after(client, changes, response["header"]["revision"])
+
+
+def write_and_show(delivery: Delivery, method: str, request: Json, note: str) -> None:
+    """Send a Put, DeleteRange or Txn, and print the response. The write comes before any other request."""
+    with delivery.settings.client() as client, waiting("waiting for the server"):
+        response = call(client, method, request, note=note)
+        warn_of_lost_note(client, note)
+        writes = [request]
+        if method == "Txn":
+            branch = request["success" if response["succeeded"] else "failure"]
+            writes = [
+                body for operation in branch for kind, body in operation.items() if kind != "request_range"
+            ]
+        keys = [b64decode(body.get("key", "")).decode("utf-8", "surrogateescape") for body in writes]
+        if keys:
+            delivery.warn_of_undone(client, keys, response["header"]["revision"] - 1)
+    show(delivery.settings, method, response)
 
 
 def _refuse_in_proposal(options: dict[str, Any], *names: str) -> None:
@@ -215,7 +249,7 @@ def set_(settings: Settings, *, key: str, value: str) -> None:
     write_lines(value)
 
 
-@click.command(name="del")
+@click.command(name="del", short_help="Delete a key, a range or a prefix.")
 @_KEY
 @_END
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
@@ -242,7 +276,7 @@ def delete(settings: Settings, /, **options: Any) -> None:
         )
         propose_deletion(settings, *keys, note)
     else:
-        show_answer(settings, "DeleteRange", delete_request(**options), note=note)
+        write_and_show(Delivery(settings), "DeleteRange", delete_request(**options), note)
 
 
 def delete_request(

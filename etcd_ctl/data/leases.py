@@ -31,7 +31,7 @@ def lease() -> None:
     """
 
 
-@lease.command()
+@lease.command(short_help="Create a lease.")
 @click.argument("ttl_s", type=int, metavar="TTL")
 @with_settings
 def grant(settings: Settings, *, ttl_s: int) -> None:
@@ -89,7 +89,7 @@ def list_(settings: Settings) -> None:
         show(settings, "LeaseLeases", _read(client, "LeaseLeases", {}))
 
 
-@lease.command("keep-alive")
+@lease.command("keep-alive", short_help="Keep renewing a lease.")
 @_LEASE
 @click.option("--once", is_flag=True, help="Renew it once.")
 @with_settings

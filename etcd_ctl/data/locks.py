@@ -27,7 +27,7 @@ def _go_on(number: int, frame: object) -> None:
     """Ignore a signal for the time in which another command runs: the terminal sends it the signal, too."""
 
 
-@click.command()
+@click.command(short_help="Wait for a lock, and hold it.")
 @click.argument("name")
 @click.argument("command", nargs=-1)
 @click.option("--ttl", "ttl_s", type=int, default=10, help="Seconds until a dead holder loses it.")
@@ -84,7 +84,7 @@ def _run(command: tuple[str, ...], held: Lock) -> None:
         raise Failure(f"command {command[0]} ended with exit status {status}", status)
 
 
-@click.command()
+@click.command(short_help="Take part in an election, or observe it.")
 @click.argument("name")
 @click.argument("proposal", required=False)
 @click.option("-l", "--listen", is_flag=True, help="Print the leaders instead of taking part.")

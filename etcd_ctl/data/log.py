@@ -34,7 +34,7 @@ from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_of
 
 
-@click.command()
+@click.command(short_help="Show who has changed which keys, and why.")
 @click.argument("prefix", default="", shell_complete=complete_key)
 @PATCH
 @click.option("-n", "--limit", type=click.IntRange(1), help="At most so many changes.")

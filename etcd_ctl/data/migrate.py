@@ -17,7 +17,7 @@ from etcd_ctl.settings import Settings, with_settings
 _REPORT_S = 2.0
 
 
-@click.command()
+@click.command(short_help="Copy the keys of the v2 API to v3.")
 @click.argument("destination", required=False)
 @click.option("--from-v3", is_flag=True, help="The reverse: copy keys of v3 into the tree of the v2 API.")
 @click.option("--prefix", default="/", help="Only the keys below this directory.")

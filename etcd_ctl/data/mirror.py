@@ -64,7 +64,7 @@ def settings_of_destination(settings: Settings, destination: str | None, **given
     )  # fmt: skip
 
 
-@click.command("make-mirror")
+@click.command("make-mirror", short_help="Mirror keys to another cluster.")
 @click.argument("destination")
 @click.option("--prefix", default="", help="Only keys with this prefix.")
 @click.option("--rev", "revision", type=int, default=0, help="Only changes from this revision on.")

@@ -36,7 +36,7 @@ from etcd_ctl.times import PastTime, chosen, revision_for
 _TITLES = ("revision", "time", "user", "change", "version", "value")
 
 
-@click.command()
+@click.command(short_help="Show the versions of a key.")
 @click.argument("key", shell_complete=complete_key)
 @click.option(
     "--audit-log",
@@ -116,7 +116,7 @@ def lines_of(events: tuple[Event, ...]) -> Iterator[str]:
         yield f"{event.kv.mod_revision} {event.kind.value}{value}"
 
 
-@click.command()
+@click.command(short_help="Compare two prefixes, or two points in time.")
 @click.argument("prefix", shell_complete=complete_key)
 @click.argument("other", required=False, shell_complete=complete_key)
 @click.option(

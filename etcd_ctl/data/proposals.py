@@ -25,6 +25,7 @@ from etcd_ctl.completion import complete_key
 from etcd_ctl.data.confirmation import show_plan
 from etcd_ctl.data.secrets import SHOW_SECRETS, secrets_of
 from etcd_ctl.data.value_diff import difference, echo_diff
+from etcd_ctl.fleet.options import AGENTS_PREFIX, Delivery, with_delivery
 from etcd_ctl.formats import Unsupported
 from etcd_ctl.notes import NOTE, warn_of_lost_note
 from etcd_ctl.output import write_json, write_table
@@ -55,7 +56,7 @@ def _proposals(settings: Settings, prefix: str) -> Iterator[tuple[Client, Propos
         yield client, Proposals(client, settings.user_name(), to_bytes(prefix))
 
 
-@click.group()
+@click.group(short_help="Review changes that wait for approval.")
 def proposal() -> None:
     """Changes that wait for approval: list, show, approve, reject, withdraw, roles.
 
@@ -175,10 +176,20 @@ def _document(review: Review, secrets: Secrets | None = None) -> dict[str, Any]:
 @SHOW_SECRETS
 @NOTE
 @with_settings
+@with_delivery
 def approve(
-    settings: Settings, *, number: int, prefix: str, yes: bool, digest: str | None, self_approve: bool,
-    unverified: bool, show_secrets: bool, note: str,
-) -> None:  # fmt: skip
+    settings: Settings,
+    *,
+    number: int,
+    prefix: str,
+    yes: bool,
+    digest: str | None,
+    self_approve: bool,
+    unverified: bool,
+    show_secrets: bool,
+    note: str,
+    delivery: Delivery,
+) -> None:
     """Show a proposal, ask, and make its changes in one transaction.
 
     Nothing is written if the proposal or one of its keys has changed since it was made.
@@ -187,17 +198,21 @@ def approve(
     Example:
       etcd-pyctl proposal approve 1204 -m 'checked on web-1'
     """
-    with _proposals(settings, prefix) as (client, proposals), _refusals("approve", number):
-        review = proposals.review(proposals.get(number))
-        if digest not in (None, review.proposal.digest):
-            raise FailedPrecondition(f"proposal {number} has the digest {review.proposal.digest}")
-        if not (yes and settings.write_out == "json"):
-            _show(review, secrets_of(client, show_secrets))
-        proposals.check_approval(review, own=self_approve, unverified=unverified)
+    with _proposals(settings, prefix) as (client, proposals):
+        with _refusals("approve", number):
+            review = proposals.review(proposals.get(number))
+            if digest not in (None, review.proposal.digest):
+                raise FailedPrecondition(f"proposal {number} has the digest {review.proposal.digest}")
+            if not (yes and settings.write_out == "json"):
+                _show(review, secrets_of(client, show_secrets))
+            proposals.check_approval(review, own=self_approve, unverified=unverified)
+        delivery.before(client, review.changes, review.proposal)
         confirm(f"Approve proposal {number}?", yes=yes, otherwise="--yes")
-        revision = proposals.approve(review, own=self_approve, unverified=unverified, comment=note)
+        with _refusals("approve", number):
+            revision = proposals.approve(review, own=self_approve, unverified=unverified, comment=note)
         _closed(settings, review.proposal, "approved", revision)
         warn_of_lost_note(client, note or review.proposal.note)
+        delivery.after(client, review.changes, revision)
 
 
 @proposal.command()
@@ -258,23 +273,40 @@ def _refusals(verb: str, number: int) -> Iterator[None]:
 @proposal.command()
 @click.argument("prefix", shell_complete=complete_key)
 @click.option("--name", help="The roles are NAME-reader, NAME-proposer, NAME-approver.  [default: of PREFIX]")
+@click.option(
+    "--group", "groups", multiple=True, help="A rollout group that the approver steers.  [default: all]"
+)
+@click.option("--pipeline", is_flag=True, help="Let the proposer use --check and --wait.")
+@AGENTS_PREFIX
 @with_settings
-def roles(settings: Settings, *, prefix: str, name: str | None) -> None:
+def roles(
+    settings: Settings,
+    *,
+    prefix: str,
+    name: str | None,
+    groups: tuple[str, ...],
+    pipeline: bool,
+    agents_prefix: str,
+) -> None:
     """Print the commands that create the roles for the folder PREFIX.
 
     A reader, such as an agent, reads the keys and their proposals. A proposer also writes proposals. Only an
-    approver writes the keys. With -w json the roles are in the form of `auth export`.
+    approver writes the keys, and steers rollouts. With -w json the roles are in the form of `auth export`.
 
     \b
     Example:
       etcd-pyctl proposal roles /shop/ | ETCDCTL_USER=root:PASSWORD sh -e
     """
+    from etcd_client._fleet.operator.roles import to_follow, to_steer
     from etcd_client.admin.access import Access, written
 
     name = name or "-".join(re.findall(r"\w+", prefix)) or "all"
-    if name.startswith("-") or not (name + prefix).isprintable():
+    if name.startswith("-") or not (name + prefix + agents_prefix).isprintable():
         raise Failure("expected printable names, and no dash at the start of --name", ARGUMENTS)
     found = {f"{name}-{role}": each for role, each in library.roles(to_bytes(prefix)).items()}
+    found[f"{name}-approver"] += to_steer(agents_prefix, groups)
+    if pipeline:
+        found[f"{name}-proposer"] += to_follow(agents_prefix)
     if settings.write_out == "json":
         write_json({"roles": written(Access(roles={n: frozenset(p) for n, p in found.items()}))["roles"]})
         return

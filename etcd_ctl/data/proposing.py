@@ -14,6 +14,7 @@ from etcd_client.client import Client
 from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import Failure
+from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.output import write_json
 from etcd_ctl.settings import Settings
 
@@ -24,26 +25,33 @@ PROPOSE = click.option("--propose", is_flag=True, help="Only propose it: see `et
 
 
 def submit(
-    settings: Settings, client: Client, changes: Sequence[KeyChange], note: str, *, dry_run: bool = False
+    delivery: Delivery, client: Client, changes: Sequence[KeyChange], note: str, *, dry_run: bool = False
 ) -> None:
     """Make the proposal and print its number. A dry run only checks its keys and its size."""
     from etcd_client import proposals
 
+    settings = delivery.settings
+    proposals.check(changes)
+    delivery.before(client, changes)
     if dry_run:
-        proposals.check(changes)
         return
-    number = proposals.Proposals(client, settings.user_name()).propose(changes, note=note)
+    number = proposals.Proposals(client, settings.user_name()).propose(changes, note=note, reuse=True)
     if settings.write_out == "json":
         write_json({"number": number, "state": "open"})
     else:
         echo(f"proposal {number} waits for approval")
+    delivery.after(client, changes, number, is_proposal=True)
 
 
-def propose_put(settings: Settings, key: bytes, value: bytes, note: str) -> None:
+def propose_put(delivery: Delivery, key: bytes, value: bytes, note: str) -> None:
     from etcd_client.changeset import KeyChange
 
-    with settings.client(lasting=True) as client:
-        submit(settings, client, [KeyChange.of(key, value, client.get(key))], note)
+    with delivery.settings.client(lasting=True) as client:
+        change = KeyChange.of(key, value, client.get(key))
+        if delivery.wait and change.old_value == value:  # A pipeline that is run again after the approval.
+            delivery.after(client, [change])
+        else:
+            submit(delivery, client, [change], note)
 
 
 def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, note: str) -> None:
@@ -59,4 +67,4 @@ def propose_deletion(settings: Settings, key: bytes, range_end: bytes | None, no
             raise Failure(f"{printable(key)}: there is no key to delete, so nothing was proposed")
         if found.more:
             raise Failure(f"{found.count} keys would be deleted: a proposal has at most {MAX_KEYS}")
-        submit(settings, client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)
+        submit(Delivery(settings), client, [KeyChange.of(kv.key, None, kv) for kv in found.kvs], note)

@@ -10,7 +10,7 @@ import click
 
 from etcd_client import changelog
 from etcd_client.admin.permissions import Span
-from etcd_client.changeset import plan, stored
+from etcd_client.changeset import KeyChange, plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import Compacted
 from etcd_client.types import Event, EventKind, KeyValue
@@ -25,6 +25,7 @@ from etcd_ctl.data.log import byline
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import SHOW_SECRETS
 from etcd_ctl.data.selection import EXACT, Selection, with_selection
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import PastTime, revision_for
 
@@ -32,7 +33,7 @@ _NAMED = 20
 """Of the keys that are left as they are."""
 
 
-@click.command()
+@click.command(short_help="Undo changes of keys.")
 @click.argument("prefix", default="", shell_complete=complete_key)
 @click.option("--to", "target", metavar="REVISION|TIME", help="Undo all changes after this: 1200, 10m-ago.")
 @click.option("--change", type=click.IntRange(2), metavar="REVISION", help="Undo this one change.")
@@ -44,9 +45,11 @@ _NAMED = 20
 @EXACT
 @with_selection
 @with_settings
+@with_delivery
 def revert(
     settings: Settings,
     *,
+    delivery: Delivery,
     selection: Selection,
     target: str | None,
     change: int | None,
@@ -101,6 +104,7 @@ def revert(
         changes = plan({key: kv for key, kv in present.items() if key in undone}, wanted)
         if not changes:
             echo("there is nothing to revert")
+            delivery.after(client, (KeyChange(key, wanted.get(key)) for key in undone))
             return
         show_plan(changes)
         selection.warn_of_neighbours((each.key for each in changes), "--exact reverts only that one key")
@@ -108,9 +112,7 @@ def revert(
             show_values(client, changes, f"revision {first - 1}", show_secrets=show_secrets)
         if not note and changelog.records_authors(client):
             note = f"revert of revision {change}" if change else f"revert to revision {first - 1}"
-        carry_out(
-            client, changes, dry_run=dry_run, yes=yes, note=note, propose_as=settings if propose else None
-        )
+        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note, propose=propose, delivery=delivery)
 
 
 def _revision(client: Client, spans: Sequence[Span], target: str) -> int:

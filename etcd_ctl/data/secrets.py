@@ -67,7 +67,7 @@ def refuse_unmasked(exposed: Sequence[bytes], text: str, *, is_allowed: bool) ->
         echo(f"Warning: {text}", err=True)
 
 
-@click.group()
+@click.group(short_help="Declare what is masked on screens.")
 def secret() -> None:
     """Keys and fields that are masked on screens: add, list, remove.
 

@@ -94,7 +94,7 @@ def list_(settings: Settings, *, name: str) -> None:
         echo(f"nothing is registered below {listing.prefix}", err=True)
 
 
-@service.command()
+@service.command(short_help="Take an instance out of the traffic.")
 @click.argument("name", metavar="SERVICE")
 @click.argument("instance")
 @click.option(

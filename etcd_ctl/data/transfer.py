@@ -14,7 +14,7 @@ import click
 
 from etcd_client._tools.keyfiles import PARSERS, WRITERS
 from etcd_client._tools.keyimport import Lookup, form_of, keys_of, whole_keys
-from etcd_client.changeset import plan, stored
+from etcd_client.changeset import KeyChange, plan, stored
 from etcd_client.client import Client
 from etcd_client.errors import InputError, PermissionDenied
 from etcd_client.types import KeyValue
@@ -28,6 +28,7 @@ from etcd_ctl.data.confirmation import PATCH, carry_out, plan_options, show_plan
 from etcd_ctl.data.proposing import PROPOSE
 from etcd_ctl.data.secrets import ALLOW_UNMASKED, SHOW_SECRETS, refuse_unmasked, secrets_of, split_secrets
 from etcd_ctl.data.selection import Selection, with_selection
+from etcd_ctl.fleet.options import Delivery, with_delivery
 from etcd_ctl.formats import write
 from etcd_ctl.settings import Settings, with_settings
 from etcd_ctl.times import AT, chosen
@@ -102,7 +103,7 @@ def export(
     write(_nested_text(form, keys, selection.prefix, quotes) if nested else WRITERS[form](keys))
 
 
-@click.command()
+@click.command(short_help="Make keys equal to those in files.")
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
 @click.option("--prefix", default="", help="Is put before the keys of each file, unless they have it.")
 @click.option(
@@ -133,9 +134,11 @@ def export(
 @PROPOSE
 @with_selection
 @with_settings
+@with_delivery
 def apply(
     settings: Settings,
     *,
+    delivery: Delivery,
     path: Path,
     selection: Selection,
     prune: bool,
@@ -204,6 +207,7 @@ def apply(
             _warn_of_remaining(client, selection, wanted)
         if not changes:
             echo("the keys are as in the files")
+            delivery.after(client, (KeyChange(key, value) for key, value in wanted.items()))
             return
         if nested:
             written = {each.key for each in changes}
@@ -220,9 +224,7 @@ def apply(
         _warn_of_leases(pruned, "--prune deletes them, and `revert` will not bring them back")
         if patch:
             show_values(client, changes, "file", show_secrets=show_secrets)
-        carry_out(
-            client, changes, dry_run=dry_run, yes=yes, note=note, propose_as=settings if propose else None
-        )
+        carry_out(client, changes, dry_run=dry_run, yes=yes, note=note, propose=propose, delivery=delivery)
 
 
 def _files(path: Path) -> list[Path]:

@@ -12,11 +12,11 @@ import click
 from etcd_client.types import Json, base64_text
 from etcd_common.textfiles import MARK, TextError, refuse_wide
 from etcd_ctl.commandline import INPUT, Failure
-from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request
+from etcd_ctl.data.keys import delete, delete_request, get, put, put_request, range_request, write_and_show
+from etcd_ctl.fleet.options import Delivery
 from etcd_ctl.formats import write
 from etcd_ctl.formats.go import unquoted
 from etcd_ctl.notes import NOTE
-from etcd_ctl.output import show_answer
 from etcd_ctl.settings import Settings, with_settings
 
 T = TypeVar("T")
@@ -72,7 +72,7 @@ def txn(settings: Settings, *, interactive: bool, note: str = "") -> None:
         "success": part("success requests (get, put, del):", operation),
         "failure": part("failure requests (get, put, del):", operation),
     }
-    show_answer(settings, "Txn", request, note=note)
+    write_and_show(Delivery(settings), "Txn", request, note)
 
 
 def input_line() -> str:
@@ -148,6 +148,8 @@ def operation(line: str) -> Json:
             raise Failure("-m is an option of txn itself")
         if options.get("propose"):
             raise Failure("a txn cannot be proposed; `apply --propose` proposes several keys")
+        if options.get("check") or options.get("wait") or options.get("timeout_s"):
+            raise Failure("a txn has no --check or --wait; `apply` has them for several keys")
         return {field: request(**options)}
     except click.ClickException as error:
         raise Failure(f"invalid txn request: {line}; {error.format_message()}", INPUT) from None

@@ -42,7 +42,7 @@ class WatchCommand(click.Command):
         return super().parse_args(ctx, args)
 
 
-@click.command(cls=WatchCommand)
+@click.command(cls=WatchCommand, short_help="Print changes as they happen.")
 @click.argument("key", required=False, shell_complete=complete_key)
 @click.argument("range_end", required=False, shell_complete=complete_key)
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")

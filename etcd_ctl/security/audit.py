@@ -23,7 +23,7 @@ _COMPRESSED = ("\x1f\ufffd", "\ufffd7zXZ", "BZh", "(\ufffd/\ufffd")
 TITLES = ("TIME", "USER", "ADDRESS", "REQUEST", "SUBJECT", "REVISION", "ERROR")
 
 
-@click.command()
+@click.command(short_help="Find requests in an audit log.")
 @click.argument("file", type=click.File(encoding="utf-8", errors="replace"))
 @click.option("--key", "prefix", metavar="PREFIX", help="Requests that concern keys with this prefix.")
 @click.option("--user", metavar="NAME", help="Requests of this user, or with this name in the certificate.")

@@ -18,7 +18,7 @@ from etcd_ctl.output import show_answer, write_json
 from etcd_ctl.settings import Settings, with_settings
 
 
-@click.group()
+@click.group(short_help="Turn authentication on or off, and review access.")
 def auth() -> None:
     """Authentication: switch it, explain what a user can do, keep users and roles in a file.
 
@@ -60,7 +60,7 @@ def disable(settings: Settings) -> None:
     echo("Authentication Disabled")
 
 
-@auth.command()
+@auth.command(short_help="Show whether authentication is on.")
 @with_settings
 def status(settings: Settings) -> None:
     """Show whether authentication is on. etcd has this from version 3.5 on.
@@ -131,7 +131,7 @@ def export(settings: Settings) -> None:
         write(tomli_w.dumps(document))
 
 
-@auth.command()
+@auth.command(short_help="Make users and roles equal to those in a file.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--yes", is_flag=True, help="Do not ask before the changes are made.")
 @click.option("--dry-run", is_flag=True, help="Only show the changes.")

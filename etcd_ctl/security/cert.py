@@ -30,7 +30,7 @@ INSTALLED = "/etc/etcd-py/tls"
 TITLES = ("FILE", "NAME", "HOSTS", "USE", "LAST DAY", "DAYS LEFT", "CHAIN", "STATE")
 
 
-@click.group()
+@click.group(short_help="Create and manage certificates.")
 def cert() -> None:
     """Create, renew, revoke and show certificates for etcd-py and etcd.
 
@@ -174,7 +174,7 @@ def client(
     return folder.create(base, wanted, days, force=force)
 
 
-@cert.command()
+@cert.command(short_help="Renew certificates.")
 @_FILES
 @click.option(
     "--within", type=click.IntRange(min=0), metavar="DAYS", help="Only those with at most so many days left."
@@ -258,7 +258,7 @@ def show(*, files: tuple[Path, ...], cacert: Path | None, form: str) -> None:
                 echo()
 
 
-@cert.command()
+@cert.command(short_help="Create all certificates of a cluster.")
 @click.option(
     "--member", "members", multiple=True, required=True, metavar="NAME=HOST,...", help="Once for each member."
 )

@@ -15,7 +15,7 @@ _PREFIX = click.option("--prefix", is_flag=True, help="All keys that begin with 
 _FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
 
 
-@click.group()
+@click.group(short_help="Manage roles and their permissions.")
 def role() -> None:
     """Roles: add, delete, get, list, grant-permission, revoke-permission.
 
@@ -77,7 +77,7 @@ def list_(settings: Settings) -> None:
     show_answer(settings, "RoleList")
 
 
-@role.command("grant-permission")
+@role.command("grant-permission", short_help="Grant a permission on a key, range or prefix.")
 @_ROLE
 @click.argument("kind", metavar="read|write|readwrite")
 @click.argument("key")

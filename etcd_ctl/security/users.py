@@ -22,7 +22,7 @@ _USER = click.argument("name", metavar="USER")
 _ROLE = click.argument("role", metavar="ROLE")
 
 
-@click.group()
+@click.group(short_help="Manage users.")
 def user() -> None:
     """Users: add, delete, get, list, passwd, grant-role, revoke-role.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -92,7 +93,7 @@ class Host:
 
     def configure(self, urgent):
         """As SIGHUP with another resource file."""
-        policy, layers = self.world.policy, ("", f"/hosts/{self.name}")
+        policy, layers = self.world.policy, ("", *self.world.shared_layers(self.name), f"/hosts/{self.name}")
         app = settings.Resource(
             "app", "", "", ("/app", "/services"), (), layers=layers, requires=self.world.requires
         )
@@ -234,7 +235,7 @@ class Host:
             if self.coordinator is None and world.random.random() < 0.3:
                 self.coordinator, self.renews_at = Coordinator.campaign(self.client, self.config), 0.0
                 if self.coordinator is not None:
-                    self.coordinator._find_author = lambda top, revision: ("", "")
+                    self.coordinator._find_write = lambda key, revision: None
             coordinator = self.coordinator
             if coordinator is None or self.client.is_cut:
                 return
@@ -368,11 +369,15 @@ class Operator:
         group = read_group(self._client, PATHS)
         return [each.resource for each in actions.promote(self._client, group, by="ann", to_all=to_all)]
 
+    def undo_in_console(self, resource):
+        number = read_group(self._client, PATHS).resources[resource].progress.number
+        self._client.put(PATHS.undo(resource), json.dumps({"rollout": number, "by": "ann"}))
+
     def undo(self, *, keys, to=None, resource=None):
         """Returns whether there was something to undo."""
         client, group = self._client, read_group(self._client, PATHS)
         try:
-            targets = plan_undo(client, group, to, resource)
+            targets = plan_undo(group, to, resource)
         except NotApplicable:
             return False
         request_undo(client, group, targets, by="ann")

@@ -16,6 +16,11 @@ DELAY_S = 25.0
 """A host or a coordinator may act so late on what it has seen."""
 
 
+def environment_of(host):
+    """The layer that a host shares with some others, in `fleet_team`."""
+    return "/staging" if host in ("h0", "h1") else "/production"
+
+
 def render(resource, host, template, keys):
     """The files of a host. "app" has a layer for each host and urgent keys; "second" reads one key."""
     if resource == "second":
@@ -24,7 +29,7 @@ def render(resource, host, template, keys):
     return {
         "template": template,
         "a": keys.get(f"/hosts/{host}/app/a", keys.get("/app/a")),
-        "b": keys.get("/app/b"),
+        "b": keys.get(f"{environment_of(host)}/app/b", keys.get("/app/b")),
         "site": site,
         "servers": sorted(key for key in keys if key.startswith(f"/app/servers/{site}/")),
         "services": sorted(key for key in keys if key.startswith("/services/")),

@@ -66,6 +66,9 @@ class World:
         found = self.store.keys.items()
         return {key.decode(): kv.value.decode() for key, kv in found if not key.startswith(b"/_")}
 
+    def shared_layers(self, host):
+        return ()
+
     def unique(self, kind):
         self.count += 1
         return f"{kind} {self.count}"
@@ -100,7 +103,8 @@ class World:
 
     def rolled_back(self, resource):
         if self.policy.on_failure == "undo":
-            self.oracles[resource].undone()
+            for oracle in self.oracles.values():  # the undo covers each resource of the change
+                oracle.undone()
 
     def began(self, host):
         """A host that has lost its slot finishes its change, as the manual says."""

@@ -7,6 +7,7 @@ import os
 import pytest
 
 from etcd_agent.rollout.coordinator import driver
+from etcd_agent.rollout.coordinator.rules import extra_canary, undo
 from etcd_agent.rollout.coordinator.rules.admission import Admission
 from etcd_agent.rollout.coordinator.rules.slots import assignments_of
 from etcd_agent.rollout.host import known_versions
@@ -14,6 +15,7 @@ from etcd_client._fleet.protocol.subtrees import split_urgent
 from etcd_client._fleet.state.group import ResourceState
 from etcd_client._fleet.state.last_good import LastGoodStore
 from tests.properties import fleet_host
+from tests.properties.fleet_team import simulate_team
 from tests.properties.fleet_world import simulate
 
 SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
@@ -21,7 +23,7 @@ SEEDS = int(os.environ.get("FLEET_SEEDS", "50"))
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_the_guarantees_hold(seed: int) -> None:
-    simulate(seed)
+    (simulate_team if seed % 5 == 4 else simulate)(seed)
 
 
 def one_slot_more(group, decisions, before):
@@ -55,3 +57,17 @@ def test_a_planted_bug_is_found(finding: str, monkeypatch: pytest.MonkeyPatch) -
     with pytest.raises(AssertionError, match=finding):
         for seed in range(100):
             simulate(seed)
+
+
+@pytest.mark.parametrize(
+    ("module", "rule", "finding"),
+    [
+        (extra_canary, "find", "has met no"),
+        (undo, "extend_to_other_resources", "half of an undone change"),
+    ],
+)
+def test_a_team_misses_each_of_its_rules(module, rule, finding, monkeypatch):
+    monkeypatch.setattr(module, rule, lambda *_: None)
+    with pytest.raises(AssertionError, match=finding):
+        for seed in range(30):
+            simulate_team(seed)

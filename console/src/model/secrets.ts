@@ -37,12 +37,13 @@ function matchedDepth(parts: string[], names: string[]): number | undefined {
   return depths[0];
 }
 
-/** The key for which a plan is requested. */
-function plannedKey(request: Bytes): Bytes | undefined {
+/** The keys for which a plan is requested. */
+function plannedKeys(request: Bytes): Bytes[] {
   try {
-    return atob((parsed(request) as { key: string }).key) as Bytes;
+    const document = parsed(request) as { key: string; changes?: { key: string }[] };
+    return (document.changes ?? [document]).map(({ key }) => atob(key) as Bytes);
   } catch {
-    return undefined;
+    return [];
   }
 }
 
@@ -71,9 +72,9 @@ export function maskOf(declarations: Pair[]): Mask {
 
   function places(key: Bytes, value: Bytes): Place[] {
     if (!patterns.length || !value) return [];
-    const planned = PLAN_REQUEST.test(key) ? plannedKey(value) : undefined;
+    const planned = PLAN_REQUEST.test(key) ? plannedKeys(value) : [];
     const hasCopies = key.startsWith(LAST_GOOD) || key.startsWith(PROPOSALS);
-    if (hasCopies || (planned && declared(planned).length)) return whole(value);
+    if (hasCopies || planned.some((name) => declared(name).length)) return whole(value);
     const found = declared(key);
     if (!found.length) return [];
     return found.every((fields) => fields.length) ? placesIn(value, fieldsOf(found.flat())) : whole(value);

@@ -9,9 +9,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
-from etcd_agent.model.keys import subtree_range
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.rollout.coordinator.rules.canaries import AbsentCanary
 from etcd_agent.rollout.coordinator.rules.decide import decide
@@ -25,7 +25,6 @@ from etcd_client import (
     Lease,
     NotFound,
     WatchBatch,
-    changelog,
     compare,
     ops,
 )
@@ -34,10 +33,9 @@ from etcd_client._fleet.protocol.codec import dump, load
 from etcd_client._fleet.protocol.paths import Paths, host_key
 from etcd_client._fleet.protocol.records import PROTOCOL, Assignment, Member
 from etcd_client._fleet.protocol.reports import hosts_of
+from etcd_client._fleet.state.authors import find_write
 from etcd_client._fleet.state.batches import batches
 from etcd_client._fleet.state.group import Group
-from etcd_client.admin.permissions import Span
-from etcd_client.types import to_bytes
 
 _TTL_S = 10
 _CANARY_REPORTS_S = 1.0
@@ -63,6 +61,7 @@ class Coordinator:
         """Read the group. ``term`` is the revision at which this agent created the key of the election."""
         self.lease = lease
         self._client = client
+        self._find_write = partial(find_write, client)
         self._report_prefix = config.report.prefix
         self._paths = Paths(config.rollout.prefix, config.rollout.group)
         self._term = term
@@ -144,7 +143,7 @@ class Coordinator:
                 granted=granted.get(resource, {}),
                 preferred=preferred,
                 absent_canaries=self._absent_canaries,
-                find_author=self._find_author,
+                find_write=self._find_write,
             )
             decisions[resource] = decide(group, resource, context)
             preferred.update(decisions[resource].admitted)
@@ -167,18 +166,6 @@ class Coordinator:
         if last is None or (last.number, last.mark) != (progress.number, progress.mark):
             last = self._last_progress[resource] = _LastProgress(progress.number, progress.mark, now)
         return now - last.seen_at
-
-    def _find_author(self, root: str, revision: int) -> tuple[str, str]:
-        """Return the user and the note of a write; empty unless the store records them and lets us read."""
-        spans = [Span(*map(to_bytes, subtree_range(root)))]
-        with suppress(EtcdError):
-            if changelog.records_authors(self._client):
-                log = changelog.log(
-                    self._client, spans, min_revision=revision, max_revision=revision, keys_only=True
-                )
-                for change in log:
-                    return change.user, change.note
-        return "", ""
 
     def _refresh_canaries(self, now: float) -> None:
         """Read the reports that the rules have asked for if that is due, or forget them if none is needed."""

@@ -25,7 +25,15 @@ from etcd_client._fleet.protocol.entries import (
     revisions_of,
     values_of,
 )
-from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, Grant, HostFailure, HostStatus, Version
+from etcd_client._fleet.protocol.records import (
+    MOST_NAMES,
+    Change,
+    Exposure,
+    Grant,
+    HostFailure,
+    HostStatus,
+    Version,
+)
 from etcd_client._fleet.protocol.subtrees import KeySubtree, subtree_of, version_name
 
 
@@ -202,14 +210,18 @@ class OwnRecords:
             if old.has_same_keys(new) and old.revision <= new.revision:
                 subtrees[subtree_id] = old
             else:
-                subtrees[subtree_id] = replace(new, since=min(old.since, new.revision), applied=old.applied)
+                subtrees[subtree_id] = replace(
+                    new, since=min(old.since, new.revision), after=old.after, applied=old.applied
+                )
         self.status = replace(self.status, subtrees=subtrees)
 
     def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
         """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""
         keys = keys_with_other_values(baseline.entries if baseline else {}, present.entries)
         shadowed = _shadowed_roots(present, keys) if baseline else ()
-        self.status = replace(self.status, keys=tuple(keys[:MOST_NAMES]), shadowed=shadowed)
+        self.status = replace(
+            self.status, keys=tuple(keys[:MOST_NAMES]), changes=_puts_of(present, keys), shadowed=shadowed
+        )
 
     def note_rendered(self, present: HostVersion, files_hash: str) -> None:
         """Update ``Version.since`` if the present version gives other files than the one rendered before.
@@ -225,7 +237,8 @@ class OwnRecords:
         subtrees = {}
         for subtree_id, version in self.status.subtrees.items():
             since = _last_effective_write(subtree_of(subtree_id), previous, present, known=version.since)
-            subtrees[subtree_id] = replace(version, since=since)
+            after = previous.revision if previous and since != version.since else version.after
+            subtrees[subtree_id] = replace(version, since=since, after=after)
         self.status = replace(self.status, subtrees=subtrees)
 
     def conclude(self, present: HostVersion, kind: ApplyKind, result: PassResult) -> None:
@@ -260,6 +273,16 @@ class OwnRecords:
     def note_stale(self, is_stale: bool) -> None:
         """Say whether a key has changed that no pass has looked at."""
         self.status = replace(self.status, is_stale=is_stale)
+
+
+def _puts_of(present: HostVersion, changed_keys: Sequence[str]) -> tuple[Change, ...]:
+    """Return the latest of the writes that gave these keys their values, each with some of its keys."""
+    by_revision: dict[int, list[str]] = {}
+    for key in changed_keys:
+        if key in present.entries:
+            by_revision.setdefault(present.entries[key].mod_revision, []).append(key)
+    latest = sorted(by_revision)[-MOST_NAMES:]
+    return tuple(Change(revision, tuple(by_revision[revision][:MOST_NAMES])) for revision in latest)
 
 
 def _shadowed_roots(present: HostVersion, changed_keys: Sequence[str]) -> tuple[str, ...]:

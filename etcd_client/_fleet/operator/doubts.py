@@ -12,7 +12,7 @@ from etcd_client._fleet.protocol.codes import HostState, Reason, RolloutPhase, S
 from etcd_client._fleet.protocol.policy import Rollout
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import HostStatus
-from etcd_client._fleet.protocol.reports import has_applied
+from etcd_client._fleet.protocol.reports import ResourceReport, has_applied
 from etcd_client._fleet.state.group import Group
 
 _MOMENT_S = 20.0
@@ -30,6 +30,9 @@ class Doubt:
     """How long it may take to pass by itself; 0 if waiting does not help."""
 
 
+NO_READER = Doubt("no running host reports that it reads these keys", _MOMENT_S)
+
+
 def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[Doubt]:
     """Yield all doubts. There is none if a host lives, and each living one has applied the stored keys."""
     rollouts = rollouts_of(group, stored)
@@ -44,6 +47,17 @@ def find_doubts(group: Group, stored: StoredKeys, reports: Reports) -> Iterator[
     for resource in group.resources:
         yield from _doubts_from_records(group, resource, stored, is_stopped=is_stopped)
         yield from _doubts_from_reports(group, resource, reports, is_stopped=is_stopped)
+
+
+def doubt_about_report(host: str, resource: str, report: ResourceReport, revision: int) -> Doubt | None:
+    """Return why a resource outside of any group may lack the write of this revision."""
+    if has_applied(report, revision):
+        return None
+    state, error = report.get("state"), report.get("error")
+    if state in _NOT_FAILED:
+        return Doubt(f"{host}: {resource}: it has not applied the keys yet", _DEADLINE_S)
+    # The failure may still be that of an earlier write.
+    return Doubt(f"{host}: {resource} is {state}" + (f": {error}" if error else ""), _MOMENT_S)
 
 
 def _patience_s(rollout: Progress) -> float:

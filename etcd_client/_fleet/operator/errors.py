@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from etcd_client.errors import PermissionDenied
+
 
 class FleetError(Exception):
     """The root of these errors. Its text is one line for a person."""
@@ -13,3 +18,16 @@ class NotApplicable(FleetError):
 
 class KeysNotRestored(FleetError):
     """The keys of an undone change cannot be put back safely. The hosts still go back."""
+
+
+@contextmanager
+def needing(permission: str) -> Iterator[None]:
+    """Name the permission in a refusal of the store, which does not say what it has refused."""
+    try:
+        yield
+    except PermissionDenied as error:
+        if isinstance(error.__cause__, PermissionDenied):  # An inner block has named it.
+            raise
+        raise PermissionDenied(
+            f"{error.text}: this needs a role that may {permission}", code=error.code
+        ) from error

@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from etcd_client import Client, PermissionDenied, ops
-from etcd_client._fleet.operator.errors import NotApplicable
+from etcd_client._fleet.operator.errors import NotApplicable, needing
 from etcd_client._fleet.protocol.codec import load
 from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.reports import HostReports, hosts_of
+from etcd_client._fleet.state.authors import find_write
 from etcd_client._fleet.state.batches import read_all
 from etcd_client._fleet.state.group import Group
 
 
 def read_hosts(client: Client, report_prefix: str) -> list[HostReports]:
     """Read the reports of all hosts."""
-    return hosts_of(report_prefix, client.get_prefix(f"{report_prefix}/").kvs)
+    with needing(f"read {report_prefix}/"):
+        return hosts_of(report_prefix, client.get_prefix(f"{report_prefix}/").kvs)
 
 
 def read_group(client: Client, paths: Paths, resource: str | None = None) -> Group:
     """Read a group's records; with ``resource``, only that one's. Raises NotApplicable if it is unknown."""
-    group = Group(paths, client.range(*paths.shared).kvs)
+    with needing(f"read {paths.top}"):
+        group = Group(paths, client.range(*paths.shared).kvs)
     if resource is None:
         return group
     if resource not in group.resources:
@@ -32,9 +37,10 @@ def read_group(client: Client, paths: Paths, resource: str | None = None) -> Gro
 
 def read_history(client: Client, paths: Paths) -> list[Progress]:
     """Read the ended rollouts and the open ones of all resources, oldest first."""
-    ended, latest = read_all(
-        client, [ops.get_prefix(paths.folder("history")), ops.get_prefix(paths.folder("state"))]
-    )
+    with needing(f"read {paths.top}"):
+        ended, latest = read_all(
+            client, [ops.get_prefix(paths.folder("history")), ops.get_prefix(paths.folder("state"))]
+        )
     rollouts = {}
     for kv in (*ended, *latest):  # The latest record wins: an undo may have reopened an ended rollout.
         rollout = load(Progress, kv.value)
@@ -42,9 +48,21 @@ def read_history(client: Client, paths: Paths) -> list[Progress]:
     return sorted(rollouts.values(), key=lambda rollout: (rollout.started, rollout.resource))
 
 
+def with_authors(client: Client, rollout: Progress) -> Progress:
+    """Fill in authors and notes from the log. The coordinator lacks those of layers that it may not read."""
+    found = []
+    for change in rollout.changes:
+        if change.keys and not change.author and not change.note:
+            write = find_write(client, change.keys[0], change.revision)
+            if write is not None:
+                found.append(replace(write, revision=change.revision))
+    return rollout.with_changes(found)
+
+
 def read_revision(client: Client, paths: Paths) -> int:
     """Return the store's present revision, by a read that each operator of the group is permitted."""
-    return client.range(paths.halt).revision
+    with needing(f"read {paths.top}"):
+        return client.range(paths.halt).revision
 
 
 def check_group_exists(client: Client, paths: Paths, report_prefix: str) -> None:

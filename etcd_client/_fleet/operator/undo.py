@@ -8,48 +8,47 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_client import Client, ops
-from etcd_client._fleet.operator.errors import NotApplicable
-from etcd_client._fleet.operator.queries import read_history
+from etcd_client._fleet.operator.errors import NotApplicable, needing
 from etcd_client._fleet.protocol.codec import dump
 from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import RolloutRequest
 from etcd_client._fleet.state.batches import batches
 from etcd_client._fleet.state.group import Group
 from etcd_client._fleet.state.undo_scope import (
     UndoTargets,
     can_return_to,
     is_undoable,
-    keys_changed_by,
-    rollouts_after,
+    undo_request,
     undo_targets,
 )
 
 
-def plan_undo(
-    client: Client, group: Group, to: int | None = None, resource: str | None = None
-) -> UndoTargets:
+def plan_undo(group: Group, to: int | None = None, resource: str | None = None) -> UndoTargets:
     """Work out how far each resource goes back. Raises NotApplicable if there is nothing to undo.
 
-    An undo covers the open rollouts, or else the latest completed one, or those after ``to``; and the
-    rollouts of other resources that had one of their changes. Without ``to``, ``resource`` excludes those.
+    It begins with the open rollouts, or else the latest completed one, or those after ``to``; of ``resource``
+    if that is given. ``undo_targets`` adds what goes with them.
     """
     resources = [name for name, state in group.resources.items() if state.last_good]
-    history = [rollout for rollout in read_history(client, group.paths) if rollout.resource in resources]
-    selected = [rollout for rollout in history if resource in (None, rollout.resource)]
+    history = [
+        rollout
+        for name in resources
+        if resource in (None, name)
+        for rollout in group.resources[name].rollouts()
+    ]
     if to is None:
-        targets = undo_targets(_choose_latest(group, selected), _undoable(group, selected))
+        targets = undo_targets(group, _choose_latest(group, history))
     elif resource is None and len(resources) > 1:
         raise NotApplicable(
             f"--to needs --resource, because each counts its own rollouts: {', '.join(resources)}"
         )
     else:
-        targets = undo_targets(_choose_after(group, selected, to), _undoable(group, history))
+        targets = undo_targets(group, _choose_after(group, history, to))
     if not targets:
         name = group.paths.group
         raise NotApplicable(
             f"group {name} has no rollout with a last good state before it, so there is nothing to undo; "
-            f"see etcd-py-agent rollout history {name}"
+            f"see `rollout history {name}`"
         )
     return targets
 
@@ -71,7 +70,8 @@ def _choose_latest(group: Group, history: Sequence[Progress]) -> list[Progress]:
         return []
     latest = completed[-1]
     if any(
-        rollout.result == RolloutResult.UNDONE and rollout.undo_revision > latest.revision
+        rollout.result == RolloutResult.UNDONE
+        and rollout.undo_revision > (latest.ended_revision or latest.revision)
         for rollout in history
     ):
         raise NotApplicable(
@@ -90,13 +90,17 @@ def _choose_after(group: Group, history: Sequence[Progress], to: int) -> list[Pr
     return [rollout for rollout in _undoable(group, history) if rollout.number > to]
 
 
-def request_undo(client: Client, group: Group, targets: UndoTargets, *, by: str) -> None:
-    """Write the requests for an undo, together, so that the coordinator sees them at once."""
-    puts = []
-    for resource, to in targets.items():
-        undone = rollouts_after(read_history(client, group.paths), resource, to)
-        latest = group.resources[resource].progress
-        request = RolloutRequest(rollout=latest.number, by=by, to=to, keys=keys_changed_by(undone) or ())
-        puts.append(ops.put(group.paths.undo(resource), dump(request)))
+def request_undo(
+    client: Client, group: Group, targets: UndoTargets, *, by: str, is_whole: bool = True
+) -> None:
+    """Write the requests for an undo. ``is_whole``: it extends to rollouts that begin with its changes later.
+
+    Each resource gets a request, because coordinators before 0.4.0 extend none.
+    """
+    puts = [
+        ops.put(group.paths.undo(resource), dump(undo_request(group, resource, to, by=by, is_whole=is_whole)))
+        for resource, to in targets.items()
+    ]
     for batch in batches(puts):
-        client.txn(success=batch)
+        with needing(f"write {group.paths.folder('undo')}"):
+            client.txn(success=batch)

@@ -3,17 +3,44 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from etcd_client import Client
 from etcd_client._fleet.operator.doubts import Doubt, find_doubts
 from etcd_client._fleet.operator.errors import NotApplicable
 from etcd_client._fleet.operator.queries import read_group, read_hosts
 from etcd_client._fleet.operator.status import GroupView, view_of
-from etcd_client._fleet.operator.stored_keys import StoredKeys
+from etcd_client._fleet.operator.stored_keys import StoredKeys, Values, overwritten_keys
 from etcd_client._fleet.protocol.paths import Paths
 from etcd_client._fleet.protocol.subtrees import root_of
 
 _POLL_S = 0.5
+
+
+class Patience:
+    """Paces a loop of looks, and tells when more of them would not help."""
+
+    def __init__(self) -> None:
+        self._first_seen_at: dict[Doubt, float] = {}
+        self._was_settled = False
+        self._look_began_at = time.monotonic()
+
+    def is_settled(self, doubts: Sequence[Doubt]) -> bool:
+        """Take the doubts of one look. Returns whether none is left that can pass by itself.
+
+        It takes two looks: a request, or a change that this user may not read, needs a moment to show.
+        """
+        now, was_settled = self._look_began_at, self._was_settled
+        self._first_seen_at = {doubt: self._first_seen_at.get(doubt, now) for doubt in doubts}
+        self._was_settled = all(
+            now - since >= doubt.patience_s for doubt, since in self._first_seen_at.items()
+        )
+        return was_settled and self._was_settled
+
+    def sleep(self) -> None:
+        """Wait for the next look. A large group must not keep the store busy."""
+        time.sleep(max(_POLL_S, 2 * (time.monotonic() - self._look_began_at)))
+        self._look_began_at = time.monotonic()
 
 
 class GroupObserver:
@@ -43,24 +70,18 @@ class GroupObserver:
         Returns the last view and its doubts; without doubts, all living hosts have the keys. Raises
         NotApplicable if the group has no records to wait for.
         """
-        started_at = time.monotonic()
-        first_seen_at: dict[Doubt, float] = {}
-        was_settled = False
+        ends_at, patience = time.monotonic() + limit_s, Patience()
+        awaited: Values | None = None
         while True:
-            now = time.monotonic()
             view = self.look()
             if not view.group.resources:
                 raise NotApplicable(
                     f"no agent of 0.2.0 or later has joined group {self._paths.group}: nothing to wait for"
                 )
+            if awaited is None:
+                awaited = self._stored.values_on_their_way(view.group)
             doubts = list(find_doubts(view.group, self._stored, view.reports))
-            first_seen_at = {doubt: first_seen_at.get(doubt, now) for doubt in doubts}
-            is_settled = all(now - first_seen_at[doubt] >= doubt.patience_s for doubt in doubts)
-            # It takes two looks: a request, or a change that this user may not read, needs a moment to show.
-            if is_settled and was_settled:
-                return view, doubts
-            if doubts and now - started_at >= limit_s:
-                return view, doubts
-            was_settled = is_settled
-            look_s = time.monotonic() - now
-            time.sleep(max(_POLL_S, 2 * look_s))  # A large group must not keep the store busy.
+            if patience.is_settled(doubts) or (doubts and time.monotonic() >= ends_at):
+                lost = overwritten_keys(self._client, awaited)
+                return view, [*(Doubt(f"{key} was undone or replaced meanwhile") for key in lost), *doubts]
+            patience.sleep()

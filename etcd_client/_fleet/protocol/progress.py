@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult
-from etcd_client._fleet.protocol.records import MOST_NAMES, Version
+from etcd_client._fleet.protocol.records import MOST_CHANGES, MOST_NAMES, Change, Version
+from etcd_client._fleet.protocol.subtrees import overlap, root_of
 from etcd_client._fleet.protocol.template_names import text_hash
 
 
@@ -48,6 +49,8 @@ class Progress:
     """The user who wrote ``revision``, if the store records that."""
     note: str = ""
     """The note of that write."""
+    changes: tuple[Change, ...] = field(default=(), kw_only=True)
+    """All writes that it carries, oldest first, with those of the rollouts that it has replaced."""
 
     # --- times, in seconds since the epoch; no time limit depends on them ---
 
@@ -75,6 +78,8 @@ class Progress:
     """The hosts that have run something other than the last good state."""
     dead: tuple[str, ...] = ()
     """The exposed hosts that are not alive."""
+    extra_canary: str = field(default="", kw_only=True)
+    """The member that was last given a place beyond the stage's size, for a change that no host had run."""
 
     # --- what an undo takes back, and what tells a newer change from this one ---
 
@@ -84,6 +89,8 @@ class Progress:
     """The text hashes of the templates, if these or the resource files have changed."""
     targets: Mapping[str, Version] = field(default_factory=dict)
     """The versions that differ from the last good state, by subtree id."""
+    writes: Mapping[str, int] | None = field(default=None, kw_only=True)
+    """For each root, the last write that changes a file. None if an earlier release wrote the record."""
     revisions: tuple[int, ...] = ()
     """The ``revision`` of the rollouts that it has replaced, and its own."""
     ended_revision: int = 0
@@ -134,6 +141,12 @@ class Progress:
         """The index of the stage of all hosts."""
         return self.stages - 1
 
+    def is_touched_by(self, keys: Iterable[str]) -> bool:
+        """Whether any of these keys or prefixes is in a subtree that it changes."""
+        return any(
+            overlap(key.rstrip("/"), root_of(subtree_id)) for key in keys for subtree_id in self.targets
+        )
+
     def carries_template(self, name: str) -> bool:
         """Whether it is open, and rolls out templates with the same text as those of this name."""
         return self.is_open and text_hash(name) in self.templates
@@ -145,8 +158,6 @@ class Progress:
         resource: str,
         *,
         revision: int,
-        author: str,
-        note: str,
         known_hosts: int,
         copies: str,
         now: float,
@@ -161,8 +172,8 @@ class Progress:
             number=self.number + 1,
             revision=revision,
             has_all_keys=True,
-            author=author,
-            note=note,
+            changes=replaced.changes,
+            writes=replaced.writes,
             started=now,
             revisions=(*replaced.revisions, revision)[-MOST_NAMES:],
             stage_hosts=replaced.stage_hosts,
@@ -189,6 +200,21 @@ class Progress:
             templates=templates or self.templates,
         )
 
+    def with_changes(self, changes: Iterable[Change]) -> Progress:
+        """Add changes to those that it lists, and take author and note from the one that began it."""
+        by_revision: dict[int, Change] = {}
+        for change in (*changes, *self.changes):
+            first = by_revision.get(change.revision, change)
+            by_revision[change.revision] = Change(
+                change.revision,
+                keys=tuple(sorted({*first.keys, *change.keys})[:MOST_NAMES]),
+                author=first.author or change.author,
+                note=first.note or change.note,
+            )
+        listed = tuple(by_revision[revision] for revision in sorted(by_revision)[-MOST_CHANGES:])
+        own = by_revision.get(self.revision, self)
+        return replace(self, changes=listed, author=own.author or self.author, note=own.note or self.note)
+
     def at_next_stage(self, *, living_hosts: int) -> Progress:
         """Begin the next stage, because the present one is over."""
         return replace(self, stage=self.stage + 1, stage_hosts=living_hosts)
@@ -196,7 +222,9 @@ class Progress:
     def promoted(self, *, to_all: bool, living_hosts: int, followers: int) -> Progress:
         """Begin the next stage or the last one at an operator's request, and stop missing absent hosts."""
         stage = self.last_stage if to_all else min(self.stage + 1, self.last_stage)
-        return replace(self, stage=stage, stage_hosts=living_hosts, followers=followers, known_hosts=0)
+        return replace(
+            self, stage=stage, stage_hosts=living_hosts, followers=followers, known_hosts=0, extra_canary=""
+        )
 
     def in_phase(
         self,
@@ -260,8 +288,8 @@ class Progress:
 
     def resumed(self) -> Progress:
         """Lift the undo, so that the change begins again at the first stage."""
-        return replace(self, is_undone=False, stage=0)
+        return replace(self, is_undone=False, stage=0, extra_canary="")
 
     def for_history(self) -> Progress:
         """Drop what matters only while it is the latest rollout."""
-        return replace(self, reason="", reason_code=Reason.NONE, targets={})
+        return replace(self, reason="", reason_code=Reason.NONE, targets={}, writes=None)

@@ -19,6 +19,8 @@ MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10
 """The most hosts or keys in one list of a record. A list of this length may be incomplete."""
+MOST_CHANGES = 50
+"""The most changes that a rollout lists; it keeps the newest."""
 UNDO_DEPTH = 5
 """How many versions of a subtree are recorded before its last good one."""
 
@@ -33,6 +35,9 @@ class Version:
     """The revision of the store at which a host read it."""
     since: int = 0
     """The revision of the last write to the subtree that changed a file of that host."""
+    after: int = field(default=0, kw_only=True)
+    """That host still had other files at this revision; 0 if unknown. A host that reads several writes at
+    once gives the last as ``since``, so the cause can be any write after this revision."""
     urgent: str = ""
     """The hash of its urgent keys; "" if the subtree has no urgent patterns."""
     applied: str = field(default="", metadata=stored_as("has"))
@@ -45,6 +50,17 @@ class Version:
     def has_same_keys(self, other: Version) -> bool:
         """Whether both the staged and the urgent keys are those of the other version."""
         return self.name == other.name and self.urgent == other.urgent
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One write to the store, with some of the keys that it has changed for a resource."""
+
+    revision: int = 0
+    keys: tuple[str, ...] = ()
+    author: str = ""
+    """Empty, like ``note``, unless the store records it and the coordinator may read the keys."""
+    note: str = ""
 
 
 # --- written by hosts ---
@@ -98,6 +114,8 @@ class HostStatus(SparseRecord):
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
     """Some keys whose values differ from the last good state."""
+    changes: tuple[Change, ...] = ()
+    """The latest puts of such keys, without authors. A deleted key has no revision, and is in none."""
     shadowed: tuple[str, ...] = ()
     """The roots with a changed key that a later layer overrides, so that this host cannot test it."""
     error: str = ""
@@ -243,9 +261,11 @@ class RolloutRequest:
     to_all: bool = False
     """For a promotion: go on with the last stage."""
     to: int | None = None
-    """For an undo: take back all rollouts after this one. None: only ``rollout``."""
+    """For an undo: take back all rollouts after this one. None: the changes of ``rollout``."""
     keys: tuple[str, ...] = ()
     """For an undo: all keys that those rollouts have changed, if they are known."""
+    is_whole: bool = False
+    """For an undo with ``to``: it extends to other resources, as one without ``to`` always does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from urllib.parse import unquote
 from etcd_client import KeyValue
 from etcd_client._fleet.protocol.codec import parse_object
 from etcd_client._fleet.protocol.codes import State
+from etcd_client._fleet.protocol.entries import in_subtree
 
 ResourceReport = Mapping[str, Any]
 
@@ -68,6 +69,14 @@ def hosts_of(prefix: str, kvs: Iterable[KeyValue]) -> list[HostReports]:
 def is_well(report: ResourceReport) -> bool:
     """Whether the resource is applied and reloaded, and nothing else has changed its files since."""
     return _is_loaded(report) and not report.get("drift")
+
+
+def keys_read(report: ResourceReport, keys: Iterable[str]) -> list[str]:
+    """Return those of the keys that the reported resource follows."""
+    roots = report.get("keys")
+    if not isinstance(roots, list):
+        return []
+    return [key for key in keys if any(in_subtree(key, str(root)) for root in roots)]
 
 
 def has_applied(report: ResourceReport, revision: int) -> bool:

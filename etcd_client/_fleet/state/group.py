@@ -52,8 +52,16 @@ class ResourceState:
     """The revision of the latest change of ``last_good``."""
     progress: Progress = field(default_factory=Progress)
     """The latest rollout."""
+    history: dict[str, bytes] = field(default_factory=dict)
+    """The records of the ended rollouts. Few readers need them, so ``rollouts`` parses them."""
     undo: RolloutRequest | None = None
     promotion: RolloutRequest | None = None
+
+    def rollouts(self) -> list[Progress]:
+        """Return all recorded rollouts in order. The latest record wins, since an undo can reopen one."""
+        records = [*(_parsed(Progress, value) for value in self.history.values()), self.progress]
+        by_number = {rollout.number: rollout for rollout in records if rollout.number}
+        return [by_number[number] for number in sorted(by_number)]
 
     def good_version(self, root: str) -> Version:
         """Return the last good version of a root; one without a name if there is none."""
@@ -173,6 +181,8 @@ class Group:
                 _take_last_good(self._touch(resource), subtree_id, value, revision)
             case ["state", resource]:
                 self._touch(resource).progress = _parsed(Progress, value) or Progress()
+            case ["history", resource, number]:
+                _set_or_remove(self.resources[resource].history, number, value)
             case ["undo", resource]:
                 self._touch(resource).undo = _parsed(RolloutRequest, value)
             case ["promote", resource]:

@@ -1,4 +1,4 @@
-"""Works out which rollouts an undo covers, from a group's records and its history. Pure."""
+"""Works out which rollouts an undo covers, for the coordinator and the command alike. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from etcd_client._fleet.protocol.codes import RolloutResult
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import UNDO_DEPTH
+from etcd_client._fleet.protocol.records import UNDO_DEPTH, RolloutRequest
 from etcd_client._fleet.state.group import Group
 
 UndoTargets = Mapping[str, int]
@@ -32,29 +32,63 @@ def can_return_to(group: Group, rollout: Progress) -> bool:
     return rollout.result == RolloutResult.COMPLETED
 
 
-def undo_targets(chosen: Sequence[Progress], candidates: Iterable[Progress]) -> UndoTargets:
-    """Return the targets that undo each candidate that is chosen or shares a change with one that is."""
+def undoable_rollouts(group: Group) -> list[Progress]:
+    """Return the rollouts of all resources that can still be taken back."""
+    return [
+        rollout
+        for state in group.resources.values()
+        if state.last_good
+        for rollout in state.rollouts()
+        if is_undoable(group, rollout)
+    ]
+
+
+def undo_targets(group: Group, chosen: Sequence[Progress]) -> UndoTargets:
+    """Return the targets that undo the chosen rollouts, and leave no half of a change in any resource.
+
+    A resource can only go back as a whole, so its later rollouts are undone too, and their other halves.
+    """
     targets: dict[str, int] = {}
-    for rollout in candidates:
-        if any(_is_same_change(rollout, other) for other in chosen):
-            before = rollout.number - 1
-            targets[rollout.resource] = min(before, targets.get(rollout.resource, before))
-    return targets
+    remaining, queue = undoable_rollouts(group), list(chosen)
+    while queue:
+        undone = queue.pop()
+        before = undone.number - 1
+        targets[undone.resource] = min(before, targets.get(undone.resource, before))
+        for rollout in [rollout for rollout in remaining if _goes_with(rollout, undone)]:
+            remaining.remove(rollout)
+            queue.append(rollout)
+    return dict(sorted(targets.items()))
 
 
-def _is_same_change(one: Progress, other: Progress) -> bool:
-    """Whether two rollouts carry the same write to the store, or templates that were deployed together."""
-    if one.resource == other.resource:
-        return one.number == other.number
-    if one.templates and other.templates and _were_open_together(one, other):
+def undo_request(group: Group, resource: str, to: int, *, by: str, is_whole: bool) -> RolloutRequest:
+    """Return the request that takes a resource back to the state after rollout ``to``."""
+    state = group.resources[resource]
+    keys = keys_changed_by(rollouts_after(state.rollouts(), resource, to)) or ()
+    return RolloutRequest(rollout=state.progress.number, by=by, to=to, keys=keys, is_whole=is_whole)
+
+
+def _goes_with(rollout: Progress, undone: Progress) -> bool:
+    """Whether a rollout follows an undone one, or shares a write or a deployment of templates with it."""
+    if rollout.resource == undone.resource:
+        return rollout.number >= undone.number
+    if rollout.templates and undone.templates and _were_open_together(rollout, undone):
         return True
-    return not {one.revision, *one.revisions}.isdisjoint({other.revision, *other.revisions})
+    return not _revisions_of(rollout).isdisjoint(_revisions_of(undone))
+
+
+def _revisions_of(rollout: Progress) -> set[int]:
+    """Return the revisions of all writes that a rollout carries."""
+    return {rollout.revision, *rollout.revisions, *(change.revision for change in rollout.changes)} - {0}
 
 
 def _were_open_together(one: Progress, other: Progress) -> bool:
-    """Whether neither rollout ended before both had begun."""
+    """Whether neither rollout had ended or been undone before both had begun."""
     later_start = max(one.revision, other.revision)
-    return all(rollout.is_open or later_start <= rollout.ended_revision for rollout in (one, other))
+    return all(
+        (rollout.is_open and not rollout.is_undone)
+        or later_start <= (rollout.ended_revision or rollout.undo_revision)
+        for rollout in (one, other)
+    )
 
 
 def rollouts_after(history: Iterable[Progress], resource: str, number: int) -> list[Progress]:

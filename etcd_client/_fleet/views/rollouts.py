@@ -10,7 +10,7 @@ from typing import Any
 from etcd_client._fleet.operator.status import GroupView, hosts_by_version
 from etcd_client._fleet.protocol.codes import RolloutPhase
 from etcd_client._fleet.protocol.progress import Progress
-from etcd_client._fleet.protocol.records import MOST_NAMES
+from etcd_client._fleet.protocol.records import MOST_NAMES, Change
 from etcd_client._fleet.views.hosts import age, fleet_document, summary, table
 from etcd_common.display.streams import Styled, joined, styled
 
@@ -69,9 +69,11 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
     yield joined("", [f"rollout  {rollout.resource} #{rollout.number}: ", state, reason])
     if rollout.started:
         yield _hosts_line(rollout, view.now)
+    if len(rollout.changes) > 1:
+        yield from map(_change_line, rollout.changes)
     lists: dict[str, Sequence[str]] = {
-        "author": [rollout.author],
-        "note": [rollout.note],
+        "author": _authors(rollout),
+        "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
         "keys": _changed_inputs(rollout),
         "exposed": _exposed_hosts(rollout),
         "waits for": rollout.waiting,
@@ -85,6 +87,28 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         yield f"version  {version}: {', '.join(hosts[:MOST_NAMES])}{more}"
     if rollout.next:
         yield f"next     {rollout.next}"
+
+
+def _change_line(change: Change) -> str:
+    """Return the line about one of several changes of a rollout."""
+    author = f" by {change.author}" if change.author else ""
+    note = f" ({change.note})" if change.note else ""
+    return f"change   revision {change.revision}{author}: {', '.join(change.keys)}{note}"
+
+
+def _authors(rollout: Progress) -> list[str]:
+    """Return each author of the rollout's changes once."""
+    return list(dict.fromkeys(filter(None, [*(change.author for change in rollout.changes), rollout.author])))
+
+
+def _notes(rollout: Progress) -> list[str]:
+    """Return each note of the rollout's changes once."""
+    return list(dict.fromkeys(filter(None, [*(change.note for change in rollout.changes), rollout.note])))
+
+
+def advice_for(program: str, advice: str) -> str:
+    """Return an advised command as one of this program. Records name the agent's, which all releases have."""
+    return advice.replace("etcd-py-agent", program, 1)
 
 
 def _hosts_line(rollout: Progress, now: float) -> str:
@@ -128,10 +152,10 @@ def _history_row(rollout: Progress) -> list[str]:
         _local_time(rollout.ended),
         rollout.result or rollout.state,
         f"{rollout.done}/{rollout.hosts}",
-        str(rollout.revision),
+        ",".join(str(change.revision) for change in rollout.changes) or str(rollout.revision),
         ", ".join(_changed_inputs(rollout)),
-        rollout.author,
-        rollout.note,
+        ", ".join(_authors(rollout)),
+        "; ".join(_notes(rollout)),
         ", ".join(rollout.exposed),
     ]
 
@@ -143,7 +167,8 @@ def _local_time(seconds: float) -> str:
 
 def rollout_document(rollout: Progress) -> dict[str, Any]:
     """Return a rollout for ``--json``, without the coordinator's bookkeeping."""
-    return {name: getattr(rollout, name) for name in _PUBLIC_FIELDS.split()}
+    document = {name: getattr(rollout, name) for name in _PUBLIC_FIELDS.split()}
+    return document | {"changes": list(map(asdict, rollout.changes))}
 
 
 def group_document(view: GroupView) -> dict[str, Any]:

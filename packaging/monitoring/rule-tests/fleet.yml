@@ -119,12 +119,26 @@ tests:
       - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="bad", resource="app", state="blocked"}', values: 1x30}
       - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="good", resource="app", state="blocked"}', values: 0x30}
       - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="good", resource="app", state="paused"}', values: 1x30}
+      - {series: 'etcd_agent_rollout_state{job="etcd-py-agent", group="bad", resource="app", state="paused"}', values: 0x30}
+      - {series: 'etcdpy_open_proposals{job="etcd-py", cluster="bad", instance="a"}', values: 1x30}
+      - {series: 'etcdpy_open_proposals{job="etcd-py", cluster="bad", instance="b"}', values: 1x30}
+      - {series: 'etcdpy_open_proposals{job="etcd-py", cluster="good"}', values: 0x30}
     alert_rule_test:
       - alertname: EtcdPyRolloutStopped
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, group: bad, resource: app, state: blocked}
             exp_annotations: {summary: "The rollout of app in group bad is blocked."}
+      - alertname: EtcdPyRolloutPaused
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: info, group: good, resource: app}
+            exp_annotations: {summary: "The rollout of app in group good waits to be promoted.", console_path: "/console/#/fleet?group=good"}
+      - alertname: EtcdPyProposalWaiting
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: info, cluster: bad}
+            exp_annotations: {summary: "A proposal waits for approval.", console_path: "/console/#/overview"}
   - interval: 1m
     input_series:
       - {series: 'etcd_agent_certificate_days_left{job="etcd-py-agent", instance="bad"}', values: 20x30}

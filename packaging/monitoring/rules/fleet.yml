@@ -48,6 +48,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The rollout of {{ $labels.resource }} in group {{ $labels.group }} is {{ $labels.state }}."
+      - alert: EtcdPyRolloutPaused
+        expr: max by (cluster, group, resource) (etcd_agent_rollout_state{job="etcd-py-agent", state="paused"}) == 1
+        for: 2m
+        labels: {severity: info}
+        annotations:
+          summary: "The rollout of {{ $labels.resource }} in group {{ $labels.group }} waits to be promoted."
+          console_path: "/console/#/fleet?group={{ $labels.group | urlquery }}"
+      - alert: EtcdPyProposalWaiting
+        expr: max by (cluster) (etcdpy_open_proposals{job="etcd-py"}) > 0
+        for: 2m
+        labels: {severity: info}
+        annotations:
+          summary: "A proposal waits for approval."
+          console_path: "/console/#/overview"
       - alert: EtcdPyReloadPending
         expr: etcd_agent_reload_pending{job="etcd-py-agent"} == 1
         for: 15m

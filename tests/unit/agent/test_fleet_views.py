@@ -141,7 +141,11 @@ def test_the_settings_in_the_guide_load(tmp_path: Path) -> None:
     example = next(block.text for block in markdown.blocks(text) if block.language == "toml")
     (tmp_path / "agent.toml").write_text(example)
     config = load(str(tmp_path / "agent.toml"))
-    assert (config.rollout.group, config.rollout.spread, config.report.enabled) == ("web", "zone", True)
+    assert (config.rollout.group, config.rollout.spread, config.report.enabled) == (
+        "web-production",
+        "zone",
+        True,
+    )
 
 
 def test_the_table_in_the_guide() -> None:

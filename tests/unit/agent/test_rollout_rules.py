@@ -97,7 +97,7 @@ def test_waves_grow_and_a_pause_waits_for_a_person():
         "wave 1 of 3 is done",
         ("/app/a",),
     )
-    assert paused.next == "etcd-py-agent rollout promote web --resource app"
+    assert paused.next == f"etcd-py-agent rollout promote web --resource app --rollout {paused.number}"
     world.put("/hosts/h3/app/a", "own")
     world.run(30)
     assert len(having(world, "new")) <= 2, "another key does not lead past the pause"
@@ -304,11 +304,11 @@ def test_undo_to_goes_further_back_in_each_resource_of_the_change():
         world.put("/app/a", value)
         world.roll_out()
     found = read_group(world.client, PATHS)
-    assert plan_undo(world.client, found) == {"app": 2, "second": 2}
+    assert plan_undo(found) == {"app": 2, "second": 2}
     with pytest.raises(NotApplicable, match="--to needs --resource"):
-        plan_undo(world.client, found, 1)
+        plan_undo(found, 1)
     with pytest.raises(NotApplicable, match="--to 7: expected one of the completed rollouts 1, 2, 3"):
-        plan_undo(world.client, found, 7, "app")
+        plan_undo(found, 7, "app")
     world.compact()
     assert world.operator.undo(keys=True, to=1, resource="app")
     world.settle()

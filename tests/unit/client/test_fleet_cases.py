@@ -19,7 +19,7 @@ ACTIONS = {
     "halt": lambda client, group: halt_group(client, PATHS, **OPERATOR),
     "resume": lambda client, group: resume_group(client, PATHS),
     "promote": lambda client, group: promote(client, group, by=OPERATOR["by"], to_all=False),
-    "undo": lambda client, group: request_undo(client, group, plan_undo(client, group), by=OPERATOR["by"]),
+    "undo": lambda client, group: request_undo(client, group, plan_undo(group), by=OPERATOR["by"]),
 }
 
 

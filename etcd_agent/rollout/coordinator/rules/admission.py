@@ -59,7 +59,7 @@ class Admission:
         if room <= 0:
             return keeping_grant
         exposed, unexposed = [], []
-        for member in self._in_order(member for member in self._tally.ready if member not in self.granted):
+        for member in self.in_order(member for member in self._tally.ready if member not in self.granted):
             if member in self._exposures:
                 exposed.append(member)
             else:
@@ -109,7 +109,7 @@ class Admission:
             for member in self.busy_exposed
         )
 
-    def _in_order(self, members: Iterable[str]) -> list[str]:
+    def in_order(self, members: Iterable[str]) -> list[str]:
         """Sort members: named canaries first, then the zones in turn, and stopped services last.
 
         Within a zone a hash of the id decides, so each rollout and each coordinator has the same order.

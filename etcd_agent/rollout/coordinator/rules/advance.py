@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from etcd_agent.rollout.coordinator.rules import acceptance, failures, undo
+from etcd_agent.rollout.coordinator.rules import acceptance, extra_canary, failures, undo
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.obstacles import Obstacle, find_obstacle
@@ -26,6 +26,8 @@ from etcd_client._fleet.protocol.codes import (
 from etcd_client._fleet.protocol.records import RolloutRequest
 
 _MOST_CANARIES_NAMED = 3
+_LACKS_TESTER = (Reason.STAGE_DONE, Reason.STAGE_FULL, Reason.HOST_DIED, Reason.CANARY_DEAD)
+"""After these, a promotion looks for a change that no host has run."""
 
 
 class _Pause(NamedTuple):
@@ -42,6 +44,7 @@ def advance(decision: Decision) -> None:
         return
     if decision.progress.is_undone:
         undo.send_members_back(decision)
+        undo.extend_to_other_resources(decision)
         return
 
     tally = count_members(decision)
@@ -91,11 +94,18 @@ def _valid_promotion(decision: Decision) -> RolloutRequest | None:
 
 
 def _promote(decision: Decision, tally: Tally, request: RolloutRequest) -> None:
-    """Begin the next stage, and excuse the dead hosts. A blocked rollout with nothing left to try ends."""
+    """Begin the next stage, and excuse the dead hosts. A blocked rollout with nothing left to try ends.
+
+    If a change has run on no host, it gets a canary instead, and the stage stays.
+    """
     observed, before = decision.observed, decision.progress
     for member in tally.lost:
         decision.put_exposure(member, replace(observed.exposures[member], is_baking=False))
     tally.lost = []
+    may_lack_test = before.reason_code in _LACKS_TESTER and not request.to_all
+    if may_lack_test and (canary := extra_canary.find(decision, PresentStage(decision, tally))):
+        decision.progress = replace(before, extra_canary=canary, followers=tally.followers)
+        return
     decision.progress = before.promoted(
         to_all=request.to_all, living_hosts=observed.living_count, followers=tally.followers
     )
@@ -110,7 +120,10 @@ def _enter_due_stage(decision: Decision, tally: Tally) -> PresentStage:
     stage = PresentStage(decision, tally)
     decision.canaries_to_look_up = stage.missing_canaries
     while _is_next_stage_due(stage) and _pause_after(decision, stage) is None:
-        decision.progress = decision.progress.at_next_stage(living_hosts=decision.observed.living_count)
+        if canary := extra_canary.find(decision, stage):
+            decision.progress = replace(decision.progress, extra_canary=canary)
+        else:
+            decision.progress = decision.progress.at_next_stage(living_hosts=decision.observed.living_count)
         stage = PresentStage(decision, tally)
     return stage
 
@@ -129,7 +142,12 @@ def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
     """
     changes_only_templates = decision.progress.templates and not decision.progress.keys
     skips_planned_pauses = changes_only_templates and not decision.policy.pause_templates
-    if stage.wave.pause and not skips_planned_pauses:
+    if skips_planned_pauses:
+        return None
+    if canary := extra_canary.find(decision, stage):
+        text = f"{stage.title} is done, but one change has run nowhere; promote gives it to one host"
+        return _Pause(Reason.STAGE_DONE, text) if extra_canary.needs_promotion(stage, canary) else None
+    if stage.wave.pause:
         return _Pause(Reason.STAGE_DONE, f"{stage.title} is done")
     return None
 

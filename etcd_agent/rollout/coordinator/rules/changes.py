@@ -1,4 +1,6 @@
-"""Decides when a change begins a rollout, when it replaces the open one, and when it joins that.
+"""Decides when a change begins a rollout, and when it replaces the open one.
+
+No change joins a rollout half way. So each meets every stage, and a number stands for the changes under it.
 
 Only hosts can tell whether a write changes a file. So these rules go by the members that are *asking*: those
 for which ``ObservedState.wants_change`` holds.
@@ -7,13 +9,15 @@ for which ``ObservedState.wants_change`` holds.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import chain
 
+from etcd_agent.rollout.coordinator.rules.change_list import list_changes
 from etcd_agent.rollout.coordinator.rules.decision import Decision
 from etcd_agent.rollout.coordinator.rules.observed import ObservedState
-from etcd_client._fleet.protocol.codes import RolloutResult
+from etcd_client._fleet.protocol.codes import RolloutPhase, RolloutResult
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
-from etcd_client._fleet.protocol.subtrees import root_of
+from etcd_client._fleet.protocol.subtrees import root_of, within
 from etcd_client._fleet.protocol.template_names import may_render_differently
 from etcd_client._fleet.state.group import Group
 
@@ -36,6 +40,8 @@ def follow(decision: Decision) -> None:
     decision.progress = decision.progress.carrying(
         keys, observed.targets, _listed_templates(observed), are_all_keys=not observed.old_members
     )
+    _record_writes(decision, asking)
+    list_changes(decision, asking)
 
 
 def _is_rollout_needed(decision: Decision, asking: Sequence[str]) -> bool:
@@ -54,10 +60,14 @@ def _is_catching_up(decision: Decision, member: str) -> bool:
 
 
 def _is_replaced(decision: Decision, asking: Sequence[str]) -> bool:
-    """Whether a newer change must begin at the first stage. Any other joins the rollout where it is."""
+    """Whether there is a newer change, which must begin at the first stage."""
     observed, progress = decision.observed, decision.progress
+    if _has_newer_write(decision, asking):
+        return True
     if observed.exposed_living:
-        return any(_needs_further_change(decision, member) for member in observed.exposures.keys() & asking)
+        return _has_newer_templates(decision) or any(
+            _needs_further_change(decision, member) for member in observed.exposures.keys() & asking
+        )
     if not asking:
         return False
     # No exposed host can say whether the newer version differs, so the names decide.
@@ -67,6 +77,49 @@ def _is_replaced(decision: Decision, asking: Sequence[str]) -> bool:
         target.name != progress.targets.get(subtree_id, Version()).name
         for subtree_id, target in observed.targets.items()
     )
+
+
+def _has_newer_write(decision: Decision, asking: Sequence[str]) -> bool:
+    """Whether a write that the rollout does not know changes the files of a member, exposed or not."""
+    observed, writes = decision.observed, decision.progress.writes
+    if writes is None:
+        return False
+    known = set(writes.values())
+    exposed_roots = observed.roots(observed.exposed_living)
+    for member in asking:
+        for root, version in observed.changed_roots(member).items():
+            if version.since in known:
+                continue
+            has_seen_effect = version.since > observed.statuses[member].first_revision
+            if root in writes:
+                is_newer = writes[root] <= version.after < version.since
+            elif root not in decision.stored.last_good:  # A host that joins brings its layers along.
+                is_newer = has_seen_effect
+            else:  # An agent that started after the write cannot tell its effect; an exposed one would.
+                is_newer = has_seen_effect or root not in exposed_roots
+            if is_newer:
+                return True
+    return False
+
+
+def _record_writes(decision: Decision, asking: Sequence[str]) -> None:
+    """Note the last write to each changed root. Only a rollout that has just begun moves those it knows."""
+    reported: dict[str, int] = {}
+    for member in asking:
+        for root, version in decision.observed.changed_roots(member).items():
+            reported[root] = max(version.since, reported.get(root, 0))
+    known = decision.progress.writes or {}
+    writes = {**known, **reported} if decision.has_begun_rollout else {**reported, **known}
+    decision.progress = replace(decision.progress, writes=writes)
+
+
+def _has_newer_templates(decision: Decision) -> bool:
+    """Whether templates that the rollout does not list were deployed after its first stage."""
+    observed, progress = decision.observed, decision.progress
+    if progress.stage == 0 and progress.state != RolloutPhase.PAUSED:
+        return False
+    unlisted = set(_listed_templates(observed)) - set(progress.templates)
+    return not unlisted.isdisjoint(map(observed.new_template_text, observed.new_templates))
 
 
 def _needs_further_change(decision: Decision, member: str) -> bool:
@@ -92,33 +145,32 @@ def _listed_templates(observed: ObservedState) -> tuple[str, ...]:
 def _begin(decision: Decision, asking: Sequence[str]) -> None:
     """Begin the next rollout, and end an open one as replaced."""
     previous = decision.progress
-    if write := _newest_write(decision, asking):
-        revision, subtree_id = write
-        author, note = decision.context.find_author(root_of(subtree_id), revision)
-    else:  # For example, only templates have changed.
-        revision, author, note = decision.group.revision, "", ""
+    revision = _newest_write(decision, asking) or decision.group.revision  # Templates have no write.
     if previous.is_open:
         decision.end_rollout(RolloutResult.REPLACED)
     decision.progress = previous.successor(
         decision.resource,
         revision=revision,
-        author=author,
-        note=note,
         known_hosts=previous.known_hosts if previous.number else _expected_hosts(decision.group),
         copies=decision.policy.last_good_prefix,
         now=decision.context.now,
     )
+    # The asking members name the changed keys of their roots anew. Those of other roots must not get lost.
+    other_roots = set(map(root_of, previous.targets)) - decision.observed.roots(asking)
+    if previous.is_open and other_roots:
+        keys = within(dict.fromkeys(previous.keys), other_roots)
+        decision.progress = decision.progress.carrying(keys, {}, (), are_all_keys=previous.has_all_keys)
 
 
-def _newest_write(decision: Decision, asking: Sequence[str]) -> tuple[int, str] | None:
-    """Return the revision and the subtree id of the latest untested write that changes a member's file."""
+def _newest_write(decision: Decision, asking: Sequence[str]) -> int:
+    """Return the revision of the latest untested write that changes a member's file, or 0."""
     writes = []
     for member in asking:
         for subtree_id, version in decision.observed.statuses[member].subtrees.items():
             good = decision.stored.good_version(root_of(subtree_id))
             if subtree_id in decision.observed.targets and version.since > good.revision:
-                writes.append((version.since, subtree_id))
-    return max(writes, default=None)
+                writes.append(version.since)
+    return max(writes, default=0)
 
 
 def _expected_hosts(group: Group) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 
@@ -10,7 +11,7 @@ from etcd_agent.rollout.coordinator.rules.observed import ObservedState
 from etcd_agent.rollout.coordinator.rules.waves import slots_of
 from etcd_client._fleet.protocol.codec import dump
 from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResult, WaitNotice
-from etcd_client._fleet.protocol.records import Exposure, Grant, HostFailure, LastGood, Version
+from etcd_client._fleet.protocol.records import Change, Exposure, Grant, HostFailure, LastGood, Version
 from etcd_client._fleet.protocol.subtrees import root_of
 from etcd_client._fleet.state.group import Group
 
@@ -43,8 +44,8 @@ class DecisionContext:
     of several resources exposes the same hosts in each."""
     absent_canaries: Mapping[str, AbsentCanary]
     """What is known of the hosts that earlier decisions have put into ``canaries_to_look_up``."""
-    find_author: Callable[[str, int], tuple[str, str]]
-    """Returns the user and the note of the write below a root at a revision."""
+    find_write: Callable[[str, int], Change | None]
+    """Returns the last write of a key up to a revision, with author and note; None if that is not known."""
 
 
 class Decision:
@@ -83,6 +84,11 @@ class Decision:
         """The named canaries that are no members, and whose reports the next decision needs."""
 
     @property
+    def has_begun_rollout(self) -> bool:
+        """Whether this decision has begun a rollout."""
+        return self.progress.number != self.stored.progress.number
+
+    @property
     def has_ended_rollout(self) -> bool:
         """Whether a rollout was open before this decision, and none is after it."""
         return self.stored.progress.is_open and not self.progress.is_open
@@ -90,7 +96,7 @@ class Decision:
     @property
     def stalled_s(self) -> float:
         """For how long the rollout has made no progress; 0 if this decision has begun it."""
-        return self.context.stalled_s if self.progress.number == self.stored.progress.number else 0.0
+        return 0.0 if self.has_begun_rollout else self.context.stalled_s
 
     @property
     def is_halted_by_operator(self) -> bool:
@@ -129,7 +135,8 @@ class Decision:
 
     def command(self, verb: str) -> str:
         """Return the command line with which an operator promotes or undoes this rollout."""
-        return f"etcd-py-agent rollout {verb} {self.paths.group} --resource {self.resource}"
+        options = ["--resource", self.resource, "--rollout", str(self.progress.number)]
+        return shlex.join(["etcd-py-agent", "rollout", verb, self.paths.group, *options])
 
     def set_phase(
         self, phase: RolloutPhase, reason: Reason, text: str, *, advice: str = "", waiting: Iterable[str] = ()

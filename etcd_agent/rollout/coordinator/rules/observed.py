@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from etcd_client._fleet import legacy
 from etcd_client._fleet.protocol.codes import ApplyKind, HostState
+from etcd_client._fleet.protocol.entries import in_subtree
 from etcd_client._fleet.protocol.policy import Rollout
 from etcd_client._fleet.protocol.records import MOST_NAMES, Exposure, HostFailure, HostStatus, Version
 from etcd_client._fleet.protocol.subtrees import root_of
@@ -163,6 +164,29 @@ class ObservedState:
         return member in self.new_templates or not self.targets.keys().isdisjoint(
             self.statuses[member].subtrees
         )
+
+    def changed_roots(self, member: str) -> dict[str, Version]:
+        """Return the member's version of each root in which an untested write may change its files."""
+        status, changed = self.statuses[member], {}
+        for subtree_id, version in status.subtrees.items():
+            if subtree_id not in self.targets:
+                continue
+            root = root_of(subtree_id)
+            has_other_values = len(status.keys) >= MOST_NAMES or any(
+                in_subtree(key, root) for key in status.keys
+            )
+            is_without_effect = (
+                max(version.since, status.first_revision) <= self._stored.good_version(root).revision
+            )
+            if has_other_values and not is_without_effect:
+                changed[root] = version
+        return changed
+
+    def new_template_text(self, member: str) -> str:
+        """Return the text hash of the member's templates if they are new and may change a file, or ""."""
+        deployed = self.new_templates.get(member, "")
+        is_new = deployed and may_render_differently(deployed, self._stored.good_template(member))
+        return text_hash(deployed) if is_new else ""
 
     def is_changing(self, member: str) -> bool:
         """Whether the member is using its grant for the change. After a restart it has another ticket."""

@@ -33,6 +33,12 @@ class PresentStage:
         """It admits and awaits exactly the named canaries, and not a number of hosts."""
         self.admitted = self.canaries_among(tally.ready) if self.goes_by_name else self._admission.choose()
         """The ready members that have a place in it."""
+        if self.progress.extra_canary in tally.ready and self.progress.extra_canary not in self.admitted:
+            self.admitted = [self.progress.extra_canary]
+
+    def in_order(self, members: Iterable[str]) -> list[str]:
+        """Sort members in the order in which they get places."""
+        return self._admission.in_order(members)
 
     # --- canaries ---
 
@@ -43,8 +49,8 @@ class PresentStage:
 
     @property
     def has_named_canaries(self) -> bool:
-        """Whether it is the stage of ``canary = [...]``."""
-        return self.is_first and bool(self.policy.canary)
+        """Whether it is the stage of ``canary = [...]``, and no extra canary has taken over."""
+        return self.is_first and bool(self.policy.canary) and not self.progress.extra_canary
 
     def canaries_among(self, members: Iterable[str]) -> list[str]:
         """Return those of the members whose hosts the settings name as canaries."""
@@ -111,7 +117,10 @@ class PresentStage:
             member
             for member in self.tally.ready
             if observed.has_unfinished_bake(member)
-            and observed.exposures[member].rollout == self.progress.number
+            and (
+                observed.exposures[member].rollout == self.progress.number
+                or observed.has_tried_present(member)
+            )
         ]
 
     @property
@@ -147,7 +156,7 @@ class PresentStage:
     @property
     def is_over(self) -> bool:
         """Whether its hosts have finished and one has passed. The last stage ends only with the rollout."""
-        if self.is_last:
+        if self.is_last or self.progress.extra_canary in self.tally.unfinished:
             return False
         if self.goes_by_name:
             return self.has_canary_passed and not self._awaited_canaries()

@@ -39,10 +39,15 @@ class Tally:
     """They are exposed and not alive."""
     lost: list[str] = field(default_factory=list)
     """The dead ones that were baking, so that the change may be the cause."""
-    has_passed: bool = False
-    """A host has baked the change, even if it has died since."""
+    has_dead_passed: bool = False
+    """A host has baked this rollout, and has died since."""
     followers: int = 0
     """How many living members the rollout concerns."""
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether a host has baked the change, even if it has died since."""
+        return bool(self.tested) or self.has_dead_passed
 
     @property
     def unfinished(self) -> list[str]:
@@ -73,7 +78,6 @@ def count_members(decision: Decision) -> Tally:
     if _are_tests_outdated(observed, tally, number):
         tally.untouched += tally.tested
         tally.tested = []
-    tally.has_passed = bool(tally.tested)
     _add_dead_members(decision, tally)
     return tally
 
@@ -169,4 +173,4 @@ def _add_dead_members(decision: Decision, tally: Tally) -> None:
         if exposure.is_baking:
             tally.lost.append(member)
         elif exposure.has_baked and exposure.rollout == decision.progress.number:
-            tally.has_passed = True
+            tally.has_dead_passed = True

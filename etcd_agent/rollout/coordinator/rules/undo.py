@@ -16,6 +16,7 @@ from etcd_client._fleet.protocol.codes import Reason, RolloutPhase, RolloutResul
 from etcd_client._fleet.protocol.progress import Progress
 from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.template_names import is_templates_root, may_render_differently, text_hash
+from etcd_client._fleet.state.undo_scope import is_undoable, undo_request, undo_targets
 
 # --- its beginning ---
 
@@ -29,13 +30,17 @@ def begin_if_requested(decision: Decision) -> bool:
     if request.to is not None:
         to = request.to
     elif request.rollout == progress.number and progress.is_open_or_completed:
-        to = progress.number - 1
+        to = undo_targets(decision.group, [progress])[decision.resource]
+        request = undo_request(decision.group, decision.resource, to, by=request.by, is_whole=True)
     else:
         return False  # The rollout that it names has been replaced or dropped.
     dropped = _move_last_good_back(decision, to)
     if not dropped and not progress.is_open:
         return False
     decision.progress = _reopened(decision, dropped, request_revision)
+    for rollout in decision.stored.rollouts():
+        if rollout.number > to and is_undoable(decision.group, rollout):
+            decision.progress = decision.progress.with_changes(rollout.changes)
     if request.keys:
         decision.progress = replace(decision.progress, keys=request.keys, has_all_keys=True)
     decision.set_phase(RolloutPhase.IN_PROGRESS, Reason.UNDOING, f"being undone by {request.by}")
@@ -77,6 +82,25 @@ def _reopened(
 
 
 # --- while it is in force ---
+
+
+def extend_to_other_resources(decision: Decision) -> None:
+    """Request the undo of each other resource that has a part of the undone changes.
+
+    Each decision looks again, because such a rollout can begin after the undo.
+    """
+    group, request, progress = decision.group, decision.stored.undo, decision.progress
+    if request is None or not (request.to is None or request.is_whole):
+        return
+    for resource, to in undo_targets(group, [progress]).items():
+        other = group.resources[resource]
+        is_corrected = any(
+            rollout.is_undone and rollout.ended_revision > progress.undo_revision
+            for rollout in other.rollouts()
+        )
+        if other.undo is None and not is_corrected:
+            extension = undo_request(group, resource, to, by=request.by, is_whole=False)
+            decision.put(decision.paths.undo(resource), extension, is_guarded=True)
 
 
 def send_members_back(decision: Decision) -> None:

@@ -1,0 +1,95 @@
+"""Asks the hosts what a change would do to their files. etcd_agent/fleet/plans.py answers."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from etcd_client import Client, EtcdError
+from etcd_client._fleet.operator.errors import needing
+from etcd_client._fleet.operator.queries import read_hosts
+from etcd_client._fleet.operator.stored_keys import Values
+from etcd_client._fleet.operator.waiting import Patience
+from etcd_client._fleet.protocol.codec import load
+from etcd_client._fleet.protocol.entries import key_text
+from etcd_client._fleet.protocol.reports import keys_read
+from etcd_client.types import base64_text, to_bytes
+
+_ANSWER_S = 30
+
+
+@dataclass(frozen=True, slots=True)
+class ResourcePlan:
+    """What a host would change for one resource, or why it would refuse that."""
+
+    name: str = ""
+    diff: str = ""
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """One host's answer."""
+
+    resources: tuple[ResourcePlan, ...] = ()
+
+
+class Plans(NamedTuple):
+    """The answers by host, and the running hosts that read the keys and have given none."""
+
+    answers: Mapping[str, Answer]
+    silent: list[str]
+
+
+def request_for(values: Values) -> dict[str, object]:
+    """Return the request for these values. That for one put has the form that all releases answer."""
+    changes: list[dict[str, object]] = [
+        {"key": base64_text(to_bytes(key)), "value": None if value is None else base64_text(value)}
+        for key, value in values.items()
+    ]
+    return changes[0] if len(changes) == 1 and None not in values.values() else {"changes": changes}
+
+
+def ask_hosts(client: Client, agents_prefix: str, values: Values, request: Mapping[str, object]) -> Plans:
+    """Send the request, and wait for each host that reports to read the keys and to answer requests."""
+    hosts = read_hosts(client, f"{agents_prefix}/status")
+    readers = {
+        host.name: bool(host.about.get("plans"))
+        for host in hosts
+        if host.about and any(keys_read(report, values) for report in host.resources.values())
+    }
+    awaited = {name for name, answers_plans in readers.items() if answers_plans}
+    answers: dict[str, Answer] = {}
+    if awaited or not hosts:  # Hosts without reports can answer too.
+        answers = _collect(client, f"{agents_prefix}/plan", request, awaited)
+    return Plans(answers, sorted(readers.keys() - answers.keys()))
+
+
+def _collect(
+    client: Client, prefix: str, request: Mapping[str, object], awaited: set[str]
+) -> dict[str, Answer]:
+    """Return the answers once all awaited hosts have given theirs, or when the time is up."""
+    answers: dict[str, Answer] = {}
+    lease, folder = client.lease(2 * _ANSWER_S), f"{prefix}/answer/"
+    own_id = f"{lease.lease_id:x}"
+    try:
+        with needing(f"write {prefix}/request/, and read {folder}"):
+            revision = client.put(f"{prefix}/request/{own_id}", json.dumps(request), lease=lease).revision
+            ends_at, patience = time.monotonic() + _ANSWER_S, Patience()
+            while not (awaited and awaited <= answers.keys()) and time.monotonic() < ends_at:
+                patience.sleep()
+                found = client.get_prefix(folder, min_mod_revision=revision + 1)
+                revision = found.revision
+                for kv in found.kvs:
+                    host, _, request_id = key_text(kv.key).removeprefix(folder).partition("/")
+                    if request_id == own_id and (answer := load(Answer, kv.value)).resources:
+                        answers[unquote(host)] = answer
+    finally:
+        with suppress(EtcdError):  # It expires.
+            lease.revoke()
+    return answers

@@ -1,0 +1,67 @@
+"""Warns of undone values that are still in the store, before or when an action sends them out again.
+
+The warnings are advice: without the permission or an answer there are none, and nothing is raised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from etcd_client._fleet.operator.groups import groups_in
+from etcd_client._fleet.protocol.paths import Paths
+from etcd_client.admin.permissions import Span
+from etcd_client.admin.users import Users
+from etcd_client.client import Client
+from etcd_client.errors import EtcdError
+from etcd_client.ops import prefix_of
+
+if TYPE_CHECKING:
+    from etcd_client._fleet.protocol.progress import Progress
+
+
+def resume_warnings(client: Client, paths: Paths) -> Iterator[str]:
+    """Yield a line for each undone rollout that resuming the group begins again."""
+    with suppress(EtcdError):
+        for rollout in _undone_rollouts(client, paths, 0):
+            yield _warning(paths, rollout, rollout.keys)
+
+
+def write_warnings(
+    client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
+) -> Iterator[str]:
+    """Yield a line for each undo that a write of these keys ends. ``revision``: the one before the write."""
+    wanted = Span(*prefix_of(f"{prefix}/"))
+    with suppress(EtcdError):
+        # A refused read would be in the audit log, so the user's roles are asked.
+        spans = Users(client)._granted(user, wanted) if user else [wanted]
+        for paths in groups_in(client, prefix, spans):
+            for rollout in _undone_rollouts(client, paths, revision):
+                remaining = [key for key in rollout.keys if key not in keys]
+                if (remaining or not rollout.has_all_keys) and rollout.is_touched_by(keys):
+                    yield _warning(paths, rollout, remaining)
+
+
+def _undone_rollouts(client: Client, paths: Paths, revision: int) -> list[Progress]:
+    """Read the rollouts of a group whose undo is in force."""
+    if not client.get_prefix(paths.folder("undo"), count_only=True, revision=revision).count:
+        return []
+    from etcd_client._fleet.state.group import Group  # Slow to import, and seldom needed.
+
+    group = Group(paths, client.get_prefix(paths.folder("state"), revision=revision).kvs)
+    return [state.progress for state in group.resources.values() if state.progress.is_undo_in_force]
+
+
+def _warning(paths: Paths, rollout: Progress, keys: Collection[str]) -> str:
+    """Return the line about one undone rollout."""
+    names = list(keys)
+    if not rollout.has_all_keys:
+        names.append("perhaps further keys")
+    if rollout.templates:
+        names.append("the templates")
+    return (
+        f"Warning: rollout {rollout.resource} #{rollout.number} was undone, and this sends its values out "
+        f"again: {', '.join(names)}. `rollout undo {quote(paths.group)} --keys` restores the old ones"
+    )

@@ -1,0 +1,1 @@
+"""The hosts and their rollouts: the commands for them, and `--check` and `--wait` of those that write."""

@@ -1,0 +1,50 @@
+"""`--check`: shows what the hosts would do with a change, and refuses it unless they accept it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_client._fleet.operator.plans import ResourcePlan, ask_hosts, request_for
+from etcd_client._fleet.operator.stored_keys import Values
+from etcd_client._tools.proposal_format import Proposal
+from etcd_client.client import Client
+from etcd_client.types import base64_text
+from etcd_common.display.progress import waiting
+from etcd_common.display.sizes import counted
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import REJECTED, Failure
+
+_SHOWN = 5
+
+
+def check_on_hosts(client: Client, agents_prefix: str, values: Values, proposal: Proposal | None) -> None:
+    """Print the hosts' plans on standard error. Raises Failure if one refuses, or none answers."""
+    if proposal is None:
+        request = request_for(values)
+    else:  # All agents can read a request, but only the proposal's readers learn its values.
+        request = {"proposal": base64_text(proposal.key), "number": proposal.number}
+    with waiting("asking the hosts"):
+        answers, silent = ask_hosts(client, agents_prefix, values, request)
+    hosts_by_plan: dict[ResourcePlan, list[str]] = {}
+    for host in sorted(answers):
+        for plan in answers[host].resources:
+            hosts_by_plan.setdefault(plan, []).append(host)
+    for plan in sorted(hosts_by_plan, key=lambda plan: not plan.error)[:_SHOWN]:
+        verdict = plan.error or ("would change" if plan.diff else "no file changes")
+        echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *plan.diff.splitlines(), err=True)
+    if len(hosts_by_plan) > _SHOWN:
+        echo(f"and {counted(len(hosts_by_plan) - _SHOWN, 'other plan')}", err=True)
+    if silent:
+        echo(f"Warning: no answer from {_named(silent)}", err=True)
+
+    if not answers:
+        advice = "it needs running agents that read these keys and have [plan] enabled"
+        raise Failure(f"no host has checked the change, so nothing was written; {advice}", REJECTED)
+    if refusing := sorted({host for plan, hosts in hosts_by_plan.items() if plan.error for host in hosts}):
+        raise Failure(f"the change is refused by {_named(refusing)}; nothing was written", REJECTED)
+    echo(f"checked on {counted(len(answers), 'host')}", err=True)
+
+
+def _named(hosts: Sequence[str]) -> str:
+    more = f" and {len(hosts) - _SHOWN} more" if len(hosts) > _SHOWN else ""
+    return ", ".join(hosts[:_SHOWN]) + more

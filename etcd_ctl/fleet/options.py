@@ -1,0 +1,109 @@
+"""The options `--check` and `--wait`, and the warning of undone values, for the commands that write keys.
+
+`put` loads this module at each start, so it imports the fleet's code only when that is used.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from etcd_client.client import Client
+from etcd_client.internal_keys import AGENTS
+from etcd_common.display.streams import echo
+from etcd_ctl.commandline import ARGUMENTS, Failure
+from etcd_ctl.settings import Duration, Settings
+
+if TYPE_CHECKING:
+    from etcd_client._tools.proposal_format import Proposal
+    from etcd_client.changeset import KeyChange
+
+AGENTS_PREFIX = click.option(
+    "--agents-prefix",
+    default=AGENTS,
+    metavar="KEY",
+    callback=lambda context, option, prefix: prefix.rstrip("/"),
+    help=f"Above the agents' status/, rollout/ and plan/.  [default: {AGENTS}]",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """What a command does about the hosts, before and after its write. Methods raise Failure."""
+
+    settings: Settings
+    check: bool = False
+    wait: bool = False
+    timeout_s: float = math.inf
+    agents_prefix: str = AGENTS
+
+    def before(self, client: Client, changes: Iterable[KeyChange], proposal: Proposal | None = None) -> None:
+        """Warn of undone values, and refuse the changes if the hosts do, or if they could not be followed."""
+        values = _values(changes)
+        self.warn_of_undone(client, values)
+        if self.wait:
+            from etcd_ctl.fleet.wait import check_access
+
+            check_access(self.settings, client, self.agents_prefix)
+        if self.check:
+            from etcd_ctl.fleet.check import check_on_hosts
+
+            check_on_hosts(client, self.agents_prefix, values, proposal)
+
+    def after(
+        self, client: Client, changes: Iterable[KeyChange], revision: int = 0, *, is_proposal: bool = False
+    ) -> None:
+        """With --wait, follow the changes and exit. revision: of the write or proposal, if any."""
+        if self.wait and (values := _values(changes)):
+            from etcd_ctl.fleet.wait import Waiter
+
+            waiter = Waiter(self.settings, client, self.agents_prefix, values, self.timeout_s)
+            waiter.end(waiter.for_proposal(revision) if is_proposal else waiter.for_hosts(revision))
+
+    def warn_of_undone(self, client: Client, keys: Iterable[str], revision: int = 0) -> None:
+        """Name the undone values that go out with a write of these keys. revision: the one before it."""
+        from etcd_client._fleet.operator.undone import write_warnings
+
+        prefix, user = f"{self.agents_prefix}/rollout", self.settings.user_name()
+        for warning in write_warnings(client, prefix, user, set(keys), revision):
+            echo(warning, err=True)
+
+
+def _values(changes: Iterable[KeyChange]) -> Mapping[str, bytes | None]:
+    return {change.key.decode("utf-8", "surrogateescape"): change.value for change in changes}
+
+
+def with_delivery(function: Callable[..., None]) -> Callable[..., None]:
+    """Add the options to a command below `with_settings`, and pass them on as `delivery`."""
+
+    @click.option("--check", is_flag=True, help="Write nothing if a host would refuse it, or none answers.")
+    @click.option("--wait", is_flag=True, help="Follow it through approval and rollout; 0: it runs.")
+    @click.option("--timeout", "timeout_s", type=Duration(), help="With --wait: wait no longer than this.")
+    @AGENTS_PREFIX
+    @functools.wraps(function)
+    def command(
+        settings: Settings,
+        /,
+        *,
+        check: bool,
+        wait: bool,
+        timeout_s: float | None,
+        agents_prefix: str,
+        **options: Any,
+    ) -> None:
+        if timeout_s and not wait:
+            raise Failure("--timeout needs --wait; the limit of a request is --command-timeout")
+        if wait and options.get("dry_run"):
+            raise Failure("--wait and --dry-run exclude each other", ARGUMENTS)
+        function(
+            settings,
+            delivery=Delivery(settings, check, wait, timeout_s or math.inf, agents_prefix),
+            **options,
+        )
+
+    return command

@@ -1,0 +1,127 @@
+"""Runs the commands of docs/pipelines.md, with one host in staging and two in production."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from contextlib import ExitStack
+
+from tests.ctl import run_ctl
+from tests.integration.ctl.test_proposals_page import assert_printed
+from tests.integration.fleet_support import AgentFleet
+from tests.markdown import blocks, read
+from tests.servers import start_server
+from tests.waiting import WAIT_S, wait_until
+
+PAGE = blocks(read("docs/pipelines.md"))
+STATUSES = {"Error: the change": 7, "Error": 1, "paused": 6}
+
+
+def configure(fleet, name, url):
+    folder = fleet.folder / name
+    agent, resource = (block.text for block in PAGE if block.language == "toml")
+    if name == "h00":
+        agent = re.sub("waves.*", "", agent).replace("production", "staging")
+    (folder / "password").write_text("pw")
+    (folder / "password").chmod(0o600)
+    head = f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\nnodes = ["{url}"]\n'
+    head += f'username = "web"\npassword_file = "{folder}/password"\n'
+    fleet.config(name).write_text(head + agent.replace("[host]", f'[host]\nid = "{name}"'))
+    (folder / "conf.d/app.toml").write_text(resource.replace("/etc/shop/shop.conf", f"{folder}/app.conf"))
+
+
+def test_each_command_of_the_page(tmp_path):
+    environment = {"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "pw", "ETCDCTL_COMMAND_TIMEOUT": "20s"}
+
+    def ctl(command, status=0):
+        done = run_ctl(url, *shlex.split(command.removeprefix("etcd-pyctl")), **environment)
+        assert status in (None, done.returncode), (command, done)
+        return done.stdout + done.stderr
+
+    def propose_and_wait(command):
+        words = [sys.executable, "-m", "etcd_ctl", "--endpoints", url, *shlex.split(command)]
+        with log.open("w") as output:
+            process = stack.enter_context(
+                subprocess.Popen(words, env=environment, stdout=output, stderr=output)
+            )
+        stack.callback(process.kill)
+        wait_until(lambda: "not approved yet" in log.read_text() or process.poll(), "the proposal")
+        return process
+
+    def has_first_files():
+        ctl("rollout promote shop-production --all", None)
+        return all(map(fleet.content, fleet.names))
+
+    with ExitStack() as stack:
+        log = tmp_path / "pipeline"
+        url = stack.enter_context(start_server("etcd-py", tmp_path, flags=["--bcrypt-cost", "4"])).url
+        fleet = stack.enter_context(AgentFleet(tmp_path, 3, [url]))
+        for command in (
+            *(f"user add {user}:pw" for user in ("root", "ci", "ann", "bob", "web")),
+            "role add web",
+            *(
+                f"role grant-permission web readwrite --prefix {top}"
+                for top in ("/_agents/", "/_last_good/", "/shop/")
+            ),
+            "user grant-role web web",
+            *(f"put /shop/{layer}/pool 20" for layer in ("staging", "production")),
+            "auth enable",
+        ):
+            assert run_ctl(url, *command.split()).returncode == 0
+        assert "no host has reported" in ctl("fleet", 6)
+        assert "may read /_agents/status/" in ctl("--user ci put /shop/staging/pool 1 --wait", 1)
+        for name in fleet.names:
+            configure(fleet, name, url)
+        fleet.start(*fleet.names)
+        wait_until(has_first_files, "the first files")
+        wait_until(lambda: ctl("fleet", None).endswith("3 APPLIED\n"), "the reports")
+        first = json.loads(ctl("rollout status shop-production --wait --json"))["rollouts"][0]["number"]
+
+        numbers = {}
+        text = "".join(block.text for block in PAGE if block.language == "console")
+        # A host that starts late has a first rollout of its own.
+        text = re.sub(r"(#|--rollout )(\d)", lambda found: f"{found[1]}{int(found[2]) + first - 1}", text)
+        for line, *expected in (step.splitlines() for step in re.split(r"(?m)^\$ ", text)[1:]):
+            command = line.removeprefix("etcd-pyctl ").replace("1204", numbers.get("1204", ""))
+            if command.startswith("export "):
+                environment["ETCDCTL_USER"] = command.partition("=")[2]
+            elif command.endswith("| sh -e"):
+                for grant in ctl(command.partition("|")[0]).splitlines():
+                    ctl(grant)
+            elif command.endswith("&"):
+                pipeline = propose_and_wait(command[:-1])
+                assert_printed(expected, log.read_text(), numbers)
+                assert_printed(expected, ctl(command[:-1].replace("4h", "1ms"), 10), numbers)
+                assert f"wait for approval: {numbers['1204']}" in ctl("--user root doctor --no-hashes", None)
+            else:
+                status = next(
+                    (STATUSES[start] for start in STATUSES if "".join(expected).startswith(start)), 0
+                )
+                assert_printed(expected, ctl(command, status), numbers)
+                if "approve " in command:
+                    assert pipeline.wait(WAIT_S) == 6, log.read_text()
+                    assert "note: the rollout of shop is paused" in ctl(
+                        "--user root doctor --no-hashes", None
+                    )
+        assert [fleet.content(name).strip() for name in fleet.names] == [
+            "pool=50 ttl=60",
+            *["pool=50 ttl=5"] * 2,
+        ]
+
+        # Several keys, one of them deleted.
+        pipeline = propose_and_wait(
+            f"revert /shop/production/ --to {numbers['1204']} --propose --check --wait"
+        )
+        assert "+pool=20 ttl=60" in log.read_text()
+        ctl("proposal reject " + re.findall(r"proposal (\d+)", log.read_text())[0])
+        assert pipeline.wait(WAIT_S) == 7, log.read_text()
+        assert "no host has checked" in ctl("--user root put /unread 1 --check", 7)
+
+        assert "may write /_agents/rollout/shop-staging/halt" in ctl("rollout halt shop-staging", 1)
+        ctl("rollout undo shop-production --no-keys")
+        ctl("rollout status shop-production --wait", 6)
+        for command in ("put /shop/production/unread 1", "rollout resume shop-production"):
+            assert "out again: /shop/production/pool, /shop/production/ttl" in ctl(command)

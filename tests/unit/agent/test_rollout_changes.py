@@ -1,0 +1,172 @@
+"""Several changes in one rollout: their canaries, their list, their undo, and those who wait for them."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+
+import pytest
+
+from etcd_agent.model.settings import Report
+from etcd_client import ops
+from etcd_client._fleet.operator.actions import check_is_latest, forget_exposures
+from etcd_client._fleet.operator.errors import NotApplicable
+from etcd_client._fleet.operator.following import ChangeFollower
+from etcd_client._fleet.operator.queries import read_group
+from etcd_client._fleet.operator.waiting import GroupObserver
+from etcd_client._fleet.protocol.paths import host_key, resource_key
+from tests.properties.fleet_host import PATHS
+from tests.properties.fleet_team import KEYS, Team
+from tests.unit.agent.test_rollout_rules import PAUSE, group, having, until
+
+SHARED, STAGING, PRODUCTION = KEYS
+
+
+def written(world, key, kind="good"):
+    (value,) = world.write({key: kind})
+    world.settle(6)
+    return value
+
+
+def promoted(world):
+    world.promote()
+    world.settle(6)
+
+
+@pytest.mark.parametrize("is_in_last_stage", [False, True])
+def test_a_change_of_another_layer_has_its_own_canary_and_pause(is_in_last_stage):
+    world = Team(1, ("app",))
+    first = written(world, STAGING)
+    seen = world.operator.rollout().number
+    if is_in_last_stage:
+        world.promote()
+        until(world, lambda: len(world.running(first)) == 2)
+    second = written(world, PRODUCTION)
+    paused = world.operator.rollout()
+    assert (paused.state, paused.number, len(world.running(second))) == ("paused", seen + 1, 1)
+    assert [change.keys for change in paused.changes] == [(STAGING,), (PRODUCTION,)]
+    with pytest.raises(NotApplicable, match=f"is #{seen + 1}, with the changes"):
+        check_is_latest(read_group(world.client, PATHS), "app", seen)
+    world.undo(keys=True)
+    assert not {STAGING, PRODUCTION} & world.keys.keys()
+
+
+def test_a_canary_that_would_take_a_paused_change_along_needs_a_promotion():
+    world = Team(1, ("app",))
+    shared = written(world, SHARED)
+    other = written(world, PRODUCTION if world.running(shared) & {"h0", "h1"} else STAGING)
+    assert "has run nowhere" in world.operator.rollout().reason and not world.running(other)
+    promoted(world)
+    assert (world.operator.rollout().state, len(world.running(other))) == ("paused", 1)
+    promoted(world)
+    assert world.operator.is_applied()
+
+
+def test_writes_that_hosts_read_at_once_are_all_listed_and_so_is_a_deletion():
+    world = group(hosts=3, waves=PAUSE)
+    world.put("/app/b", "old")
+    world.roll_out()
+    number = world.operator.rollout().number
+    revision = world.client.txn(success=[ops.delete("/app/b")]).revision
+    world.settle(6)
+    world.put("/app/unread", "any")
+    world.put("/app/a", "new")
+    world.settle(6)
+    paused = world.operator.rollout()
+    assert [change.keys for change in paused.changes] == [("/app/b",), ("/app/unread",), ("/app/a",)]
+    assert paused.changes[0].revision >= revision and paused.number == number + 2
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_one_host_replaces_a_canary_that_is_gone(is_forgotten):
+    world = Team(1, ("app",))
+    (name,) = world.running(written(world, SHARED))
+    assert not forget_exposures(world.client, read_group(world.client, PATHS), name), "it is alive"
+    world.hosts[int(name[1:])].is_alive = False
+    value = written(world, SHARED)
+    world.settle()
+    forget_exposures(world.client, read_group(world.client, PATHS), name) if is_forgotten else world.promote()
+    world.settle(6)
+    assert (world.operator.rollout().state, len(world.running(value))) == ("paused", 1)
+
+
+def test_an_undo_reaches_a_resource_that_begins_later():
+    world = Team(1, waves=(), canaries=1, on_failure="undo")
+    good, *_ = world.write({SHARED: "good", STAGING: "bad", PRODUCTION: "bad"})
+    for host in world.hosts:
+        host._read_keys()
+        host.due_at["second"] = world.now + 15
+    world.settle()
+    assert not world.running(good)
+    world.undo(keys=True)
+    world.settle(6)
+    assert world.operator.is_applied()
+
+
+def test_a_change_that_has_waited_behind_an_undo_can_be_undone():
+    world = Team(1, ("app",), waves=(), canaries=1, on_failure="undo")
+    written(world, STAGING, "bad")
+    value = written(world, PRODUCTION)
+    for hosts in (3, 0):
+        assert world.operator.undo(keys=True)
+        world.settle(6)
+        assert len(world.running(value)) == hosts
+
+
+COLLEAGUES = {
+    "applied": lambda world: world.put("/app/b", "other"),
+    "undone": lambda world: world.undo(keys=True),
+    "replaced": lambda world: world.put("/app/a", "other"),
+    "failed": lambda world: world.operator.halt(),
+}
+
+
+def use_virtual_time(monkeypatch, world, *events):
+    """The events happen when the first host has the change."""
+    events = list(events)
+
+    def sleep(_):
+        world.run(1)
+        if events and having(world, "mine"):
+            events.pop()(world)
+
+    clock = SimpleNamespace(monotonic=lambda: world.now, time=lambda: world.now, sleep=sleep)
+    for module in ("waiting", "following"):
+        monkeypatch.setattr(f"etcd_client._fleet.operator.{module}.time", clock)
+
+
+def follow(world, key, ends_at=math.inf):
+    values = {key: world.keys[key].encode()}
+    follower = ChangeFollower(world.client, [PATHS], Report().prefix, values, world.store.revision)
+    return follower.wait(ends_at, lambda text: None).result
+
+
+@pytest.mark.parametrize("result", COLLEAGUES)
+@pytest.mark.parametrize("is_status", [False, True])
+def test_a_wait_succeeds_only_if_its_change_runs(result, is_status, monkeypatch):
+    world = group(hosts=2, canaries=1, bake_s=4.0)
+    use_virtual_time(monkeypatch, world, COLLEAGUES[result])
+    world.put("/app/a", "mine")
+    if is_status:
+        _, doubts = GroupObserver(world.client, PATHS, Report().prefix).wait(math.inf)
+        assert bool(doubts) == (result != "applied")
+    else:
+        assert follow(world, "/app/a") == result
+
+
+@pytest.mark.parametrize(
+    ("report", "result"),
+    [
+        ('{"keys": ["/solo"], "state": "APPLIED", "revision": 9999}', "applied"),
+        ('{"keys": ["/solo"], "state": "APPLIED", "revision": 1}', "timed out"),
+        ('{"keys": ["/solo"], "state": "ROLLED_BACK"}', "failed"),
+        ('{"keys": ["/sol"], "state": "APPLIED", "revision": 9999}', "failed"),
+    ],
+)
+def test_a_host_without_a_group_is_followed_by_its_report(report, result, monkeypatch):
+    world = group(hosts=1)
+    use_virtual_time(monkeypatch, world)
+    world.client.put(host_key(Report().prefix, "solo"), "{}")
+    world.client.put(resource_key(Report().prefix, "solo", "app"), report)
+    world.put("/solo/a", "mine")
+    assert follow(world, "/solo/a", world.now + 30) == result
