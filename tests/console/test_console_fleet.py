@@ -9,6 +9,8 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, expect
 
+from etcd_client._tools.proposal_format import encode
+from etcd_client.changeset import KeyChange
 from tests.console.showcase import showcase, tour
 from tests.console.site import Site, assert_accessible, button, confirm, row, type_value
 from tests.integration.fleet_support import AgentFleet
@@ -138,3 +140,18 @@ def test_a_rollout_is_halted_and_resumed(site: Site, shown: tuple[Site, AgentFle
     confirm(page, "Undo")
     reason = "undone by root@console, because h00 rolled it back; all hosts are in the last good state"
     expect(page.get_by_text(reason)).to_be_visible()
+    button(page, "Resume").click()
+    expect(page.get_by_role("dialog")).to_contain_text("undone values go out again too: /app/value")
+    button(page, "Cancel").click()
+
+    site.put("/_proposals/app/1", encode([KeyChange(b"/app/other", b"x")], "").decode())
+    number = str(json.loads(site.ctl("get", "/_proposals/app/1", "-w", "json"))["kvs"][0]["mod_revision"])
+    review = site.open("overview", proposal=number)
+    expect(review.get_by_role("dialog")).to_contain_text("undone values go out again too: /app/value")
+    review.keyboard.press("Escape")
+
+    page = site.open("fleet", group="web")
+    button(page, "Restore the keys").click()
+    expect(page.get_by_role("dialog")).to_contain_text("10.0.0.12")
+    confirm(page, "Restore the keys")
+    assert site.values("/app/") == {b"/app/value": b"upstream 10.0.0.12:8080"}

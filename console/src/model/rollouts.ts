@@ -2,7 +2,7 @@
 
 import type { Bytes } from "./bytes";
 import type { Pair } from "./files";
-import { documentOf, type Host, listOf, nameOf, numberOf, partOf, textOf } from "./fleet";
+import { documentOf, type Host, listOf, nameOf, numberOf, objectOf, partOf, textOf } from "./fleet";
 
 /** A slot, a rollback or a halt. */
 export interface Incident {
@@ -15,6 +15,23 @@ export interface Incident {
 
 export const STATES = ["halted", "blocked", "paused", "in progress", "done"] as const;
 export type State = (typeof STATES)[number];
+
+/** One write that a rollout carries. */
+export interface Change {
+  revision: number;
+  keys: string[];
+  author: string;
+  note: string;
+}
+
+/** A subtree that a rollout changes, and the revision at which hosts have read it. */
+export interface Target {
+  id: string;
+  root: string;
+  revision: number;
+  hasTrigger: boolean;
+  hasUrgentKeys: boolean;
+}
 
 /** The latest rollout of a resource, as its coordinator has judged it. `part`: the resource in keys. */
 export interface Progress {
@@ -31,6 +48,9 @@ export interface Progress {
   hosts: number;
   done: number;
   keys: string[];
+  hasAllKeys: boolean;
+  changes: Change[];
+  targets: Target[];
   waiting: string[];
   failed: string[];
   templates: string[];
@@ -65,6 +85,12 @@ function incidentOf(value: Bytes): Incident {
   };
 }
 
+function targetOf([id, version]: [string, unknown]): Target {
+  const [root = "", trigger, ...urgent] = id.split(",");
+  const revision = numberOf(objectOf(version).revision);
+  return { id, root: nameOf(root), revision, hasTrigger: !!trigger, hasUrgentKeys: urgent.length > 0 };
+}
+
 function progressOf(part: string, value: Bytes): Progress {
   const document = documentOf(value);
   const names = (list: unknown) => listOf(list).map(textOf);
@@ -80,6 +106,16 @@ function progressOf(part: string, value: Bytes): Progress {
     hosts: numberOf(document.hosts),
     done: numberOf(document.done),
     keys: names(document.keys),
+    hasAllKeys: document.has_all_keys === true,
+    changes: listOf(document.changes)
+      .map(objectOf)
+      .map(({ revision, keys, author, note }) => ({
+        revision: numberOf(revision),
+        keys: names(keys),
+        author: textOf(author),
+        note: textOf(note),
+      })),
+    targets: Object.entries(objectOf(document.targets)).map(targetOf),
     waiting: names(document.waiting),
     failed: names(document.failed),
     templates: names(document.templates),
@@ -132,6 +168,15 @@ export function asObserved<T extends { state?: unknown }>(rollout: T, hasCoordin
     reason: "no agent coordinates the group",
     next: "etcd-py-agent fleet",
   };
+}
+
+export const isUndoInForce = ({ isUndone, state }: Progress) => isUndone && state !== "done";
+
+/** The undone keys that go out again if these keys are written. */
+export function returningKeys(rollouts: Progress[], written: string[]): string[] {
+  const isTouched = ({ root }: Target) => written.some((key) => `${key}/`.startsWith(`${root}/`));
+  const ended = rollouts.filter((rollout) => isUndoInForce(rollout) && rollout.targets.some(isTouched));
+  return [...new Set(ended.flatMap(({ keys }) => keys))].filter((key) => !written.includes(key));
 }
 
 /** The state of a whole group: the first of STATES that applies. */

@@ -1,7 +1,8 @@
 /** The view of the fleet: rollouts, what each host has applied, and the registered services. */
 
 import { useState } from "preact/hooks";
-import { escaped, unescaped } from "../../model/bytes";
+import { readable } from "../../api/keys";
+import { type Bytes, escaped, unescaped } from "../../model/bytes";
 import { documentOf, type Host, isWell, type Offer, type Resource, textOf } from "../../model/fleet";
 import { groupsOf } from "../../model/rollouts";
 import { below } from "../../model/spans";
@@ -9,23 +10,37 @@ import { count, duration } from "../../model/units";
 import { t } from "../../strings";
 import { useCell, useFollow, useNowS } from "../../ui/hooks";
 import { Badge, Section, Setting, Table, Wait } from "../../ui/parts";
-import { agentsPrefix, servicesPrefix } from "../../ui/place";
+import { agentsPrefix, link, place, servicesPrefix } from "../../ui/place";
 import { prefixOf, useHosts } from "./hosts";
 import { Rollout } from "./Rollout";
 import { State } from "./State";
 
+/** Why nothing is listed, if the user may read none of these keys. */
+const refusalOf = (prefix: Bytes) =>
+  readable(below(prefix)).length
+    ? undefined
+    : t("You lack the permission to read {prefix}", { prefix: escaped(prefix) });
+
 export function Fleet() {
   useCell(agentsPrefix);
   const hosts = useHosts();
+  const chosen = useCell(place).query.get("group");
+  const refusal = refusalOf(prefixOf("rollout"));
   const rollouts = useFollow(below(prefixOf("rollout")));
   return (
     <>
+      {refusal && <p class="note warn">{refusal}</p>}
+      {chosen && (
+        <p>
+          <a href={link("fleet")}>{t("Show all groups")}</a>
+        </p>
+      )}
       <div class="tiles">
         <Wait of={rollouts}>
           {(pairs) =>
-            groupsOf(prefixOf("rollout"), pairs, hosts.value ?? []).map((group) => (
-              <Rollout key={group.top} group={group} />
-            ))
+            groupsOf(prefixOf("rollout"), pairs, hosts.value ?? [])
+              .filter(({ name }) => !chosen || name === chosen)
+              .map((group) => <Rollout key={group.top} group={group} />)
           }
         </Wait>
       </div>
@@ -85,7 +100,12 @@ function Hosts({ hosts }: { hosts: Host[] }) {
         ]}
         items={rows}
         keyOf={({ host, resource }) => JSON.stringify([host.name, resource?.name])}
-        empty={hosts.length ? undefined : t("No host has reported. Set [report] enabled in agent.toml.")}
+        empty={
+          hosts.length
+            ? undefined
+            : (refusalOf(prefixOf("status")) ??
+              t("No host has reported. Set [report] enabled in agent.toml."))
+        }
       >
         {({ host, resource }) => [
           <div class="bar">
@@ -140,6 +160,7 @@ function Services({ hosts }: { hosts: Host[] }) {
         {() => (
           <Table
             label={t("All services")}
+            empty={refusalOf(unescaped(servicesPrefix.value))}
             heads={[t("Key"), t("Address"), t("State"), t("Host"), t("Checks"), t("Metadata")]}
             items={[...rows].sort(([one], [other]) => (one < other ? -1 : 1))}
             keyOf={([key]) => key}

@@ -2,7 +2,10 @@
 
 import { call } from "../../api/gateway";
 import { user } from "../../api/identity";
-import { isChanging, isWell } from "../../model/fleet";
+import { readKey } from "../../api/keys";
+import type { Bytes } from "../../model/bytes";
+import type { Pair } from "../../model/files";
+import { documentOf, isChanging, isWell } from "../../model/fleet";
 import {
   canPromote,
   canUndo,
@@ -14,6 +17,7 @@ import {
 import {
   type Group,
   type Incident,
+  isUndoInForce,
   type Progress,
   type State,
   stateOf,
@@ -21,9 +25,11 @@ import {
 } from "../../model/rollouts";
 import { count, duration } from "../../model/units";
 import { t } from "../../strings";
-import { ask } from "../../ui/dialogs";
+import { ask, show } from "../../ui/dialogs";
 import { useNowS } from "../../ui/hooks";
 import { Badge, Field, Section, type Tone } from "../../ui/parts";
+import { link } from "../../ui/place";
+import { ChangeList, RestoreDialog, Returning, RolloutDiff } from "./RolloutChanges";
 import { stateName } from "./State";
 
 const SHOWN_INCIDENTS = 10;
@@ -51,8 +57,8 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
   const lists = [
     [t("Keys"), rollout.keys],
     [t("Templates"), rollout.templates],
-    [t("User"), rollout.author ? [rollout.author] : []],
-    [t("Note"), rollout.note ? [rollout.note] : []],
+    [t("User"), rollout.author && !rollout.changes.length ? [rollout.author] : []],
+    [t("Note"), rollout.note && !rollout.changes.length ? [rollout.note] : []],
     [t("Has reached"), state === "done" ? [] : rollout.exposed],
     [t("Not alive since it reached them"), rollout.dead],
     [t("Waits for"), rollout.waiting],
@@ -62,13 +68,21 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
     <div>
       <div class="bar">
         <strong>
-          <bdi>{resource}</bdi> #{number}
+          <a href={link("fleet", { group: group.name })}>
+            {" "}
+            <bdi>{resource}</bdi> #{number}
+          </a>
         </strong>
         <StateBadge state={state} />
         {isUndone && <Badge tone="warn">{state === "in progress" ? t("being undone") : t("undone")}</Badge>}
         <span class="grow long">{reason}</span>
         {canPromote(rollout) && <button onClick={() => askToPromote(group, rollout)}>{t("Promote")}</button>}
         {canUndo(rollout) && <button onClick={() => askToUndo(group, rollout)}>{t("Undo")}</button>}
+        {isUndoInForce(rollout) && rollout.targets.length > 0 && (
+          <button onClick={() => show((onClose) => <RestoreDialog {...{ group, onClose }} />)}>
+            {t("Restore the keys")}
+          </button>
+        )}
       </div>
       {lists.map(
         ([title, names]) =>
@@ -78,6 +92,8 @@ function Course({ group, rollout, reason }: { group: Group; rollout: Progress; r
             </p>
           ),
       )}
+      <ChangeList rollout={rollout} />
+      {state === "paused" && <RolloutDiff group={group} rollout={rollout} />}
       {next && <p class="literal long">{next}</p>}
     </div>
   );
@@ -171,12 +187,25 @@ export function Rollout({ group, isBesideFindings }: { group: Group; isBesideFin
 
 const author = () => `${user().name || "someone"}@console`;
 
+/** The coordinator ignores a request for a rollout that has been replaced. This tells the operator so. */
+async function send({ top }: Group, { part, number }: Progress, request: Pair) {
+  const latest = await readKey(`${top}state/${part}` as Bytes);
+  if (!latest || documentOf(latest.value).number !== number)
+    throw new Error(t("A newer change has replaced this rollout. Review it first."));
+  await call("Put", request);
+}
+
 function askToPromote(group: Group, rollout: Progress) {
   ask({
     title: t("Promote the rollout of {name}?", { name: rollout.resource }),
     action: t("Promote"),
-    children: <p>{t("It goes on with its next stage.")}</p>,
-    run: () => call("Put", promoteRequest(group, rollout, author())),
+    children: (
+      <>
+        <p>{t("It goes on with its next stage.")}</p>
+        <ChangeList rollout={rollout} />
+      </>
+    ),
+    run: () => send(group, rollout, promoteRequest(group, rollout, author())),
   });
 }
 
@@ -184,8 +213,14 @@ function askToUndo(group: Group, rollout: Progress) {
   ask({
     title: t("Undo the rollout of {name}?", { name: rollout.resource }),
     action: t("Undo"),
-    children: <p>{t("All hosts return to the last good state. The keys stay as they are.")}</p>,
-    run: () => call("Put", undoRequest(group, rollout, author())),
+    children: (
+      <>
+        <p>{t("All hosts return to the last good state. The keys stay as they are.")}</p>
+        <p>{t("Other resources with a part of these changes go back too.")}</p>
+        <ChangeList rollout={rollout} />
+      </>
+    ),
+    run: () => send(group, rollout, undoRequest(group, rollout, author())),
   });
 }
 
@@ -210,7 +245,16 @@ function askToResume(group: Group) {
   ask({
     title: t("Resume group {name}?", { name: group.name }),
     action: t("Resume"),
-    children: <p>{t("The waiting hosts apply the present keys. Recorded rollbacks are forgotten.")}</p>,
+    children: (
+      <>
+        <p>{t("The waiting hosts apply the present keys. Recorded rollbacks are forgotten.")}</p>
+        <Returning
+          keys={group.rollouts
+            .filter(isUndoInForce)
+            .flatMap(({ keys, templates }) => (templates.length ? [...keys, t("Templates")] : keys))}
+        />
+      </>
+    ),
     run: () => call("Txn", { success }),
   });
 }

@@ -19,6 +19,7 @@ import { useCell, useFollow, useLoad, useNowS } from "../../ui/hooks";
 import { download, Facts, Literal, NoteField, Problem, Wait } from "../../ui/parts";
 import { Reveal, useMasking } from "../../ui/secrets";
 import { Changes } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { LastChange, Readers } from "./About";
 import { beginDraft, drafts, editable, keysChanged } from "./drafts";
 import { Editor, ModeChoice } from "./Editor";
@@ -139,6 +140,7 @@ function askToDelete(stored: KeyValue) {
     children: (
       <>
         <Changes changes={[changeOf(key, undefined, stored)]} />
+        <UndoneWarning keys={[key]} />
         <NoteField />
       </>
     ),

@@ -14,6 +14,7 @@ import { Code } from "../../ui/Code";
 import { act, ask, notify, show } from "../../ui/dialogs";
 import { Field, Problem, Upload } from "../../ui/parts";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { named } from "../fleet/hosts";
 import { PlanDialog } from "../fleet/Plan";
 import { type Draft, drafts, editable, keysChanged, setDraft } from "./drafts";
@@ -93,6 +94,7 @@ export function Editor({ name, draft, latest }: { name: Bytes; draft: Draft; lat
               {t("The plan has shown that these hosts refuse it: {hosts}", { hosts: named(hosts) })}
             </p>
           )}
+          <UndoneWarning keys={[name]} />
           <Changes changes={[change]} />
         </>
       ),

@@ -16,6 +16,7 @@ import { useLoad } from "../../ui/hooks";
 import { Badge, NoteField, Table, Wait } from "../../ui/parts";
 import { Reach } from "../../ui/Reach";
 import { Changes, ValueDiff } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { keysChanged } from "./drafts";
 import { askToPropose } from "./proposing";
 
@@ -127,6 +128,7 @@ async function askToRestore(name: Bytes, version: Version, onDone: () => void) {
       <>
         <p>{t("Its value is put as a new revision. The key keeps the lease that it has now.")}</p>
         <Changes changes={changes} />
+        <UndoneWarning keys={changes.map(({ key }) => key)} />
         <NoteField suggestion={suggestion} />
       </>
     ),

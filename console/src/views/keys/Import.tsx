@@ -12,6 +12,7 @@ import { Dialog, notify } from "../../ui/dialogs";
 import { Field, NoteField, Upload } from "../../ui/parts";
 import { useMasking } from "../../ui/secrets";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { useProgress } from "./bulk";
 import { keysChanged } from "./drafts";
 import { partsOf, submitProposal } from "./proposing";
@@ -134,6 +135,7 @@ export function ImportDialog({ onClose }: { onClose(): void }) {
             </select>
           </Field>
         )}
+        <UndoneWarning keys={changes.map(({ key }) => key)} />
         <NoteField />
         <Upload label={t("Upload")} onFile={(content, name) => change({ file: { name, content } })} />
       </div>

@@ -16,6 +16,7 @@ import { Dialog, notify, warn } from "../../ui/dialogs";
 import { useLoad } from "../../ui/hooks";
 import { download, NoteField, Table, Wait } from "../../ui/parts";
 import { Changes } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { named } from "../fleet/hosts";
 import { keysChanged } from "./drafts";
 import { submitProposal } from "./proposing";
@@ -81,6 +82,7 @@ export function DeleteDialog({ spans: marked, onClose }: Props) {
           </>
         )}
       </Wait>
+      <UndoneWarning keys={marked.map(({ key }) => key)} />
       <NoteField />
     </Dialog>
   );

@@ -15,6 +15,7 @@ import { Literal, NoteField, Problem, Section, Table, Wait } from "../../ui/part
 import { keyLink } from "../../ui/place";
 import { Reach } from "../../ui/Reach";
 import { Changes, SeveralTransactions } from "../../ui/ValueDiff";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { agentsPrefixes } from "../fleet/hosts";
 import { keysChanged } from "../keys/drafts";
 import { partsOf, submitProposal } from "../keys/proposing";
@@ -116,6 +117,7 @@ function UndoDialog({ spans, revision, onClose }: { spans: Span[]; revision: big
           )
         }
       </Wait>
+      <UndoneWarning keys={parts.flat().map(({ key }) => key)} />
       <NoteField suggestion={`revert of revision ${revision}`} />
     </Dialog>
   );

@@ -1,6 +1,6 @@
 /** The open proposals that the user may read; and reviewing one. */
 
-import { useRef, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { user } from "../../api/identity";
 import {
   close,
@@ -18,9 +18,11 @@ import { t } from "../../strings";
 import { Dialog, notify, show } from "../../ui/dialogs";
 import { useCell, useLoad } from "../../ui/hooks";
 import { Badge, Facts, Field, Literal, Problem, Section, Table, Wait } from "../../ui/parts";
+import { go, link, place } from "../../ui/place";
 import { Changes, PAGE_CHANGES } from "../../ui/ValueDiff";
 import { named } from "../fleet/hosts";
 import { Plans } from "../fleet/Plan";
+import { UndoneWarning } from "../fleet/RolloutChanges";
 import { keysChanged } from "../keys/drafts";
 
 const INTERVAL_S = 5;
@@ -33,11 +35,21 @@ export function Proposals() {
   const known = useRef<Open[]>([]);
   const found = useLoad(() => openProposals(known.current), [useCell(keysChanged)], INTERVAL_S);
   const open = (known.current = found.value?.open ?? known.current);
-  if (!open.length && !found.error) return null;
-  const review = (proposal: Open) => show((onClose) => <ReviewDialog {...{ proposal, onClose }} />);
+  const linked = useCell(place).query.get("proposal");
+  const wanted = open.find(({ number }) => String(number) === linked);
+  const review = (proposal: Open) =>
+    show((hide) => (
+      <ReviewDialog proposal={proposal} onClose={() => (hide(), linked && go({ proposal: "" }))} />
+    ));
+  useEffect(() => void (wanted && review(wanted)), [wanted?.number]);
+  const isMissing = linked && found.value && !wanted;
+  if (!open.length && !found.error && !isMissing) return null;
   return (
     <Section title={t("Open proposals")}>
       <Problem error={found.error} />
+      {isMissing && (
+        <p class="note">{t("Proposal {number} is closed, or you may not read it.", { number: linked })}</p>
+      )}
       <Table
         label={t("Open proposals")}
         heads={[t("Number"), t("Time"), t("Proposer"), t("Keys"), t("Note"), t("Action")]}
@@ -45,7 +57,7 @@ export function Proposals() {
         keyOf={({ key }) => key}
       >
         {(proposal) => [
-          String(proposal.number),
+          <a href={link("overview", { proposal: String(proposal.number) })}>{String(proposal.number)}</a>,
           timeOf(proposal),
           proposerOf(proposal),
           <ProposedKeys proposal={proposal} />,
@@ -148,6 +160,7 @@ function Details({ review }: { review: Review }) {
           ))}
         </pre>
       )}
+      <UndoneWarning keys={changes.map(({ key }) => key)} />
       <Changes changes={changes} />
       {isPlanned ? (
         <div class="stack plans" tabIndex={0} role="region" aria-label={t("What the hosts would change")}>

@@ -1,0 +1,106 @@
+/** What the store knows about rollouts besides their records: values, authors, and which are undone. */
+
+import { type Bytes, escaped, fromText, join } from "../model/bytes";
+import { changeOf, type KeyChange } from "../model/changeSet";
+import { documentOf, numberOf, objectOf, partOf } from "../model/fleet";
+import {
+  type Change,
+  type Group,
+  groupsOf,
+  isUndoInForce,
+  type Progress,
+  type Target,
+} from "../model/rollouts";
+import { below, rangeOf, single } from "../model/spans";
+import { t } from "../strings";
+import { stored } from "./changeSet";
+import { call, Code, hasCode } from "./gateway";
+import { readable, readAll, readKey } from "./keys";
+import { authorsOf } from "./log";
+
+/** The changes with their authors. The coordinator lacks those of layers that it may not read. */
+export function withAuthors(changes: Change[]): Promise<Change[]> {
+  return Promise.all(
+    changes.map(async (change) => {
+      const [key, revision] = [fromText(change.keys[0] ?? ""), BigInt(change.revision)];
+      if (change.author || change.note || !key || !readable(single(key)).length) return change;
+      const write = (await authorsOf(key, revision, revision)).get(revision);
+      return write ? { ...change, author: write.user, note: write.note } : change;
+    }),
+  );
+}
+
+async function subtreeAt({ root }: Target, revision: number) {
+  const spans = [single(fromText(root)), below(fromText(`${root}/`))].flatMap(readable);
+  if (!spans.length) throw new Error(t("You lack the permission to read {prefix}", { prefix: `${root}/` }));
+  const { kvs } = await readAll(spans, BigInt(revision));
+  return new Map(kvs.map((kv) => [kv.key, kv]));
+}
+
+/** A subtree in the last good state. If that revision is compacted: just before the rollout's first change. */
+async function subtreeBefore({ top }: Group, { part, changes }: Progress, target: Target) {
+  const record = await readKey(`${top}good/${part}/${partOf(target.id)}` as Bytes);
+  const revision = record && numberOf(objectOf(documentOf(record.value).version).revision);
+  return subtreeAt(target, revision || 1).catch((error: unknown) => {
+    if (!hasCode(error, Code.OUT_OF_RANGE) || !changes[0]) throw error;
+    return subtreeAt(target, changes[0].revision - 1);
+  });
+}
+
+/** From the last good values to those that the rollout carries, whatever the store holds by now. */
+export async function diffOf(group: Group, rollout: Progress): Promise<KeyChange[]> {
+  const diff: KeyChange[] = [];
+  const listed = rollout.keys.map(fromText);
+  for (const target of rollout.targets) {
+    const [before, after] = await Promise.all([
+      subtreeBefore(group, rollout, target),
+      subtreeAt(target, target.revision),
+    ]);
+    for (const key of [...new Set([...before.keys(), ...after.keys()])].sort()) {
+      const [old, value] = [before.get(key), after.get(key)?.value];
+      if (old?.value !== value && (!rollout.hasAllKeys || listed.includes(key)))
+        diff.push({ ...changeOf(key, value, old), lease: old?.lease });
+    }
+  }
+  return diff;
+}
+
+/** The writes that give the undone keys of a group their old values. Keys with a lease belong to their owners. */
+export async function planRestore(group: Group): Promise<KeyChange[]> {
+  const writes = new Map<Bytes, KeyChange>();
+  for (const rollout of group.rollouts.filter(isUndoInForce)) {
+    for (const { id, hasTrigger, hasUrgentKeys } of rollout.targets) {
+      const hasLastGood = await readKey(`${group.top}good/${rollout.part}/${partOf(id)}` as Bytes);
+      if (!hasLastGood || hasTrigger || (hasUrgentKeys && !rollout.hasAllKeys))
+        throw new Error(t("Only the command can tell which keys belong to this change."));
+    }
+    const diff = await diffOf(group, rollout);
+    const present = await stored(diff.map(({ key }) => key));
+    for (const { key, old, value, lease } of diff) {
+      const now = present.get(key);
+      if (lease || now?.lease || now?.value === old) continue;
+      if (now?.value !== value)
+        throw new Error(t("{key} was written after the rollout.", { key: escaped(key) }));
+      writes.set(key, changeOf(key, old, now));
+    }
+  }
+  return [...writes.values()];
+}
+
+/** The latest rollouts of all groups that the user may read. It skips the records of their hosts. */
+export async function latestRollouts(prefix: Bytes): Promise<Progress[]> {
+  const rollouts: Progress[] = [];
+  for (const span of readable(below(prefix))) {
+    for (let key: Bytes = span.key; key < span.end;) {
+      const [first] = (await call("Range", { ...rangeOf({ ...span, key }), limit: 1n, keys_only: true })).kvs;
+      if (!first) break;
+      const top = first.key.slice(0, first.key.indexOf("/", prefix.length) + 1) as Bytes;
+      if (top) {
+        const { kvs } = await readAll(readable(below(join(top, fromText("state/")))));
+        rollouts.push(...groupsOf(prefix, kvs, []).flatMap((group) => group.rollouts));
+      }
+      key = top ? below(top).end : single(first.key).end;
+    }
+  }
+  return rollouts;
+}
