@@ -82,7 +82,7 @@ def _apply(
         return applier.run(resource, read(config, store, resource), force=force)
 
     with progress(f"applying {resource.name}"):
-        return in_turn(resource, run, waits_for_people=False, patience_s=patience_s)
+        return in_turn(resource, run, waits_while_stopped=False, patience_s=patience_s)
 
 
 @click.command()

@@ -230,7 +230,7 @@ def _once(config: AgentConfig, applier: ResourceApplier, store: Store, resource:
             raise
         return applier.run(resource, snapshot, noop=config.noop)
 
-    return in_turn(resource, run, waits_for_people=True)
+    return in_turn(resource, run, waits_while_stopped=True)
 
 
 @cli.command()

@@ -41,7 +41,7 @@ def in_turn(
     resource: Resource,
     run: Callable[[], PassOutcome],
     *,
-    waits_for_people: bool,
+    waits_while_stopped: bool,
     patience_s: float = math.inf,
 ) -> PassOutcome:
     """Repeat a pass until its group lets it through, or the rollout has stopped.
@@ -50,7 +50,7 @@ def in_turn(
     """
     gives_up_at = time.monotonic() + patience_s
     while (outcome := run()).kind == WAITING:
-        if not waits_for_people and outcome.wait_reason and outcome.wait_reason.needs_operator:
+        if not waits_while_stopped and outcome.wait_reason and outcome.wait_reason.is_rollout_stopped:
             break
         if outcome.wait_reason in (WaitReason.STAGE, WaitReason.SLOT) and time.monotonic() >= gives_up_at:
             break

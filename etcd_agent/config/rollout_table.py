@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from etcd_agent.config import converters
 from etcd_agent.config import toml_table as tables
@@ -47,7 +47,7 @@ def resource_settings(table: Table, default: Rollout) -> Rollout:
 
 
 def _shared(table: Table, default: Rollout) -> Rollout:
-    given: int | Wave = default.max_concurrent
+    given: int | _Amount = default.max_concurrent
     limit = table.take("max_concurrent", _limit, given)
     rollout = replace(
         default,
@@ -59,7 +59,7 @@ def _shared(table: Table, default: Rollout) -> Rollout:
         on_failure=table.take("on_failure", tables.choice("halt", "undo"), default.on_failure),
         pause_templates=table.take("pause_templates", tables.boolean, default.pause_templates),
     )
-    if isinstance(limit, Wave):
+    if isinstance(limit, _Amount):
         rollout = replace(rollout, max_concurrent=1, concurrent_percent=limit.hosts)
     elif "max_concurrent" in table:
         rollout = replace(rollout, max_concurrent=limit, concurrent_percent=0)
@@ -67,16 +67,23 @@ def _shared(table: Table, default: Rollout) -> Rollout:
     return rollout
 
 
-def _amount(value: Any) -> Wave:
+class _Amount(NamedTuple):
+    """A number of hosts, or a share of them."""
+
+    hosts: int
+    is_percent: bool
+
+
+def _amount(value: Any) -> _Amount:
     match = _AMOUNT.fullmatch(str(value)) if type(value) in (int, str) else None
     if match is None or int(match[1] or 1) > _MOST:
         found = tables.describe(value)
         raise ValueError(f'expected an integer from 1 to {_MOST}, or a share such as "10%", not {found}')
-    return Wave(int(match[1] or match[2]), is_percent=match[2] is not None)
+    return _Amount(int(match[1] or match[2]), is_percent=match[2] is not None)
 
 
 @tables.accepts(anyOf=_AMOUNTS)
-def _limit(value: Any) -> int | Wave:
+def _limit(value: Any) -> int | _Amount:
     amount = _amount(value)
     return amount if amount.is_percent else amount.hosts
 
@@ -97,13 +104,13 @@ def _waves(value: Any) -> tuple[Wave, ...]:
 
 def _wave(value: Any) -> Wave:
     if not isinstance(value, dict):
-        return _amount(value)
+        return Wave(*_amount(value))
     if unknown := value.keys() - {"hosts", "bake", "pause"}:
         raise ValueError(f"unknown key {min(unknown)!r} in a wave; known here: bake, hosts, pause")
     if "hosts" not in value:
         raise ValueError('expected hosts in each wave, as in { hosts = "10%", bake = "5m" }')
     bake_s = tables.duration(value["bake"]) if "bake" in value else None
-    return replace(_amount(value["hosts"]), bake_s=bake_s, pause=tables.boolean(value.get("pause", False)))
+    return Wave(*_amount(value["hosts"]), bake_s=bake_s, pause=tables.boolean(value.get("pause", False)))
 
 
 @tables.accepts(anyOf=[{**_NUMBER, "minimum": 0}, tables.schema_of(tables.strings)])

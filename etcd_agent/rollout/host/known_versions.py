@@ -164,7 +164,7 @@ class KnownVersions:
         return fallback.resource, fallback.template
 
     def _is_good_unchanged(self, names: Mapping[str, str]) -> bool:
-        """Whether ``good`` is still what these names stand for, and is not from before a restore."""
+        """Whether ``good`` still has these names, and the store has not gone back to an older backup."""
         return (
             self.good is not None
             and names == self._good_names
@@ -204,7 +204,7 @@ class KnownVersions:
                 entries.update(subtree.select(source.entries))
                 continue
             version = state.good_version(subtree.root)
-            values = self.store.values(version, present.entries, running.entries if running else None)
+            values = self.store.read_entries(version, present.entries, running.entries if running else None)
             if values is None:
                 return None
             entries.update(values)

@@ -107,8 +107,9 @@ class OwnRecords:
         self._move(HostState.PENDING, new_ticket=new_ticket)
 
     def _move(self, state: HostState, request: str = "", *, new_ticket: bool = False) -> None:
-        """Set state and request. A request that begins, changes or ends takes a new ticket, and so voids all
-        earlier grants; but the ticket stays while its grant is in use.
+        """Set state and request, and take a new ticket, which voids all earlier grants, if that is due.
+
+        It is due with ``new_ticket``, and when a request begins, changes or ends outside of an attempt.
         """
         status = self.status
         has_changed = state != status.state or request != status.request

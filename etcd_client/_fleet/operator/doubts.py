@@ -27,7 +27,7 @@ class Doubt:
 
     reason: str
     patience_s: float = 0.0
-    """How long it may take to pass by itself; 0 if waiting does not help."""
+    """How long a command waits for it to pass; 0 if its end cannot be foreseen, as that of a pause."""
 
 
 NO_READER = Doubt("no running host reports that it reads these keys", _MOMENT_S)
@@ -84,7 +84,7 @@ def _doubts_from_records(
 
 
 def _doubt_about_member(status: HostStatus, stored: StoredKeys, *, is_stopped: bool) -> Doubt | None:
-    """Return why a member may lack the stored keys. ``is_stopped``: the group waits for a person."""
+    """Return why a member may lack the stored keys. ``is_stopped``: the group is not going on now."""
     if status.is_ahead_of_store:
         return Doubt(status.error)
     is_behind = status.is_stale or stored.is_newer_than(status.subtrees, counts_urgent=True)

@@ -22,7 +22,7 @@ def read_hosts(client: Client, report_prefix: str) -> list[HostReports]:
 
 
 def read_group(client: Client, paths: Paths, resource: str | None = None) -> Group:
-    """Read a group's records; with ``resource``, only that one's. Raises NotApplicable if it is unknown."""
+    """Read all records of a group. With ``resource``, drop the others; NotApplicable if it is unknown."""
     with needing(f"read {paths.top}"):
         group = Group(paths, client.range(*paths.shared).kvs)
     if resource is None:

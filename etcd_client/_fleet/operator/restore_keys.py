@@ -125,7 +125,7 @@ def _good_entries(store: LastGoodStore, versions: Mapping[str, Version], present
     entries: dict[str, Entry] = {}
     patterns: list[str] = []
     for root in sorted(versions):
-        values = store.values(versions[root], present.entries)
+        values = store.read_entries(versions[root], present.entries)
         if values is None:
             raise KeysNotRestored(
                 f"{root}: the history is compacted, and this user finds no copy of the keys"

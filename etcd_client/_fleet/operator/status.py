@@ -31,7 +31,7 @@ Reports = Mapping[str, Mapping[str, ResourceReport]]
 
 
 class Trouble(NamedTuple):
-    """What keeps a group from going on without a person, other than a planned pause."""
+    """What keeps a group from going on, other than a planned pause."""
 
     phase: RolloutPhase
     text: str

@@ -80,8 +80,8 @@ class WaitReason(StrEnum):
     """A coordinator of another release has given a reason that is unknown here."""
 
     @property
-    def needs_operator(self) -> bool:
-        """Whether the wait lasts until a person acts."""
+    def is_rollout_stopped(self) -> bool:
+        """Whether the rollout stands still. It goes on when a person acts, or when the cause ends."""
         return self in (WaitReason.PAUSED, WaitReason.BLOCKED, WaitReason.HALTED)
 
 

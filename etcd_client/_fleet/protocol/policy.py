@@ -9,7 +9,10 @@ from etcd_client.internal_keys import AGENTS, LAST_GOOD
 
 @dataclass(frozen=True, slots=True)
 class Wave:
-    """A stage of a rollout: by its end ``hosts`` have the change, or that many per cent of them."""
+    """A stage of a rollout: by its end ``hosts`` have the change, or that many per cent of them.
+
+    ``stages_of`` also makes one for the canaries, which people do not count as a wave.
+    """
 
     hosts: int = 1
     is_percent: bool = False
@@ -21,7 +24,7 @@ class Wave:
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """The table ``[rollout]``: how a change moves through the hosts of a group."""
+    """The settings in the table ``[rollout]``. The record of one rollout is a ``Progress``."""
 
     group: str = ""
     """The name of the group; "" means no coordination."""

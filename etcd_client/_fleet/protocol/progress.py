@@ -133,8 +133,8 @@ class Progress:
 
     @property
     def is_open_or_completed(self) -> bool:
-        """Whether it has not ended in a way that dropped its change."""
-        return self.result in ("", RolloutResult.COMPLETED)
+        """Whether the rollout has begun, and has not ended in a way that dropped its change."""
+        return self.is_open or self.result == RolloutResult.COMPLETED
 
     @property
     def last_stage(self) -> int:

@@ -114,7 +114,7 @@ class HostStatus(SparseRecord):
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
     """Some keys whose values differ from the last good state."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[Change, ...] = field(default=(), kw_only=True)
     """The latest puts of such keys, without authors. A deleted key has no revision, and is in none."""
     shadowed: tuple[str, ...] = ()
     """The roots with a changed key that a later layer overrides, so that this host cannot test it."""

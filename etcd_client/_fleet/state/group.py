@@ -189,7 +189,7 @@ class Group:
                 self._touch(resource).promotion = _parsed(RolloutRequest, value)
 
     def _touch(self, resource: str) -> ResourceState:
-        """Mark a resource as changed, and return its records."""
+        """Mark a resource for the coordinator's next decision, and return its records."""
         self.changed.add(resource)
         return self.resources[resource]
 

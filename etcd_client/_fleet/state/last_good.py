@@ -74,8 +74,10 @@ class LastGoodStore:
             return entries_of(answers)
         return None
 
-    def values(self, version: Version, present: Entries, running: Entries | None = None) -> Entries | None:
-        """Return the keys of a last good version; None if neither the history nor a copy has them.
+    def read_entries(
+        self, version: Version, present: Entries, running: Entries | None = None
+    ) -> Entries | None:
+        """Read the keys and values of a last good version; None if neither history nor a copy has them.
 
         The resource's ``present`` keys, or those that the host is ``running``, spare a request if they match.
         """

@@ -73,7 +73,7 @@ class _Interval:
         return self.end.revision if has_deletion else self.last_staged_put()
 
     def cut_point(self, compacted: int) -> int | None:
-        """Return a revision after ``compacted`` at which to cut it; None if needless or impossible."""
+        """Return a revision after ``compacted`` that splits the interval; None if none would help."""
         earliest = max(self.start, compacted)
         if not self.staged_changes or self.end.revision <= earliest + 1:
             return None

@@ -1083,7 +1083,7 @@ def test_a_version_without_keys_needs_neither_history_nor_a_copy():
     world.put("/hosts/h0/app/a", "own")
     world.compact()
     store = LastGoodStore(world.client, PATHS, "app", "/no/copies")
-    assert store.values(Version(version_name({}), 2, subtree="/hosts/h0"), {}) == {}
+    assert store.read_entries(Version(version_name({}), 2, subtree="/hosts/h0"), {}) == {}
 
 
 @pytest.mark.parametrize(
@@ -1109,7 +1109,7 @@ def test_a_stopped_rollout_and_its_waiting_hosts_have_codes(value, reason, wait_
 
 
 @pytest.mark.parametrize(
-    ("fields", "needs_operator"),
+    ("fields", "is_rollout_stopped"),
     [
         ({"reason": "not on Fridays", "reason_code": "paused"}, True),
         ({"reason": "halted hosts go first", "reason_code": "stage"}, False),
@@ -1120,14 +1120,14 @@ def test_a_stopped_rollout_and_its_waiting_hosts_have_codes(value, reason, wait_
         ({"reason": "slot: 1 of 1 taken"}, False),
     ],
 )
-def test_the_words_of_a_grant_count_only_if_it_has_no_code(fields, needs_operator):
+def test_the_words_of_a_grant_count_only_if_it_has_no_code(fields, is_rollout_stopped):
     world = World(1, Rollout("web"), 1, ("app",))
     member = world.hosts[0].member
     grant = {"ticket": member.tracked["app"].records.status.ticket, **fields}
     world.client.put(PATHS.assignment(member.id), json.dumps({"protocol": 3, "turns": {"app": grant}}))
     member.take_assignment(world.client.get(PATHS.assignment(member.id)))
     notice = member.claim("app", 0)
-    assert (notice.text, notice.reason.needs_operator) == (fields["reason"], needs_operator)
+    assert (notice.text, notice.reason.is_rollout_stopped) == (fields["reason"], is_rollout_stopped)
 
 
 def test_the_former_module_of_the_records_forwards():

@@ -35,6 +35,9 @@ class _Pause(NamedTuple):
 
     reason: Reason
     text: str
+    """For operators and for the waiting hosts."""
+    advice: str = ""
+    """The command that ends it; "" if it ends by itself."""
 
 
 def advance(decision: Decision) -> None:
@@ -144,11 +147,13 @@ def _pause_after(decision: Decision, stage: PresentStage) -> _Pause | None:
     skips_planned_pauses = changes_only_templates and not decision.policy.pause_templates
     if skips_planned_pauses:
         return None
+    promote = decision.command("promote")
     if canary := extra_canary.find(decision, stage):
+        is_held = extra_canary.needs_promotion(stage, canary)
         text = f"{stage.title} is done, but one change has run nowhere; promote gives it to one host"
-        return _Pause(Reason.STAGE_DONE, text) if extra_canary.needs_promotion(stage, canary) else None
+        return _Pause(Reason.STAGE_DONE, text, promote) if is_held else None
     if stage.wave.pause:
-        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done")
+        return _Pause(Reason.STAGE_DONE, f"{stage.title} is done", promote)
     return None
 
 
@@ -188,10 +193,10 @@ def _would_promotion_help(tally: Tally, obstacle: Obstacle) -> bool:
 
 
 def _pause(decision: Decision, stage: PresentStage, pause: _Pause) -> None:
-    """Keep the rollout at the end of its stage. The deadline does not run meanwhile."""
+    """Admit no further members. The deadline does not run meanwhile."""
     decision.admitted = stage.restarted
-    decision.wait_notice = WaitNotice(WaitReason.PAUSED, f"paused after {stage.title}")
-    decision.set_phase(RolloutPhase.PAUSED, pause.reason, pause.text, advice=decision.command("promote"))
+    decision.wait_notice = WaitNotice(WaitReason.PAUSED, f"paused: {pause.text}")
+    decision.set_phase(RolloutPhase.PAUSED, pause.reason, pause.text, advice=pause.advice)
 
 
 def _continue(decision: Decision, stage: PresentStage) -> None:

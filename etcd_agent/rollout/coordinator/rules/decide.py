@@ -22,7 +22,7 @@ def decide(group: Group, resource: str, context: DecisionContext) -> Decision:
     has_undo_changed = undo.begin_if_requested(decision) or undo.end_if_over(decision)
     if not has_undo_changed:
         changes.follow(decision)
-        failures.review(decision)
+        failures.update_failures_and_halt(decision)
         if decision.progress.is_open:
             advance(decision)
         if not decision.has_ended_rollout:

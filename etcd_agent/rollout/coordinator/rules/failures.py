@@ -23,7 +23,7 @@ from etcd_client._fleet.protocol.records import (
 from etcd_client._fleet.protocol.template_names import text_hash
 
 
-def review(decision: Decision) -> None:
+def update_failures_and_halt(decision: Decision) -> None:
     """Set ``decision.failures``, delete the outdated ones, and set or end the group's halt by the rest."""
     if not decision.observed.statuses:  # No member can show that a failure is outdated.
         decision.failures = dict(decision.stored.failures)

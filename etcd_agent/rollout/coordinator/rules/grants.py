@@ -50,7 +50,7 @@ def _may_go_back_at_once(decision: Decision, member: str, *, is_asking: bool) ->
 
 
 def _go_or_wait(decision: Decision, member: str, grant: Grant, *, is_admitted: bool) -> Grant:
-    """Complete the grant of a member that asks: let it go, or say why it must wait."""
+    """Return a WAIT with its reason, or a GO, which ``slots.py`` still defers if no slot is free."""
     observed = decision.observed
     request = observed.statuses[member].request
     failure = decision.failures.get(observed.host_of(member))
