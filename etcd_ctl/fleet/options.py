@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -69,7 +70,9 @@ class Delivery:
         """Name the undone values that go out with a write of these keys. revision: the one before it."""
         from etcd_client._fleet.operator.undone import write_warnings
 
-        prefix, user = f"{self.agents_prefix}/rollout", self.settings.user_name()
+        prefix, user = f"{self.agents_prefix}/rollout", None
+        with suppress(OSError, LookupError, ValueError):  # A certificate from a pipe cannot be read again.
+            user = self.settings.user_name()
         for warning in write_warnings(client, prefix, user, set(keys), revision):
             echo(warning, err=True)
 

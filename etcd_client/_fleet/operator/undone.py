@@ -15,7 +15,7 @@ from etcd_client._fleet.protocol.paths import Paths
 from etcd_client.admin.permissions import Span
 from etcd_client.admin.users import Users
 from etcd_client.client import Client
-from etcd_client.errors import EtcdError
+from etcd_client.errors import EtcdError, FailedPrecondition, NotFound
 from etcd_client.ops import prefix_of
 
 if TYPE_CHECKING:
@@ -33,15 +33,20 @@ def write_warnings(
     client: Client, prefix: str, user: str | None, keys: Collection[str], revision: int = 0
 ) -> Iterator[str]:
     """Yield a line for each undo that a write of these keys ends. ``revision``: the one before the write."""
-    wanted = Span(*prefix_of(f"{prefix}/"))
     with suppress(EtcdError):
-        # A refused read would be in the audit log, so the user's roles are asked.
-        spans = Users(client)._granted(user, wanted) if user else [wanted]
-        for paths in groups_in(client, prefix, spans):
+        for paths in groups_in(client, prefix, _permitted(client, user, Span(*prefix_of(f"{prefix}/")))):
             for rollout in _undone_rollouts(client, paths, revision):
                 remaining = [key for key in rollout.keys if key not in keys]
                 if (remaining or not rollout.has_all_keys) and rollout.is_touched_by(keys):
                     yield _warning(paths, rollout, remaining)
+
+
+def _permitted(client: Client, user: str | None, wanted: Span) -> list[Span]:
+    """Return the readable parts of a span by the user's roles: a refused read would be in the audit log."""
+    if user:
+        with suppress(FailedPrecondition, NotFound):  # The name of a certificate, in a store without users.
+            return Users(client)._granted(user, wanted)
+    return [wanted]
 
 
 def _undone_rollouts(client: Client, paths: Paths, revision: int) -> list[Progress]:

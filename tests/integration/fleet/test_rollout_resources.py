@@ -68,7 +68,7 @@ class Pair:
 
     def undo(self, with_keys=True):
         group = read_group(self.client, PATHS)
-        targets = plan_undo(self.client, group)
+        targets = plan_undo(group)
         request_undo(self.client, group, targets, by="ann")
         if with_keys and (changes := keys_to_put_back(self.client, group, "app", targets["app"])):
             changeset.write(self.client, changes)
