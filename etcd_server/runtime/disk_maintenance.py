@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
-from etcd_server.runtime.reports import DiskState, Durable, Post, start_thread
+from etcd_server.runtime.reports import DiskState, Durable, JournalRestartEnded, Post, start_thread
 from etcd_server.storage.directory.datadir import DataDirectory
 from etcd_server.storage.directory.reserve import Reserve
 from etcd_server.storage.errors import DiskFull
@@ -63,12 +63,25 @@ class DiskMaintenance:
         self._lowest_room_bytes = lowest_room_bytes(directory)
         self._using_state = threading.Lock()
         self._state: StateMaintenance | None = None
+        self.state_is_full = False
+        """Set by the loop while it cannot commit for lack of space. Its transaction then stays open, so it
+        must be able to restart the journal itself, to reuse its space."""
         self._thread = start_thread("maintenance", self._run, post)
 
     def checkpoint(self) -> None:
         """Make a checkpoint soon; `Durable` is posted (any thread)."""
         self._checkpoint_requested = True
         self._wake.set()
+
+    def restart_journal(self) -> None:
+        """Restart the journal of state.db in the calling thread, and post `JournalRestartEnded`.
+
+        The loop must not write to state.db until then. Raises StorageError.
+        """
+        succeeded = False
+        with self._using_state, suppress(DiskFull):
+            succeeded = not self._stopping and self._opened_state().restart_journal()
+        self._post(JournalRestartEnded(succeeded))
 
     def check_free_space(self) -> None:
         """Check the free space of the device now (any thread)."""
@@ -101,7 +114,7 @@ class DiskMaintenance:
             self._note_revision()
             now = time.monotonic()
             try:
-                interval_s = INTERVAL_S if self._full else CHECKPOINT_INTERVAL_S
+                interval_s = INTERVAL_S if self._full or self.state_is_full else CHECKPOINT_INTERVAL_S
                 if self._checkpoint_requested or now - checkpoint_s >= interval_s:
                     self._checkpoint_requested = False
                     checkpoint_s = now
@@ -116,12 +129,18 @@ class DiskMaintenance:
 
     def _checkpoint(self) -> Checkpoint:
         with self._using_state:
-            if self._state is None:
-                self._state = StateMaintenance.open(self._directory.state_path)
+            state, may_pin = self._opened_state(), not self.state_is_full
+            if not may_pin:
+                state.unpin()
             begun_s = time.monotonic()
-            done = self._state.checkpoint()
+            done = state.checkpoint(pin=may_pin)
             self._observe_s(time.monotonic() - begun_s)
             return done
+
+    def _opened_state(self) -> StateMaintenance:
+        if self._state is None:
+            self._state = StateMaintenance.open(self._directory.state_path)
+        return self._state
 
     def _close_state(self) -> None:
         if self._state is not None:

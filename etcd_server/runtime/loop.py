@@ -20,12 +20,13 @@ from types import FrameType
 
 from etcd_server.runtime.audit.trail import AuditTrail
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
+from etcd_server.runtime.disk_tasks import DiskTasks
 from etcd_server.runtime.event_log import EventLog
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.passwords import PasswordDone, Passwords
 from etcd_server.runtime.readers import Done, LongReadDone, Readers
 from etcd_server.runtime.releases import KeptReleases
-from etcd_server.runtime.reports import DiskState, Durable, Failed, Persisted
+from etcd_server.runtime.reports import DiskState, Durable, Failed, JournalRestartEnded, Persisted
 from etcd_server.runtime.snapshots.backups import BackupRead
 from etcd_server.runtime.snapshots.exchange import SnapshotExchange
 from etcd_server.runtime.systemd import Systemd
@@ -49,9 +50,9 @@ CLOSE_GRACE_S = 1.0
 # How long a removed member waits until another member confirms the removal.
 REMOVAL_GRACE_S = 60.0
 MAX_WAIT_S = 0.5
-# The loop itself copies the rest of the journal of state.db if it is at most this long ...
+# Applying pauses for a restart of the journal of state.db if at most this much is left to copy ...
 SHORT_REST_BYTES = 4 * 1024 * 1024
-# ... and all of it when it has reached this size.
+# ... or when the journal has reached this size.
 MAX_JOURNAL_BYTES = 256 * 1024 * 1024
 MAX_TICKS_PER_TURN = 100
 # The interval for recording round trips to other members, and for asking systemd for more time.
@@ -76,6 +77,7 @@ class Loop:
         database: StateDatabase,
         writer: LogWriter,
         maintenance: DiskMaintenance,
+        disk_tasks: DiskTasks,
         readers: Readers,
         passwords: Passwords,
         audit: AuditTrail,
@@ -93,6 +95,7 @@ class Loop:
         self._database = database
         self._writer = writer
         self._maintenance = maintenance
+        self._disk_tasks = disk_tasks
         self._readers = readers
         self._passwords = passwords
         self._audit = audit
@@ -105,7 +108,7 @@ class Loop:
         self._systemd = Systemd()
         self._full: set[str] = set()
         self._signals: list[int] = []
-        self._rest_is_short = False
+        self._restart_is_due = False
         self._is_ready = False
         self._observed_s = 0.0
         self._refused_total = 0
@@ -131,6 +134,7 @@ class Loop:
         self._last_tick_s = now - self._tick_s
         # Apply the committed entries before the first event, because they determine the members.
         self._perform(engine.handle(Batch(), now))
+        self._begin_journal()
         self._links.follow_members()
         while True:
             until_tick_s = max(0.0, self._last_tick_s + self._tick_s - time.monotonic())
@@ -139,6 +143,7 @@ class Loop:
             self._perform(effects, alone=self._is_alone(effects))
             if engine.state.state_full != ("state" in self._full):
                 self._take_disk_state("state", engine.state.state_full)
+                self._maintenance.state_is_full = engine.state.state_full
             if self._signals and not self._handle_signal(self._signals.pop(0)):
                 return self._stop()
             if not transport.is_serving and (engine.takes_clients or "log" in self._full):
@@ -230,7 +235,14 @@ class Loop:
                 batch.persisted = max(batch.persisted, number)
             case Durable(applied_index, left_size_bytes):
                 batch.durable_index = applied_index
-                self._rest_is_short = left_size_bytes <= SHORT_REST_BYTES
+                is_used = self._database.journal_size_bytes > 0
+                self._restart_is_due = is_used and left_size_bytes <= SHORT_REST_BYTES
+            case JournalRestartEnded(succeeded):
+                batch.resume_applying = True
+                self._restart_is_due = False
+                if succeeded:
+                    self._database.journal_restarted()
+                    self._readers.follow_journal(0)
             case DiskState(finder, full):
                 self._take_disk_state(finder, full)
                 batch.disk_full = bool(self._full & {"device", "log"})
@@ -279,10 +291,11 @@ class Loop:
             self._maintenance.checkpoint()
         if effects.cut_log_to:
             self._maintenance.cut(effects.cut_log_to)
-        if effects.committed or (self._rest_is_short and not self._database.in_transaction):
+        if effects.committed or (self._restart_is_due and not self._database.in_transaction):
             self._checkpoint_wal()
         if effects.install is not None:
             self._perform(self._engine.handle(Batch(restored=True), time.monotonic()))
+            self._begin_journal()
         elif writes_itself:
             self._write(effects)
 
@@ -294,16 +307,26 @@ class Loop:
     def _checkpoint_wal(self) -> None:
         """Checkpoint the journal of state.db after a commit.
 
-        `DiskMaintenance` copies most of it to the database. The loop copies the rest and resets the journal
-        when little is left, or when the journal has become too long.
+        `DiskMaintenance` copies most of it to the database while the loop writes. The journal is restarted
+        when little is left, or when it has become too long.
         """
         journal_bytes = self._database.journal_size_bytes
         self._readers.follow_journal(journal_bytes)
-        if self._rest_is_short or journal_bytes >= MAX_JOURNAL_BYTES:
-            self._rest_is_short = False
-            self._database.restart_journal()
+        if self._restart_is_due or journal_bytes >= MAX_JOURNAL_BYTES:
+            self._restart_journal()
         elif self._database.checkpoint_is_due:
             self._maintenance.checkpoint()
+
+    def _begin_journal(self) -> None:
+        """Have the first write to a new journal of state.db made beside the loop, because it syncs."""
+        if self._database.has_new_journal:
+            self._restart_journal()
+
+    def _restart_journal(self) -> None:
+        """Pause applying while another thread restarts the journal. Raft and reads continue."""
+        if self._engine.pause_applying():
+            self._restart_is_due = False
+            self._disk_tasks.submit(self._maintenance.restart_journal)
 
     def _handle_signal(self, number: int) -> bool:
         """SIGHUP reloads; returns False for the other signals, which stop the member."""
@@ -322,7 +345,7 @@ class Loop:
         if self._full:
             return f"disk full: writes are refused, reads are served (revision {machine.revision})"
         if state.disk_stalled:
-            return f"disk stalled: a write to the raft log has not completed (revision {machine.revision})"
+            return f"disk stalled: a write has not completed (revision {machine.revision})"
         if state.lost_entries:
             return f"a disk has lost entries of the log: see endpoint status (revision {machine.revision})"
         if not state.leader_id:
@@ -357,6 +380,7 @@ class Loop:
         self._passwords.close()
         self._writer.close(STOP_GRACE_S)
         self._exchange.close(STOP_GRACE_S)
+        self._disk_tasks.close(STOP_GRACE_S)
         self._maintenance.close(STOP_GRACE_S)
         return 0
 

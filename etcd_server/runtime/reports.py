@@ -30,6 +30,13 @@ class Durable:
 
 
 @dataclass(frozen=True, slots=True)
+class JournalRestartEnded:
+    """The loop may write to state.db again. succeeded: the journal is empty now."""
+
+    succeeded: bool
+
+
+@dataclass(frozen=True, slots=True)
 class DiskState:
     """The free space ran out, or is sufficient again.
 

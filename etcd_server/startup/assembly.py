@@ -25,6 +25,7 @@ from etcd_server.raft.node import Node
 from etcd_server.raft.state import Config as RaftConfig
 from etcd_server.runtime.descriptors import connection_limits, raise_descriptor_limit
 from etcd_server.runtime.disk_maintenance import DiskMaintenance
+from etcd_server.runtime.disk_tasks import DiskTasks
 from etcd_server.runtime.interpreter import allow_deep_messages, tune_interpreter
 from etcd_server.runtime.log_writer import LogWriter
 from etcd_server.runtime.logs import duration, reopen, to_standard_error
@@ -171,8 +172,9 @@ def run(config: Config) -> int:
         if alone := alone_error(config, identity.member_id, machine.members):
             engine.state.alone_error = alone
             log.warning("not a member of the configured cluster", extra={"error": alone})
-        request_reset(directory.path, engine.root_password)
-        links = build_links(engine, transport, remotes, directory)
+        disk_tasks = DiskTasks(transport.post)
+        request_reset(directory.path, engine.root_password, disk_tasks)
+        links = build_links(engine, transport, remotes, directory, disk_tasks)
         measured = Measurements()
         observer = observe(engine, measured, config)
         snapshot_worker = SnapshotWorker(directory, transport.post, measured.copied)
@@ -209,10 +211,11 @@ def run(config: Config) -> int:
             database=database,
             writer=writer,
             maintenance=maintenance,
+            disk_tasks=disk_tasks,
             readers=readers,
             passwords=Passwords(transport.post),
             audit=audit.trail,
-            releases=KeptReleases(engine.state.gate, directory.path),
+            releases=KeptReleases(engine.state.gate, directory.path, disk_tasks.submit),
             on_serving=lambda: tell_listeners(addresses, for_clients=True),
             on_ready=lambda: announce(config, engine, readers),
             on_removed=lambda: tell_removed(config, identity),
@@ -463,10 +466,14 @@ def build_front(
 
 
 def build_links(
-    engine: Engine, transport: Transport, remotes: Iterable[rpc_pb2.Member], directory: DataDirectory
+    engine: Engine,
+    transport: Transport,
+    remotes: Iterable[rpc_pb2.Member],
+    directory: DataDirectory,
+    disk_tasks: DiskTasks,
 ) -> Links:
     """The links to the other members, and from them to here."""
-    origins = Origins(engine.settings.member_name, engine.machine, directory.path)
+    origins = Origins(engine.settings.member_name, engine.machine, directory.path, disk_tasks.submit)
     links = Links(transport.peers, own_handshake(engine), engine.machine, remotes, origins)
     transport.peers.links = links
     return links

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from etcd_server.runtime.disk_tasks import DiskTasks
 from etcd_server.services.access.passwords import is_hash
 from etcd_server.services.member.root_password import RootPassword
 from etcd_server.storage.directory import root_password
@@ -12,7 +13,7 @@ from etcd_server.storage.directory import root_password
 log = logging.getLogger("etcd_server")
 
 
-def request_reset(data_dir: Path, member: RootPassword) -> None:
+def request_reset(data_dir: Path, member: RootPassword, disk_tasks: DiskTasks) -> None:
     """Pass a stored reset of root's password to the member.
 
     The file stays until there is a result, so a start without a quorum does not lose it.
@@ -33,4 +34,4 @@ def request_reset(data_dir: Path, member: RootPassword) -> None:
         else:
             log.warning("reset the password of root", extra=api)
 
-    member.request(reset, done)
+    member.request(reset, lambda refusal: disk_tasks.submit(lambda: done(refusal)))

@@ -13,6 +13,7 @@ Only the loop's thread uses this module. Other threads open their own connection
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, nullcontext
 
@@ -183,6 +184,12 @@ class StateDatabase:
         """Bytes committed to the journal since its last reset."""
         return self._journal_pages * FRAME_SIZE_BYTES
 
+    @property
+    def has_new_journal(self) -> bool:
+        """Whether nothing has been written to the journal's file, not even by an earlier process."""
+        path = self.connection.filename_wal
+        return not os.path.exists(path) or os.path.getsize(path) == 0
+
     def release_space(self, pages: int) -> int:
         """Release up to `pages` free pages, within the open transaction; returns how many were released.
 
@@ -203,9 +210,9 @@ class StateDatabase:
     def restart_journal(self) -> bool:
         """Copy the rest of the journal into the file, so that the next transaction starts at its beginning.
 
-        Call it between commit() and begin(), when maintenance has copied most of the journal: it blocks for
-        the copying of the rest and for two syncs. Returns False, and the journal keeps growing, when a reader
-        (such as a sqlite3 shell) still needs it, the device is full, or maintenance is copying at the moment.
+        For programs that may wait for the disk; a member uses `StateMaintenance.restart_journal`. Call it
+        between commit() and begin(). Returns False, and the journal keeps growing, when a reader (such as a
+        sqlite3 shell) still needs it, the device is full, or maintenance is copying at the moment.
         Raises SyncFailed, DiskFailed, DamagedFile.
         """
         try:
@@ -216,6 +223,10 @@ class StateDatabase:
         if pages == copied:
             self._journal_pages = 0
         return pages == copied
+
+    def journal_restarted(self) -> None:
+        """Note that another connection has restarted the journal."""
+        self._journal_pages = 0
 
     def replace(self, put_in_place: Callable[[], None]) -> None:
         """Close the file without copying its journal, call `put_in_place` to replace
@@ -250,6 +261,11 @@ class StateDatabase:
             reserve.give_up()
 
 
+def limit_journal(connection: apsw.Connection, path: str) -> None:
+    """Let the connection truncate a long journal when it restarts it. Raises apsw.Error."""
+    connection.pragma("journal_size_limit", share_of_device(path, JOURNAL_LIMIT_BYTES, JOURNAL_SHARE))
+
+
 def _connect(path: str, schema: str, schema_version: int, vfs: str | None) -> apsw.Connection:
     connection = connect_current(
         path,
@@ -262,7 +278,7 @@ def _connect(path: str, schema: str, schema_version: int, vfs: str | None) -> ap
         vfs=vfs,
     )
     try:
-        connection.pragma("journal_size_limit", share_of_device(path, JOURNAL_LIMIT_BYTES, JOURNAL_SHARE))
+        limit_journal(connection, path)
         connection.pragma("cache_spill", SPILL_SIZE_BYTES // PAGE_SIZE_BYTES)
     except BaseException:
         abandon(connection)

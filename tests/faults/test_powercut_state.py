@@ -135,7 +135,7 @@ class World:
         elif kind < 0.88:
             member.database.commit()
             if self.random.random() < 0.3:
-                member.database.restart_journal()
+                member.maintenance.restart_journal()
         elif kind < 0.97:
             cut(self, member)
         else:
@@ -146,7 +146,7 @@ SIZES = (0, 1, 100, 300, 3_000)
 
 
 def cut_below_the_checkpoint(world: World, member: Member) -> None:
-    cut_log(member.log, member.maintenance.checkpoint().applied_index, world.random.randrange(5))
+    cut_log(member.log, member.maintenance.checkpoint(pin=True).applied_index, world.random.randrange(5))
 
 
 def cut_below_the_commit(world: World, member: Member) -> None:

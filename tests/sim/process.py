@@ -66,6 +66,8 @@ RETRY_FULL_DISK_S = 0.5
 KEEPER_INTERVAL_S = 1.0
 LOWEST_ROOM_BYTES = 64 * 1024
 SHORT_REST_BYTES = 64 * 1024
+LONGEST_RESTART_S = 0.0
+"""How long applying may pause for a restart of the journal; 0: the restart takes no time."""
 MOST_TICKS_AT_ONCE = 100
 CLOSE_GRACE_S = 1.0
 VERSION = "3.6.0"
@@ -364,7 +366,10 @@ class Process:
             self.after(host.draw.uniform(0.001, 0.5), self._cut)
         if effects.committed and self._rest_is_short:
             self._rest_is_short = False
-            self.database.restart_journal()
+            if not LONGEST_RESTART_S:
+                self.database.restart_journal()
+            elif self.engine.pause_applying():
+                self.after(host.draw.uniform(0.0, LONGEST_RESTART_S), self._restart_journal)
         if effects.checkpoint:
             self.after(host.draw.uniform(0.001, 0.1), self._make_checkpoint)
         for request in effects.make_snapshots:
@@ -551,9 +556,21 @@ class Process:
         self._make_checkpoint()
         self.after(self.host.draw.uniform(0.5, 1.5) * self.plan.checkpoint_interval_s, self._checkpoint)
 
+    def _restart_journal(self) -> None:
+        if self.database.in_transaction:
+            raise Violation("pause", f"{self.host.name} has written to its state during a pause")
+        with contextlib.suppress(DiskFull):
+            if self.maintenance.restart_journal():
+                self.database.journal_restarted()
+        self.batch.resume_applying = True
+        self.wake()
+
     def _make_checkpoint(self) -> None:
         with contextlib.suppress(DiskFull):
-            done = self.maintenance.checkpoint()
+            pin = LONGEST_RESTART_S > 0 and not self.engine.state.state_full
+            if not pin:
+                self.maintenance.unpin()
+            done = self.maintenance.checkpoint(pin=pin)
             self.host.synced_index = max(self.host.synced_index, done.applied_index)
             self.world.counts["checkpoint"] += 1
             self.batch.durable_index = done.applied_index

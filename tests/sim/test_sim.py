@@ -31,6 +31,13 @@ def test_no_seed_fails() -> None:
     assert not shortcomings(reports), "the runs do not contain every fault and event"
 
 
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + 3))
+def test_applying_may_pause_for_the_journal(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.sim.process.LONGEST_RESTART_S", 0.3)
+    report = run_seed(seed)
+    assert not report.failed, report.failure
+
+
 def test_equal_seeds_give_equal_runs() -> None:
     """The trace would show any other input of a run."""
     first, second = run_seed(FIRST_SEED), run_seed(FIRST_SEED)

@@ -73,10 +73,10 @@ class BackgroundWork:
             interval_s = COMMIT_RETRY_S
         else:
             interval_s = settings.commit_interval_s
-            if self._compacting or self._releasing or state.wants_release:
-                self._free_space()
-            else:
+            if not (self._compacting or self._releasing or state.wants_release):
                 self._stepped_changes = self._changes
+            elif not state.applying_paused:
+                self._free_space()
         is_needed = effects.backups or (effects.long_reads and self._reads_need_commit)
         is_due = now - self._committed_s >= interval_s or (is_needed and not state.state_full)
         if (machine.database.in_transaction or state.state_full) and is_due:

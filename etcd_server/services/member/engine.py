@@ -244,7 +244,7 @@ class Engine:
         """Whether calls can be answered soon, or entries are still to be applied."""
         state = self.state
         is_waiting = bool(len(state.proposals) or state.reading or self.coroutines.is_busy)
-        is_waiting |= self._delay.until_s < inf
+        is_waiting |= self._delay.until_s < inf or state.applying_paused
         return is_waiting or (state.leader_id != 0 and (self.reads.is_waiting or self.forwarding.is_waiting))
 
     # --- a turn -------------------------------------------------------------------------------------------
@@ -258,6 +258,8 @@ class Engine:
             state.disk_full = batch.disk_full
         if batch.log_full is not None:
             state.log_full = batch.log_full
+        if batch.resume_applying:
+            state.applying_paused = False
         if batch.restored:
             self.snapshots.restored()
             self._background.restored()
@@ -295,6 +297,16 @@ class Engine:
         self._background.step(batch.durable_index)
         self._finish_turn()
         return effects
+
+    def pause_applying(self) -> bool:
+        """Write nothing to the state until `Batch.resume_applying`, so that another thread can.
+
+        Returns False, and does nothing, during a transaction or another pause.
+        """
+        if self.state.applying_paused or self.machine.database.in_transaction:
+            return False
+        self.state.applying_paused = True
+        return True
 
     @property
     def _only_follows(self) -> bool:
@@ -593,7 +605,8 @@ class Engine:
         serve_spares = now >= self._serve_spares_s
         if serve_spares and node.owes_entries:
             self._serve_spares_s = now + SPARE_INTERVAL_S
-        while (ready := node.ready(tell_commit=tell_commit, serve_spares=serve_spares)) is not None:
+        apply = not self.state.applying_paused
+        while ready := node.ready(tell_commit=tell_commit, serve_spares=serve_spares, apply=apply):
             if ready.must_persist:
                 effects.persist.append(ready)
                 if serve_spares:

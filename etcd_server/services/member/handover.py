@@ -15,6 +15,7 @@ reaches more voters, so the leadership cannot go round in a circle. See docs/adr
 
 from __future__ import annotations
 
+from collections import deque
 from functools import partial
 from math import inf
 
@@ -38,6 +39,10 @@ ASK_INTERVAL = 0.4
 ANSWER_VALID = 1.5
 RETRY = 3.0
 """The time between two transfers, because no change is accepted during one."""
+
+FASTER = 8
+"""A leader with a stalled disk must have waited this many times as long as a successor takes for a write.
+A write that meets a checkpoint waits for up to six syncs, even if all disks are equally fast."""
 
 
 class Backlog:
@@ -69,6 +74,9 @@ class Handover(Service):
         super().__init__(parts)
         self._timeout_s = parts.state.settings.election_timeout_s
         self._writes = Backlog()
+        self._unapplied = Backlog()
+        self._delays: dict[int, deque[float]] = {}
+        """By follower: how long an entry had been unconfirmed, at each recent tick."""
         self._unconfirmed: dict[int, Backlog] = {}
         self._slow_s: dict[int, float] = {}
         """By follower: when it was last found slow."""
@@ -86,22 +94,31 @@ class Handover(Service):
 
     def leadership_changed(self) -> None:
         self._unconfirmed.clear()
+        self._delays.clear()
         self._better_since_s = inf
 
     def tick(self) -> None:
         state = self._state
         self._writes.sample(*self._node.writes, state.settings.heartbeat_interval_s)
-        state.disk_stalled = self._writes.age_s >= STALLED * self._timeout_s
+        applied_index = state.machine.applied_index
+        due_index = self._node.status.commit_index if state.applying_paused else applied_index
+        self._unapplied.sample(applied_index, due_index, state.settings.heartbeat_interval_s)
+        state.disk_stalled = self._waited_s >= STALLED * self._timeout_s
         if not state.is_leader:
             return
         status = self._node.status
         silent = self._watch_followers(status)
-        if silent or state.refuses_everything or self._writes.age_s >= SLOW * self._timeout_s:
+        if silent or state.refuses_everything or self._waited_s >= SLOW * self._timeout_s:
             self._ask(from_leader=True)
             self._hand_over(status, silent)
         else:
             self._better_since_s = inf
         state.has_successor = self._better_since_s < inf
+
+    @property
+    def _waited_s(self) -> float:
+        """How long an entry has waited for the disk of the log, or for that of the state."""
+        return max(self._writes.age_s, self._unapplied.age_s)
 
     @property
     def _cannot_write(self) -> bool:
@@ -112,6 +129,7 @@ class Handover(Service):
     def _watch_followers(self, status: Status) -> set[int]:
         """Note which voters are slow; returns those that do not answer heartbeats."""
         interval_s, silent = self._state.settings.heartbeat_interval_s, set()
+        remembered_ticks = round(SLOW_REMEMBERED * self._timeout_s / interval_s)
         for peer in status.peers:
             if peer.member_id not in status.configuration.voters:
                 continue
@@ -121,6 +139,7 @@ class Handover(Service):
                 continue
             backlog = self._unconfirmed.setdefault(peer.member_id, Backlog())
             backlog.sample(peer.match_index, status.last_index, interval_s)
+            self._delays.setdefault(peer.member_id, deque(maxlen=remembered_ticks)).append(backlog.age_s)
             if backlog.age_s >= SLOW * self._timeout_s:
                 self._slow_s[peer.member_id] = self._state.turn.now
         return silent
@@ -151,6 +170,10 @@ class Handover(Service):
         since_s = self._state.turn.now - SLOW_REMEMBERED * self._timeout_s
         unfit = {voter for voter, slow_s in self._slow_s.items() if slow_s > since_s}
         unfit |= {voter for voter, answer in reached.items() if answer is not None and answer.cannot_write}
+        if self._state.disk_stalled and not self._state.refuses_everything:
+            unfit |= {
+                voter for voter, delays in self._delays.items() if FASTER * max(delays) > self._waited_s
+            }
         own_reach = voters & {status.member_id, *reached}
         if self._cannot_write:
             unfit.add(status.member_id)

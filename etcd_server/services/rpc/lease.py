@@ -413,7 +413,8 @@ class Lease(Service):
             return False
         status = self._node.status
         applied_before, self._ticked_index = self._ticked_index, status.applied_index
-        return status.stable_index >= status.commit_index or status.applied_index > applied_before
+        applicable_index = status.applied_index if self._state.applying_paused else status.stable_index
+        return applicable_index >= status.commit_index or status.applied_index > applied_before
 
     def _expired(self, outcome: Outcome) -> None:
         if not isinstance(outcome, errors.EtcdError):

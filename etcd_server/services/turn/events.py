@@ -164,6 +164,8 @@ class Batch:
     """Each `Ready` up to this number is on disk; 0: no change."""
     durable_index: int = 0
     """applied_index of the last synced checkpoint of state.db; 0: no change."""
+    resume_applying: bool = False
+    """The pause that `Engine.pause_applying` began is over."""
     disk_full: bool | None = None
     """Whether little space is left on the device; None: no change."""
     log_full: bool | None = None
@@ -177,7 +179,7 @@ class Batch:
             or (self.connected or self.versions or self.releases)
             or (self.snapshots_sent or self.snapshots_received)
             or (self.restored or self.long_reads or self.passwords or self.backup_parts or self.durable_index)
-            or (self.disk_full is not None or self.log_full is not None)
+            or (self.resume_applying or self.disk_full is not None or self.log_full is not None)
         )
 
 

@@ -163,8 +163,10 @@ class MemberState:
         """The device has no space for the log: nothing can be proposed."""
         self.state_full = False
         """The device has no space to commit the state: applied changes are in memory and in the log."""
+        self.applying_paused = False
+        """Another thread writes to state.db, so committed entries and compaction wait."""
         self.disk_stalled = False
-        """A write to the log has not completed for a long time (`member/handover.py`)."""
+        """A write to the log or the state has waited for a long time (`member/handover.py`)."""
         self.has_successor = False
         """This leader is about to hand over, because some members cannot be served (`member/handover.py`)."""
         self.alone_error = ""

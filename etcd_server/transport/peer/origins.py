@@ -11,9 +11,11 @@ done so may still begin again. Members of earlier versions send nothing, and are
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
+from operator import call
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -70,8 +72,11 @@ class Introduction:
 class Origins:
     """The origin of this member, and the marks that the members of its accepted links have named."""
 
-    def __init__(self, name: str, machine: Machine, data_dir: Path) -> None:
-        """Raises StorageError."""
+    def __init__(
+        self, name: str, machine: Machine, data_dir: Path, submit: Callable[[Callable[[], None]], None] = call
+    ) -> None:
+        """submit: runs the writing of the file. Raises StorageError."""
+        self._submit = submit
         self._name = name
         self._machine = machine
         self._data_dir = data_dir
@@ -125,11 +130,14 @@ class Origins:
                 del self._named[link_id]
         if marks != self._origin.marks:
             self._origin = replace(self._origin, marks=self._of_members(marks))
-            # This happens once for each member. On a full disk the next start learns the marks again.
-            with suppress(StorageError):
-                write_origin(self._data_dir, self._origin)
+            self._submit(partial(_store, self._data_dir, self._origin))
 
     def _of_members(self, marks: Mapping[int, int]) -> dict[int, int]:
         """The marks without those of removed members, so that a removal ends each conflict about a member."""
         is_removed = self._machine.members.is_removed
         return {member_id: mark for member_id, mark in marks.items() if not is_removed(member_id)}
+
+
+def _store(data_dir: Path, origin: Origin) -> None:
+    with suppress(StorageError):  # On a full disk the next start learns the marks again.
+        write_origin(data_dir, origin)

@@ -210,3 +210,56 @@ def test_a_stalled_disk_is_reported_until_its_write_completes(
     cluster.pass_time(0.3)
     assert not status_errors(member)
     assert member.call(RANGE, KEY).kvs[0].value == b"v"
+
+
+def pause_applying(member: ClusterMember) -> None:
+    member.cluster.wait(member.engine.pause_applying, "a commit of the state")
+
+
+def test_the_ttl_does_not_run_while_the_state_waits_for_its_disk(tmp_path: Path) -> None:
+    member = Member(tmp_path)
+    lease = member.call(GRANT, rpc_pb2.LeaseGrantRequest(TTL=3))
+    member.call(PUT, rpc_pb2.PutRequest(key=b"k", lease=lease.ID))
+    member.pass_time(0.3)
+    assert member.engine.pause_applying()
+    [call_id] = member.send(PUT, rpc_pb2.PutRequest(key=b"other"))
+    member.pass_time(5)
+    member.turn(Batch(resume_applying=True))
+    assert member.result(PUT, call_id).header.revision == 3
+    member.pass_time(1)
+    assert member.call(RANGE, KEY).kvs
+    member.close()
+
+
+def test_a_leader_hands_over_if_only_the_disk_of_its_state_hangs(cluster: Cluster) -> None:
+    member = cluster.leader
+    pause_applying(member)
+    put(cluster.followers[0], b"v")
+    cluster.pass_time(2.5)
+    assert cluster.leader is not member
+    member.turn(Batch(resume_applying=True))
+    assert member.call(RANGE, KEY).kvs[0].value == b"v"
+
+
+def test_a_leader_stays_through_a_checkpoint_if_all_disks_are_slow(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, sync_s = cluster.leader, 0.7
+    unwritten = {follower: [] for follower in cluster.followers}
+
+    def hold_writes(member: ClusterMember, effects: Effects, perform=ClusterMember._perform) -> int:
+        if member in unwritten:
+            unwritten[member] += effects.persist
+            effects.persist = []
+        return perform(member, effects)
+
+    pause_applying(leader)
+    monkeypatch.setattr(ClusterMember, "_perform", hold_writes)
+    leader.send(PUT, rpc_pb2.PutRequest(key=b"k"))
+    cluster.pass_time(sync_s)
+    monkeypatch.undo()
+    for follower, readies in unwritten.items():
+        follower.turn(Batch(persisted=follower._perform(Effects(persist=readies))))
+    cluster.pass_time(4 * sync_s)
+    assert status_errors(leader) == [DISK_STALLED]
+    assert cluster.leader is leader

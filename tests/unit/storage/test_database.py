@@ -166,6 +166,39 @@ def test_a_reader_delays_only_the_checkpoint(database: StateDatabase, maintenanc
     assert database.restart_journal()
 
 
+def journal_header(database: StateDatabase) -> bytes:
+    """It changes, and is synced, when the journal is restarted."""
+    return Path(f"{database.path}-wal").read_bytes()[:32]
+
+
+@pytest.mark.parametrize("checkpoints", [1, 3])
+def test_only_maintenance_restarts_a_pinned_journal(database, maintenance, checkpoints) -> None:
+    header = journal_header(database)
+    for index in range(1, 9):
+        insert(database, index, rows=2_000)
+        database.commit()
+        assert journal_header(database) == header
+        for _ in range(checkpoints):
+            assert maintenance.checkpoint(pin=True).applied_index == index
+        if index % 3 == 0:
+            assert maintenance.restart_journal()
+            assert journal_header(database) != header
+            header = journal_header(database)
+
+
+def test_a_restart_that_a_reader_prevents_is_not_left_to_the_writer(database, maintenance) -> None:
+    insert(database, 1)
+    database.commit()
+    header = journal_header(database)
+    reader = apsw.Connection(database.path, flags=apsw.SQLITE_OPEN_READONLY)
+    reader.execute("BEGIN; SELECT * FROM meta").fetchall()
+    assert not maintenance.restart_journal()
+    reader.close()
+    insert(database, 2)
+    database.commit()
+    assert journal_header(database) == header
+
+
 def test_the_log_is_cut_below_the_durable_index_and_keeps_some_entries(tmp_path: Path) -> None:
     log = RaftLog.open(str(tmp_path / "raft.db"), journal_size_bytes=0)
     cut_log(log, 0, 0)

@@ -18,7 +18,7 @@ class DiskMetrics:
     quota: Annotated[int, Gauge("etcd_server_quota_backend_bytes", "Limit for the size of the data.")]
     is_stalled: Annotated[
         bool,
-        Gauge("etcdpy_disk_stalled", "1 while a write to the raft log has waited two election timeouts."),
+        Gauge("etcdpy_disk_stalled", "1 while a write to the disk has waited two election timeouts."),
     ]
     log_sync: Annotated[
         HistogramValue,
