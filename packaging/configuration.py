@@ -19,10 +19,11 @@ SET = {
     "listen-client-urls": "http://localhost:2379",
     "advertise-client-urls": "http://localhost:2379",
     "auto-compaction-retention": "720h",
+    "compact-near-quota": "true",
 }
 """What the installed files set; all else stands in a comment, with its default.
 
-The scripts in retention/ keep an upgrade from turning the retention on."""
+The scripts in retention/ keep an upgrade from turning either kind of compaction on."""
 
 CONF_HEAD = """\
 Settings of etcd-py, read by etcd-py.service as environment variables: flag --a-b is ETCD_A_B here.

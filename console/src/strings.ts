@@ -401,6 +401,7 @@ export const CHINESE = {
   "the keys of {names} differ, and no majority agrees": "{names} 的键不一致，且没有多数派一致",
   "the keys of {name} differ from those of other members": "{name} 的键与其他成员不一致",
   "the alarm {name} refuses writes": "告警 {name} 导致写入被拒绝",
+  "{name} has deleted history early to stay within its quota": "{name} 为了不超出配额，已提前删除历史",
   "{name} uses {used} of its quota of {quota}": "{name} 已使用 {used}，配额为 {quota}",
   "the history has over {count} revisions, and is not compacted": "历史记录超过 {count} 个修订号，且未压缩",
   "{name}: {slow} of {syncs} syncs of the log took over {limit} s":

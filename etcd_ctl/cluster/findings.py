@@ -25,6 +25,7 @@ SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds"
 _ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds"
 _RETENTION = "etcdpy_auto_compaction_retention"
+_EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
 _LAG_ENTRIES = 5000
@@ -226,6 +227,15 @@ def _quota(cluster: Cluster) -> Iterator[Finding]:
         if _is_near_quota(each, "dbSize"):
             text = f"{each.name} uses {size(status['dbSize'])} of its quota of {size(_quota_of(each))}"
             yield Finding(WARNING, "quota", text, _make_room(cluster))
+    for member in cluster.members:
+        compacted_s = member.metrics.get(_EARLY_COMPACTION_TIME, 0)
+        if compacted_s and cluster.age_s(member, compacted_s) < 7 * _DAY_S:
+            text = f"{member.name} has deleted history early to stay within its quota"
+            fix = (
+                "etcd-pyctl endpoint status --cluster  # shows the sizes; on all members, "
+                "raise --quota-backend-bytes or shorten --auto-compaction-retention"
+            )
+            yield Finding(WARNING, "quota", text, fix)
 
 
 def _make_room(cluster: Cluster, *then: str) -> str:

@@ -241,6 +241,11 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             'History to keep: a duration such as "30m", or a bare number of hours, in mode periodic; a '
             "number of revisions in mode revision. 0: keep everything.",
         ),
+        _switch(
+            "compact-near-quota",
+            "false",
+            "At 90 % of the quota, delete the oldest history whatever the retention, so that writes go on.",
+        ),
     ),
     "Discovery": (
         _text(

@@ -102,6 +102,7 @@ class Config:
     grpc_keepalive_min_time_s: float
     grpc_keepalive_interval_s: float
     grpc_keepalive_timeout_s: float
+    compact_near_quota: bool
     auto_compaction_mode: str
     """ "periodic" or "revision". """
     auto_compaction_retention: float

@@ -332,6 +332,10 @@ class Machine:
         """Whether compacted rows are still in the database; `compact_step` removes them."""
         return self._compaction.pending
 
+    def superseded_sizes(self, after: int, limit_rows: int) -> list[tuple[int, int]]:
+        """For the changes after a packed revision: (packed revision, bytes that its compaction frees)."""
+        return self._keys.superseded_sizes(after, limit_rows)
+
     def compact_step(self, limit_rows: int) -> bool:
         """Remove compacted rows in the open transaction, reading up to `limit_rows`;
         returns whether more are left.

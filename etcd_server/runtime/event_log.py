@@ -67,12 +67,15 @@ class EventLog:
         self._disk_stalled = False
         self._stalls = SparingLog()
         self._handovers = 0
+        self._compacted_early = 0
+        self._early_compactions = SparingLog()
         self._lost_entries = ""
 
     def look(self, now: float) -> None:
         """Log what has changed since the last call. now: seconds of a monotonic clock."""
         state = self._engine.state
         self._log_sickness()
+        self._log_early_compaction()
         if (state.leader_id, state.header.term) != (self._leader_id, self._term):
             self._log_leader(now)
         if not state.leader_id:
@@ -108,6 +111,14 @@ class EventLog:
                 log.error("a disk has lost entries of the log", extra={"error": state.lost_entries})
             else:
                 log.info("this member's log agrees with the leader's again")
+
+    def _log_early_compaction(self) -> None:
+        revision = self._engine.early_compaction.revision
+        if revision != self._compacted_early:
+            self._compacted_early = revision
+            text = "compacted the history early, because the quota is nearly full"
+            fields = {"compact-revision": revision, "quota-size-bytes": self._engine.settings.quota_bytes}
+            self._early_compactions.write(logging.WARNING, text, fields)
 
     def _log_leader(self, now: float) -> None:
         state, known = self._engine.state, self._leader_id

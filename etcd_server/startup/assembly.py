@@ -116,6 +116,7 @@ def settings_of(config: Config, member_id: int, cluster_id: int) -> Settings:
         catch_up_entries=config.snapshot_catchup_entries,
         # An archive that is slow or unavailable needs the entries for as long as possible.
         catch_up_bytes=None if config.archive_dir else config.snapshot_catchup_entries * KEPT_ENTRY_BYTES,
+        compact_near_quota=config.compact_near_quota,
         auto_compaction_mode=config.auto_compaction_mode,
         auto_compaction_retention=config.auto_compaction_retention,
         progress_notify_interval_s=config.watch_progress_notify_interval_s,

@@ -7,5 +7,7 @@ if [ -e "$settings/etcd-py.conf" ] || [ -n "$(ls -A "${DPKG_ROOT:-}/var/lib/etcd
     for file in etcd-py.conf etcd-py.toml; do
         grep -Eqs '^(ETCD_AUTO_COMPACTION_RETENTION=|auto-compaction-retention *=)' "$settings/$file" ||
             : >"$settings/.$file.had-no-retention"
+        grep -Eqs '^(ETCD_COMPACT_NEAR_QUOTA=|compact-near-quota *=)' "$settings/$file" ||
+            : >"$settings/.$file.had-no-early-compaction"
     done
 fi

@@ -20,7 +20,8 @@ MONTH_S = 30 * 86_400
 GENERATOR = runpy.run_path(str(ROOT / "packaging/configuration.py"))
 SCRIPTS = runpy.run_path(str(ROOT / "packaging/deb/maintainer_scripts.py"))["maintainer_scripts"]
 PACKAGED = {"etcd-py.conf": GENERATOR["environment_file"](), "etcd-py.toml": GENERATOR["toml_file"]()}
-FORMER = {name: re.sub(r'(?m)^(.*)"720h"$', r'#\1"0"', text) for name, text in PACKAGED.items()}
+OF_0_3_0 = {name: re.sub(r"(?im)^.*compact.near.quota.*\n", "", text) for name, text in PACKAGED.items()}
+FORMER = {name: re.sub(r'(?m)^(.*)"720h"$', r'#\1"0"', text) for name, text in OF_0_3_0.items()}
 """The files of 0.2.0, as far as the retention goes."""
 
 
@@ -47,12 +48,16 @@ def write(root: Path, files: dict[str, str]) -> None:
 
 def retentions_s(root: Path) -> list[float]:
     """What a member keeps with each of the two files; 0: everything."""
+    return [config.auto_compaction_retention for config in configs(root)]
+
+
+def configs(root: Path):
     folder = root / "etc/etcd-py"
     loaded = (
         load(parse_command_line([]), environment((folder / "etcd-py.conf").read_text())),
         load(parse_command_line(["--config-file", str(folder / "etcd-py.toml")]), {}),
     )
-    return [each.config.auto_compaction_retention for each in loaded]
+    return [each.config for each in loaded]
 
 
 def add_data(root: Path) -> None:
@@ -73,6 +78,16 @@ def test_unchanged_settings_are_replaced_but_keep_everything(tmp_path: Path) -> 
     for _ in range(2):
         install(tmp_path)
         assert retentions_s(tmp_path) == [0, 0]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_installation_compacts_near_the_quota(tmp_path: Path, is_new: bool) -> None:
+    if not is_new:
+        write(tmp_path, OF_0_3_0)
+    for _ in range(2):
+        install(tmp_path)
+        assert [config.compact_near_quota for config in configs(tmp_path)] == [is_new, is_new]
+        assert retentions_s(tmp_path) == [MONTH_S, MONTH_S]
 
 
 def test_an_installation_over_old_data_keeps_everything(tmp_path: Path) -> None:

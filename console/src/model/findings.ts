@@ -26,6 +26,7 @@ export interface Finding {
 export const SYNCS = "etcd_disk_wal_fsync_duration_seconds";
 const SNAPSHOT_TIME = "etcdpy_snapshot_saved_timestamp_seconds";
 const ARCHIVE_TIME = "etcdpy_archive_complete_until_seconds";
+const EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds";
 const RETENTION = "etcdpy_auto_compaction_retention";
 const COMPACTED = "etcd_debugging_mvcc_compact_revision";
 const CONNECTIONS_LEFT = "etcdpy_client_connections_left";
@@ -215,6 +216,15 @@ function* quota(facts: Facts): Findings {
   for (const member of facts.running.filter((each) => isNearQuota(each, "dbSize"))) {
     const sizes = { name: member.name, used: size(member.status.dbSize), quota: size(quotaOf(member)) };
     yield warning("quota", t("{name} uses {used} of its quota of {quota}", sizes), makeRoom(facts));
+  }
+  for (const member of facts.members) {
+    const compactedS = metric(member, EARLY_COMPACTION_TIME);
+    if (!compactedS || ageS(facts, member, compactedS) >= 7 * DAY_S) continue;
+    const text = t("{name} has deleted history early to stay within its quota", { name: member.name });
+    const fix =
+      "etcd-pyctl endpoint status --cluster  # shows the sizes; on all members, " +
+      "raise --quota-backend-bytes or shorten --auto-compaction-retention";
+    yield warning("quota", text, fix);
   }
 }
 

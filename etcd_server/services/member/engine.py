@@ -45,6 +45,7 @@ from etcd_server.services.member.apply_delay import ApplyDelay
 from etcd_server.services.member.auto_compaction import AutoCompaction
 from etcd_server.services.member.background import BackgroundWork
 from etcd_server.services.member.corruption import Corruption
+from etcd_server.services.member.early_compaction import EarlyCompaction
 from etcd_server.services.member.handover import Handover
 from etcd_server.services.member.leader_duties import LeaderDuties
 from etcd_server.services.member.lost_entries import LostEntries, needs_the_cluster
@@ -92,6 +93,7 @@ SERVICES: tuple[type[Service], ...] = (
     Probes,
     Handover,
     AutoCompaction,
+    EarlyCompaction,
     Auth,
     Watch,
     Lock,
@@ -199,6 +201,7 @@ class Engine:
         self.kv, self.lease, self.cluster = self._service(KV), self._service(Lease), self._service(Cluster)
         self.backups, self.v2_keys = self._service(Backups), self._service(V2Keys)
         self.handover = self._service(Handover)
+        self.early_compaction = self._service(EarlyCompaction)
         self._lost_entries = LostEntries(self.state, node)
         self._was_auth_enabled = machine.auth.enabled
         self.applier = Applier(self.state, node, log_storage, self.services)

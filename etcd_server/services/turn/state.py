@@ -71,6 +71,7 @@ class Settings:
     catch_up_entries: int = 5_000
     catch_up_bytes: int | None = None
     """Fewer entries are kept if they are larger than this together; None: no limit."""
+    compact_near_quota: bool = False
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: float = 0.0
     """Seconds in mode "periodic", revisions in mode "revision"; 0: off."""

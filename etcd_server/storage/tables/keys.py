@@ -446,6 +446,19 @@ class KeyTables:
         ).fetchall()
         return rows
 
+    def superseded_sizes(self, after: int, limit: int) -> list[tuple[int, int]]:
+        """Rows after a packed revision: (revision, estimated bytes of the row that it supersedes, or 0).
+
+        The key counts twice, because the index of the history has it too.
+        """
+        rows: list[tuple[int, int]] = self._execute(
+            "SELECT later.revision, ifnull(2 * length(earlier.kv) - ifnull(earlier.value_size, 0) + 32, 0)"
+            " FROM revisions AS later LEFT JOIN revisions AS earlier ON earlier.revision = later.previous"
+            " WHERE later.revision > ? ORDER BY later.revision LIMIT ?",
+            (after, limit),
+        ).fetchall()
+        return rows
+
     def delete_revisions(self, revisions: Iterable[tuple[int]]) -> None:
         self._executemany("DELETE FROM revisions WHERE revision = ?", revisions)
 

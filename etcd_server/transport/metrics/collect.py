@@ -133,6 +133,7 @@ class Collector:
             runtime_version="python" + ".".join(map(str, sys.version_info[:3])),
             unix_time_s=time.time(),
             auto_compaction_retention=settings.auto_compaction_retention,
+            early_compaction_unix_s=self.engine.early_compaction.unix_time_s,
             features=self.features,
             known_members={(own_id, f"{member.ID:x}"): 1.0 for member in machine.members.all()},
             releases={self._release(member.ID, member.name): 1.0 for member in machine.members.all()},

@@ -77,6 +77,7 @@ def test_defaults_are_those_of_etcd() -> None:
         grpc_keepalive_min_time_s=5.0,
         grpc_keepalive_interval_s=7200.0,
         grpc_keepalive_timeout_s=20.0,
+        compact_near_quota=False,
         auto_compaction_mode="periodic",
         auto_compaction_retention=0.0,
         initial_corrupt_check=False,

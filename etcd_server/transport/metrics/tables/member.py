@@ -38,6 +38,13 @@ class MemberMetrics:
             "The value of --auto-compaction-retention, in seconds or revisions; 0: off.",
         ),
     ]
+    early_compaction_unix_s: Annotated[
+        float,
+        Gauge(
+            "etcdpy_early_compaction_timestamp_seconds",
+            "When this member last compacted because of the quota; 0: not since its start.",
+        ),
+    ]
     features: Annotated[
         Mapping[tuple[str, ...], float],
         Labelled(

@@ -13,10 +13,17 @@
       - "{{ inventory_hostname }}/peer.key"
       - "{{ inventory_hostname }}/peer.crt"
 
-# The package sets it in a new installation only, and the next task replaces the package's file.
+# The package sets these two in a new installation only, and the role replaces the package's file.
 - name: Look whether the member keeps 30 days of history
   ansible.builtin.command: grep -qxF 'ETCD_AUTO_COMPACTION_RETENTION="720h"' /etc/etcd-py/etcd-py.conf
   register: _packaged_retention
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Look whether the member compacts near its quota
+  ansible.builtin.command: grep -qxF 'ETCD_COMPACT_NEAR_QUOTA="true"' /etc/etcd-py/etcd-py.conf
+  register: _packaged_early_compaction
   changed_when: false
   failed_when: false
   check_mode: false
