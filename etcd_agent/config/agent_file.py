@@ -203,6 +203,7 @@ def _backend(root: Table) -> Backend:
         dial_timeout_s=table.take("dial_timeout", converters.positive_duration, 5.0),
         request_timeout_s=table.take("request_timeout", converters.positive_duration, 10.0),
         serializable=table.take("serializable", tables.boolean, False),
+        random_node=table.take("random_node", tables.boolean, True),
         watch_idle_s=table.take("watch_idle", converters.positive_duration, 60.0),
         retry=retry,
     )

@@ -230,6 +230,7 @@ class Backend:
     serializable: bool = False
     watch_idle_s: float = 60.0
     retry: Retry = Retry()
+    random_node: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,6 +138,8 @@ class Store:
         self._lag_checks: dict[tuple[str, str], LagCheck] = {}
         self._tree: TreeV2 | None = None
         self._falls_back = backend.type == "etcd"
+        if backend.random_node and self.nodes:  # DNS has its own order.
+            self.client._session.prefer(random.choice(self.nodes))
         if backend.type == "etcd":
             from etcd_agent.store.tree_v2 import TreeV2
 

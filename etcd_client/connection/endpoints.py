@@ -44,6 +44,10 @@ class Endpoints:
         at = known.index(self._preferred) if self._preferred in known else 0
         return known[at:] + known[:at]
 
+    def prefer(self, endpoint: str) -> None:
+        """Ask this endpoint first, until it fails."""
+        self._preferred = endpoint
+
     def answered(self) -> None:
         """Forget earlier failures, because an endpoint has answered."""
         if self._failed:

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Iterator
 from functools import partial
 from socket import SHUT_WR, socket
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 import requests
@@ -32,6 +33,10 @@ from etcd_client.connection.transport import (
 if TYPE_CHECKING:
     from etcd_client._tls.verifier import Verifier
 
+_SURPLUS_S = 20.0
+"""A connection that was not needed for so long is closed, if there is another one. Otherwise a client would
+keep as many as in its busiest moment, and each takes a descriptor of the server."""
+
 
 class RequestsTransport(ForkAware):
     """Transport over `requests`. Proxy settings and .netrc of the environment are deliberately not used.
@@ -50,7 +55,8 @@ class RequestsTransport(ForkAware):
             # It was asked for by name; a warning for each request would be noise.
             urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._lock = ProcessLock()
-        self._idle: list[requests.Session] = []
+        self._idle: list[tuple[float, requests.Session]] = []
+        """With the time of their last use; the latest is last."""
         self._closed = False
 
     def send(self, request: Request) -> Response:
@@ -83,7 +89,7 @@ class RequestsTransport(ForkAware):
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []
-        for session in idle:
+        for _, session in idle:
             session.close()
 
     def _reset_in_child(self) -> None:
@@ -93,7 +99,7 @@ class RequestsTransport(ForkAware):
         self._notice_fork()
         with self._lock:
             if self._idle:
-                return self._idle.pop()
+                return self._idle.pop()[1]
         session = requests.Session()
         session.trust_env = False
         session.proxies = self._proxies
@@ -118,11 +124,14 @@ class RequestsTransport(ForkAware):
         return found if problem is None else ConnectFailed(problem)
 
     def _give_back(self, session: requests.Session) -> None:
+        surplus = []
         with self._lock:
-            if not self._closed:
-                self._idle.append(session)
-                return
-        session.close()
+            now = monotonic()
+            self._idle.append((now, session))
+            while self._idle and (self._closed or now - self._idle[0][0] > _SURPLUS_S):
+                surplus.append(self._idle.pop(0)[1])
+        for unused in surplus:
+            unused.close()
 
 
 class _RequestsResponse:

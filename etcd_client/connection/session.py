@@ -192,6 +192,10 @@ class BaseSession:
         """The endpoint that answered last. Raises Unreachable if DNS names none."""
         return (await self.in_order_async())[0]
 
+    def prefer(self, endpoint: str) -> None:
+        """Ask this one of the endpoints first, until it fails."""
+        self._endpoints.prefer(endpoint)
+
     async def in_order_async(self) -> tuple[str, ...]:
         """All endpoints, the preferred one first. Raises Unreachable if DNS names none."""
         if self.endpoints:
