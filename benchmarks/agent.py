@@ -9,6 +9,7 @@ An agent follows a server; both are new and on the same disk. Rows:
     idle                     the agent's CPU time with a thousand unchanged resources
     for-each                 a file for each of 5,000 keys: from the start of the agent until the first
                              reload, and from a change of one key, and of all, until the next reload
+    commands                 the CPU time of frequent commands, most of which goes to imports
     watchers                 a server with a thousand connections that have a watch each, and its events
 
 The files are polled every half millisecond, and the polling is included in the times.
@@ -21,6 +22,7 @@ import contextlib
 import json
 import os
 import random
+import resource
 import signal
 import statistics
 import subprocess
@@ -50,7 +52,8 @@ ONE_FILE_LIMIT_S = 0.1
 START_LIMIT_S = 0.3
 PEER_RATIOS = {"change_s": (1.0, 2.0, 3.0), "cpu_s": (0.5, 2.0, 3.0), "memory_mib": (0.7, 0.7, 0.7)}
 """The targets for confd's figure divided by the agent's, by size."""
-ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "watchers")
+ROWS = ("peer", "latency", "coalesced", "idle", "for-each", "commands", "watchers")
+COMMAND_RUNS = 5
 
 _AGENT = """\
 nodes = ["{url}"]
@@ -273,6 +276,35 @@ def peer(program: Path, confd: str | None, server: Server, changes: int) -> Iter
             yield line
 
 
+def commands(program: Path, folder: Path, server: Server) -> Iterator[Line]:
+    """The median CPU time of each command. ``once`` stands for the agent's start."""
+    agent = Agent(program, folder, server, 1, (0.0, 0.0))
+    path = folder / "agent.toml"
+    of_agent = [str(program), "--config", str(path)]
+
+    def line(command: list[str], words: str) -> Line:
+        used_s = statistics.median(_cpu_of([*command, *words.split()]) for _ in range(COMMAND_RUNS))
+        return Line("commands", f"CPU of {Path(command[0]).name} {words}", _ms(used_s))
+
+    yield line(of_agent, "once")
+    path.write_text(path.read_text() + '[report]\nenabled = true\n[rollout]\ngroup = "bench"\n')
+    with agent:
+        agent.client.put(f"/bench/{agent.names[0]}/value", "second")
+        agent.wait(lambda: agent.content(agent.names[0]) == "second", "the change is not applied")
+        for words in ("--help", "status", "fleet", "rollout status"):
+            yield line(of_agent, words)
+    yield line([str(program.with_name("etcd-pyctl")), "--endpoints", server.url], "get key")
+
+
+def _cpu_of(command: Sequence[str]) -> float:
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    if done.returncode not in (0, 6):  # 6: the rollout has not ended yet
+        raise BenchError(f"{' '.join(command)}: {done.stderr.strip()}")
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
 def watchers(server: Server) -> Iterator[Line]:
     """A thousand connections with a watch each, like a thousand agents; each event is sent to all of them."""
     before = server.memory()
@@ -324,6 +356,8 @@ def _rows(options: argparse.Namespace, folder: Path) -> Iterator[Line]:
                 yield from latency(agent, options.puts) if "latency" in rows else ()
         if "for-each" in rows:
             yield from for_each(Agent(program, (folder / "each").resolve(), server, 0, SETTLE_S), FILES)
+        if "commands" in rows:
+            yield from commands(program, (folder / "commands").resolve(), server)
     for binary in binaries if "watchers" in rows else ():
         with running(binary, folder) as server:
             yield from watchers(server)

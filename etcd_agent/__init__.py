@@ -5,26 +5,26 @@ helpers. The agent imports ``etcd_client`` and never ``etcd_server``.
 """
 
 from importlib import import_module
-from types import ModuleType
 from typing import TYPE_CHECKING
 
-from etcd_agent.config import toml_table as tables
-from etcd_agent.config.toml_table import Table
-from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
-from etcd_agent.hooks.adoption import Adoption
-from etcd_agent.hooks.attachment import attached, templates_beside
-from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
-from etcd_agent.model import syntax
-from etcd_agent.model.access import Access, ServiceAccess, Use
-from etcd_agent.model.omissions import warn
-from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
-from etcd_agent.model.service import Activity, ServiceState
-from etcd_agent.model.settings import Resource
-from etcd_agent.process import commands, procfs
-from etcd_agent.process.workers import idle
-from etcd_agent.selinux.domain import labelling_new_files
-from etcd_agent.store.keyspace import View
-from etcd_agent.systemd import units
+if TYPE_CHECKING:
+    from etcd_agent.config import toml_table as tables
+    from etcd_agent.config.toml_table import Table
+    from etcd_agent.errors import AgentError, CheckError, HealthError, ReloadError, RenderError
+    from etcd_agent.hooks.adoption import Adoption
+    from etcd_agent.hooks.attachment import attached, templates_beside
+    from etcd_agent.hooks.specs import HOOK_API, Adapted, hookimpl
+    from etcd_agent.model import syntax
+    from etcd_agent.model.access import Access, ServiceAccess, Use
+    from etcd_agent.model.omissions import warn
+    from etcd_agent.model.results import Applied, Event, Problem, Snapshot, Staged, StagedFile
+    from etcd_agent.model.service import Activity, ServiceState
+    from etcd_agent.model.settings import Resource
+    from etcd_agent.process import commands, procfs
+    from etcd_agent.process.workers import idle
+    from etcd_agent.selinux.domain import labelling_new_files
+    from etcd_agent.store.keyspace import View
+    from etcd_agent.systemd import units
 
 __all__ = [
     "HOOK_API",
@@ -64,10 +64,56 @@ __all__ = [
 
 __path__.append(f"{__path__[0]}/compat")
 
+# Each name is imported at its first use, because most commands need none: "module" or "module:attribute".
+_PLACES = {
+    "tables": "config.toml_table",
+    "Table": "config.toml_table:Table",
+    "AgentError": "errors:AgentError",
+    "CheckError": "errors:CheckError",
+    "HealthError": "errors:HealthError",
+    "ReloadError": "errors:ReloadError",
+    "RenderError": "errors:RenderError",
+    "Adoption": "hooks.adoption:Adoption",
+    "attached": "hooks.attachment:attached",
+    "templates_beside": "hooks.attachment:templates_beside",
+    "HOOK_API": "hooks.specs:HOOK_API",
+    "Adapted": "hooks.specs:Adapted",
+    "hookimpl": "hooks.specs:hookimpl",
+    "syntax": "model.syntax",
+    "Access": "model.access:Access",
+    "ServiceAccess": "model.access:ServiceAccess",
+    "Use": "model.access:Use",
+    "warn": "model.omissions:warn",
+    "Applied": "model.results:Applied",
+    "Event": "model.results:Event",
+    "Problem": "model.results:Problem",
+    "Snapshot": "model.results:Snapshot",
+    "Staged": "model.results:Staged",
+    "StagedFile": "model.results:StagedFile",
+    "Activity": "model.service:Activity",
+    "ServiceState": "model.service:ServiceState",
+    "Resource": "model.settings:Resource",
+    "commands": "process.commands",
+    "procfs": "process.procfs",
+    "idle": "process.workers:idle",
+    "labelling_new_files": "selinux.domain:labelling_new_files",
+    "View": "store.keyspace:View",
+    "units": "systemd.units",
+    "errors": "errors",
+    "hookspecs": "hookspecs",
+    "keyspace": "keyspace",
+    "values": "values",
+    "workers": "workers",
+}
+
 if not TYPE_CHECKING:  # a type checker would accept every name
 
-    def __getattr__(name: str) -> ModuleType:
-        """The modules that ``import etcd_agent`` used to import."""
-        if name not in ("hookspecs", "keyspace", "values", "workers"):
+    def __getattr__(name: str) -> object:
+        if name not in _PLACES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return import_module(f"{__name__}.{name}")
+        module_name, _, attribute = _PLACES[name].partition(":")
+        module = import_module(f"{__name__}.{module_name}")
+        return getattr(module, attribute) if attribute else module
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

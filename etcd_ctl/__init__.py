@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from typing import Any, NoReturn
@@ -134,6 +136,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     name = LINK if os.path.basename(sys.argv[0]) == LINK else PROGRAM
     open_streams()
     escape_warnings()
+    atexit.register(gc.freeze)  # Spares the search for cycles in all modules when the process ends.
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_common.completion import register
 

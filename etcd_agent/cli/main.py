@@ -2,10 +2,13 @@
 
 Exit statuses: those of docs/operations.md, by the error that ended the command.
 A user never sees a traceback: every AgentError is one line on standard error.
+The applier, the templates and the plugins are slow to import, so only the commands that use them do that.
 """
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import json
 import os
@@ -16,11 +19,10 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
-from etcd_agent.apply.applier import ResourceApplier, exit_status
 from etcd_agent.cli.support import (
     CHANGES,
     COMPLETE,
@@ -37,14 +39,8 @@ from etcd_agent.cli.support import (
     store_of,
 )
 from etcd_agent.cli.terminal import echo, json_option, progress
-from etcd_agent.cli.without_agent import group_applier, in_turn
-from etcd_agent.daemon import logs
-from etcd_agent.daemon.passes import applier_of, builtin_plugins
-from etcd_agent.daemon.status import AgentStatus, present_status, read_status, report
-from etcd_agent.disk.files import FileSystem
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import AgentError, ConfigError, FilesError, Interrupted, StoreError, unexpected
-from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.results import Entry, PassOutcome, Snapshot, State
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store
@@ -53,6 +49,10 @@ from etcd_common import textfiles
 from etcd_common.display import printable
 from etcd_common.display.columns import padded
 from etcd_common.display.streams import escape_warnings, write, write_lines
+
+if TYPE_CHECKING:
+    from etcd_agent.apply.applier import ResourceApplier
+    from etcd_agent.daemon.status import AgentStatus
 
 __all__ = ["CHANGES", "cli", "main"]
 _SYNC_ONLY = click.option("--sync-only", is_flag=True, help="write files; check and reload nothing")
@@ -83,12 +83,36 @@ MODULES = {
     **dict.fromkeys(("schema", "completion"), "editors"),
 }
 """The module of this package that has a command; it is imported when the command is used."""
+SUMMARIES = {
+    "join": "Connect to a cluster with an invitation, and start the agent.",
+    "init": "Write a working configuration and show its plan.",
+    "adopt": "Let the upstreams of a running nginx follow keys.",
+    "convert": "Translate the files of confd or consul-template.",
+    "check-config": "Check the configuration, without the store.",
+    "roles": "Print the commands that create this agent's role and user.",
+    "exec": "Run a command with keys as its environment.",
+    "reload": "Make the running agent read its configuration again.",
+    "explain": "Show which resources, templates and hosts read a key.",
+    "plan": "Show what an apply would change, and change nothing.",
+    "put": "Write keys, unless this host would refuse them.",
+    "history": "List the applies and saved generations of a resource.",
+    "apply": "Apply a resource now.",
+    "rollback": "Restore the previous files of a resource.",
+    "accept-cluster": "Accept a replaced or restored store.",
+    "fleet": "Show all hosts that report to the store.",
+    "rollout": "See and steer the changes of a group of hosts.",
+    "plugin": "Tools for authors of plugins.",
+    "schema": "Print the JSON Schema of a configuration file, for editors.",
+    "completion": "Print the completion script of a shell.",
+}
+"""The lines of those commands in the help, which thus imports none of them."""
 
 
 @click.group(
     cls=Commands,
     families=FAMILIES,
     modules=MODULES,
+    summaries=SUMMARIES,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -150,7 +174,10 @@ def run(
 
     SIGHUP loads the configuration again; if the new one is invalid, the old one stays in force.
     """
-    from etcd_agent.daemon.agent import Agent  # with its HTTP server, which no other command needs
+    from etcd_agent.daemon import logs
+    from etcd_agent.daemon.agent import Agent
+    from etcd_agent.daemon.passes import builtin_plugins
+    from etcd_agent.hooks.loader import PluginSet
 
     def load_again() -> AgentConfig:
         config = load_config()
@@ -180,6 +207,9 @@ def once(load_config: LoadConfig, names: Sequence[str], sync_only: bool) -> None
 
     There is no settling time. The exit status is that of the first resource that could not be applied.
     """
+    from etcd_agent.cli.without_agent import group_applier
+    from etcd_agent.daemon import logs
+
     config = load_config()
     config = replace(config, sync_only=config.sync_only or sync_only)
     logs.set_up(config.log_level, config.log_format)
@@ -198,6 +228,8 @@ def _each_once(
     """Apply the resources in the order of their requirements. Returns the status of the first that
     was not applied.
     """
+    from etcd_agent.apply.applier import exit_status
+
     status = 0
     unapplied: set[str] = set()
     for resource in in_order(resources):
@@ -222,6 +254,8 @@ def _each_once(
 
 
 def _once(config: AgentConfig, applier: ResourceApplier, store: Store, resource: Resource) -> PassOutcome:
+    from etcd_agent.cli.without_agent import in_turn
+
     def run() -> PassOutcome:
         try:
             snapshot = read(config, store, resource)
@@ -247,6 +281,8 @@ def status(load_config: LoadConfig, as_json: bool) -> None:
       6  a resource has failed, was rolled back, was changed by hand or still waits,
          its service is not running, or the agent has refused a reload
     """
+    from etcd_agent.daemon.status import present_status, read_status, report
+
     config = load_config()
     said, alive = None, is_locked(config.state_dir)
     if alive:
@@ -279,6 +315,10 @@ def _status_of(said: AgentStatus) -> int:
 @click.pass_obj
 def plugins(load_config: LoadConfig, as_json: bool) -> None:
     """List plugins: loaded, blocked or broken, and why."""
+    from etcd_agent.daemon import logs
+    from etcd_agent.daemon.passes import builtin_plugins
+    from etcd_agent.hooks.loader import PluginSet
+
     config = load_config()
     logs.set_up("error", "text")
     records = PluginSet(replace(config.plugins, strict=False), builtin_plugins()).records
@@ -310,6 +350,9 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
       echo '{"/app/port": "80"}' > keys.json
       etcd-py-agent render app --mock-data keys.json
     """
+    from etcd_agent.daemon import logs
+    from etcd_agent.daemon.passes import applier_of
+
     config = load_config()
     logs.set_up("warning", "text")
     applier = applier_of(config)
@@ -327,6 +370,8 @@ def render(load_config: LoadConfig, name: str, mock_data: str | None) -> None:
 
 
 def _mock(path: str) -> Snapshot:
+    from etcd_agent.disk.files import FileSystem
+
     state = FileSystem().read(path)
     if state is None:
         raise ConfigError(f"{path}: there is no such file")
@@ -353,6 +398,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a key, and so a file name, may contain any byte
     escape_warnings()
+    atexit.register(gc.freeze)  # Spares the search for cycles in all modules when the process ends.
     if os.environ.get(COMPLETE, "").startswith("powershell"):
         from etcd_common.completion import register
 

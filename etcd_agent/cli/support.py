@@ -83,7 +83,7 @@ class Commands(click.Group):
 
     ``families`` are the sections of the help, with the names of their commands. ``modules`` names the module
     of this package for each command that is imported only when it is used, so that the daemon does not load
-    the tools.
+    the tools. ``summaries`` has their lines of the help.
     """
 
     def __init__(
@@ -91,10 +91,11 @@ class Commands(click.Group):
         *arguments: Any,
         families: Mapping[str, Sequence[str]],
         modules: Mapping[str, str],
+        summaries: Mapping[str, str],
         **options: Any,
     ) -> None:
         super().__init__(*arguments, **options)
-        self._families, self._modules = families, modules
+        self._families, self._modules, self._summaries = families, modules, summaries
         _accept(self, hidden=False)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -120,8 +121,14 @@ class Commands(click.Group):
             ctx.fail(f"there is no command {args[0]!r}" + (f"; did you mean {near!r}?" if near else ""))
         return super().resolve_command(ctx, args)
 
+    def _listed(self, context: click.Context, name: str) -> click.Command | None:
+        """Return a command with the line of the help, if possible without importing it."""
+        if name in self._summaries:
+            return click.Command(name, short_help=self._summaries[name])
+        return self.get_command(context, name)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        left = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
+        left = {name: self._listed(ctx, name) for name in self.list_commands(ctx)}
         width = max(map(len, left))
         for title, names in (*self._families.items(), ("More commands", list(left))):
             commands = [(name, command) for name in names if (command := left.pop(name, None))]

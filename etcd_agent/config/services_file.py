@@ -13,7 +13,6 @@ from etcd_agent.config.toml_table import Table, read_toml
 from etcd_agent.errors import ConfigError
 from etcd_agent.model.keys import key_part
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
-from etcd_client.registry import Endpoint, check_address
 
 
 def load_services(confdir: str, host: str) -> tuple[ServiceConfig, ...]:
@@ -68,6 +67,8 @@ def _check(table: Table, host: str) -> ServiceCheck:
 
 
 def _address(value: Any, host: str) -> str:
+    from etcd_client.registry import check_address  # slow to import
+
     return check_address(tables.string(value).replace("%H", host))
 
 
@@ -82,6 +83,8 @@ def _rendered(value: Any, service: ServiceConfig, host: str) -> str:
     """Render the template of a service's value."""
     from jinja2 import StrictUndefined, TemplateError  # slow to import
     from jinja2.sandbox import SandboxedEnvironment
+
+    from etcd_client.registry import Endpoint
 
     endpoint = Endpoint(service.name, service.address)
     variables = {

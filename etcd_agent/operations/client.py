@@ -13,6 +13,7 @@ from etcd_agent.model.settings import (
 from etcd_agent.store.follower import connect
 from etcd_client import Client, EtcdError, InvalidArgument, PermissionDenied, Unauthenticated, ops
 from etcd_client._fleet.operator.errors import KeysNotRestored, NotApplicable
+from etcd_client.connection.plain import PlainTransport
 
 _OPERATIONS_AT_ONCE = 100
 
@@ -21,7 +22,7 @@ _OPERATIONS_AT_ONCE = 100
 def client_of(config: AgentConfig) -> Iterator[Client]:
     """A client whose errors become those of the agent."""
     try:
-        client = connect(config)
+        client = connect(config, PlainTransport(keep=True) if _is_plain(config) else None)
     except ValueError as error:
         raise ConfigError(f"{config.source}: {error}" if config.source else str(error)) from error
     try:
@@ -33,6 +34,14 @@ def client_of(config: AgentConfig) -> Iterator[Client]:
         raise ConfigError(str(error)) from error
     except KeysNotRestored as error:
         raise GuardError(str(error)) from error
+
+
+def _is_plain(config: AgentConfig) -> bool:
+    """Whether nothing needs TLS, so that a command can spare the import of ``requests``."""
+    credentials = config.credentials
+    if not config.nodes or config.follow_members or credentials.client_cakeys or credentials.client_cert:
+        return False
+    return all(node.startswith("http://") for node in config.nodes)
 
 
 def error_of(error: EtcdError) -> AgentError:

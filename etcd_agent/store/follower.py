@@ -44,6 +44,7 @@ from etcd_client import (
     ops,
 )
 from etcd_client._tools.secrets import Secrets, read_secrets
+from etcd_client.connection.transport import Transport
 from etcd_client.errors import BadAnswer
 from etcd_client.lag import LagCheck, Lagging
 from etcd_client.v2.keys import NotPermitted
@@ -60,7 +61,7 @@ _MOST_RANGES = 100
 _NAMED = 3
 
 
-def connect(config: AgentConfig) -> Client:
+def connect(config: AgentConfig, transport: Transport | None = None) -> Client:
     """A client for the store of agent.toml. Raises ValueError for unusable files."""
     backend, credentials = config.backend, config.credentials
     pair = (credentials.client_cert, credentials.client_key)
@@ -74,6 +75,7 @@ def connect(config: AgentConfig) -> Client:
         cert=(pair[0], pair[1]) if pair[0] is not None and pair[1] is not None else None,
         user=credentials.username,
         password=credentials.password or partial(_password, credentials.password_file or ""),
+        transport=transport,
     )
 
 

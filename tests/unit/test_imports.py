@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tests.servers import EtcdPy
 from tests.waiting import WAIT_S
 
 PLAIN_CLIENT = "from etcd_ctl.settings import Settings; Settings().client()"
@@ -37,13 +38,53 @@ def imported(code: str) -> set[str]:
     [
         "import etcd_client",
         f"from etcd_ctl import commands; commands.commands['get']; {PLAIN_CLIENT}",
-        "from etcd_agent.cli.main import main",
         "import etcd_agent.cli.main, etcd_agent.daemon.agent",
     ],
 )
 def test_a_command_imports_what_it_uses(code: str) -> None:
     modules = imported(code)
     assert not {module.partition(".")[0] for module in modules} & HEAVY
+
+
+RUN = """
+import contextlib, io
+from {module} import main
+sys.stdout = io.TextIOWrapper(io.BytesIO())
+with contextlib.suppress(SystemExit):
+    main({arguments})
+sys.stdout = sys.__stdout__
+"""
+FOR_APPLYING = {
+    "jinja2",
+    "pluggy",
+    "etcd_agent.apply",
+    "etcd_agent.render",
+    "etcd_agent.templates",
+    "etcd_agent.rollout",
+    "etcd_agent_plugins",
+}
+
+
+def test_frequent_commands_load_nothing_that_applies_files(tmp_path) -> None:
+    agent, path = "etcd_agent.cli.main", tmp_path / "agent.toml"
+    with EtcdPy(tmp_path) as server:
+        path.write_text(f'nodes = ["{server.url}"]\nstate_dir = "{tmp_path}/state"\n')
+        for module, words, used in (
+            (agent, "--help", "click"),
+            (agent, f"--config {path} status", "etcd_agent.daemon.status"),
+            (agent, f"--config {path} fleet", "http.client"),
+            (agent, f"--config {path} rollout status web", "http.client"),
+            ("etcd_ctl", f"--endpoints {server.url} get key", "http.client"),
+        ):
+            modules = imported(RUN.format(module=module, arguments=words.split()))
+            assert used in modules, words
+            assert not modules & (HEAVY | FOR_APPLYING), words
+
+
+def test_the_daemon_loads_the_interface_of_plugins_at_its_start() -> None:
+    """Its package may be upgraded while it runs."""
+    at_start = imported("import etcd_agent.daemon.agent, etcd_agent_plugins.nginx")
+    assert imported("from etcd_agent import *") <= at_start
 
 
 def test_plugins_import_large_libraries_only_for_use() -> None:

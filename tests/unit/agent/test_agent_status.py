@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_agent.adopt.sandbox_check import INSIDE
 from etcd_agent.cli import main as cli
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.status import AgentStatus, read_status, report, summary, write_status
@@ -143,10 +144,11 @@ def test_help_lists_every_command() -> None:
     guide = "".join(
         (docs / name).read_text() for name in ("agent.md", "fleet.md", "rollouts.md", "plugins.md")
     )
-    for name, each in cli.cli.commands.items():  # the help has imported all of them
+    for name in cli.cli.list_commands(None):
+        each = cli.cli.get_command(None, name)
         assert f"`{name}" in guide, name
         for parameter in each.params:
-            for option in parameter.opts:
+            for option in set(parameter.opts) - {INSIDE}:  # Only the program passes that to itself.
                 assert not option.startswith("--") or option in guide, f"{name} {option}"
 
 
