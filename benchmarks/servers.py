@@ -64,7 +64,8 @@ class Binary:
             ).stdout
         except (OSError, subprocess.SubprocessError) as error:
             raise BenchError(f"{path} --version: {error}") from error
-        version = re.search(r"\d+\.\d+\.\d+\S*", text)
+        # etcd-py first prints the version of etcd that it stands for.
+        version = re.search(r"\d+\.\d+\.\d+\S*", text.rpartition("etcd-py Version:")[2])
         name = Path(found).name
         return cls(Path(found), f"{name} {version.group()}" if version else name)
 
