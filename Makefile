@@ -59,6 +59,9 @@ sim: setup-test ## simulate whole clusters: SEED=n, or SEEDS=a..b
 fuzz: setup-test-all ## hostile input to all that strangers reach: MINUTES=n for each target, SEED=n, TARGETS="client"
 	@$(PYTHON) -m tests.fuzz --minutes $(or $(MINUTES),5) $(if $(SEED),--seed $(SEED)) $(TARGETS)
 
+soak: setup-test-all ## a cluster with agents for an hour, or MINUTES=n; fails if it keeps growing
+	@$(PYTHON) -m tests.soak_cluster --minutes $(or $(MINUTES),60)
+
 bench: setup-bench ## compare with etcd on this machine: rates, latencies, CPU, memory
 	@$(PYTHON) -m benchmarks.bench $(ARGS)
 
