@@ -6,10 +6,12 @@ pgbouncer is reloaded, and a marker proves that it has read its files. Attach th
 
 from __future__ import annotations
 
+import contextlib
 import re
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
@@ -34,6 +36,7 @@ AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _PRIVATE = 0o077
 _PASSWORD = re.compile(r"\bpassword\s*=|://[^/@]*:[^/@]*@", re.IGNORECASE)
+_ALIAS = re.compile(r"""(?m)(?:^ {0,4}|^\t|=\s*\{\s*)["']([\w.-]+)["']\s*:""")
 _ENV_PREFIX = re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?")
 
 
@@ -135,7 +138,9 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         "jdbc_url": single(formats.jdbc_url),
         "jdbc_properties": single(formats.jdbc_properties),
         "my_cnf": lambda view, name="": formats.my_cnf(one(view, name), settings.my_cnf_reader),
-        "django_databases": lambda view: formats.django_databases(model.databases(view), settings.name),
+        "django_databases": lambda view: formats.django_databases(
+            model.databases(view), settings.name, _django_aliases(view.resource)
+        ),
         "mysql_url": single(formats.mysql_url),
         "redis_url": single(formats.redis_url),
         "mongodb_url": single(formats.mongodb_url),
@@ -151,6 +156,16 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
         ),
         "database_json": single(formats.as_json),
     }
+
+
+def _django_aliases(resource: Resource) -> set[str]:
+    """The aliases of the databases in the files that django.py.j2 is about to replace."""
+    aliases: set[str] = set()
+    for template in resource.templates:
+        if template.src == f"{NAME}:django.py.j2":
+            with contextlib.suppress(OSError):  # the apply reports a file that cannot be read
+                aliases.update(_ALIAS.findall(Path(template.dest).read_text("utf-8", "replace")))
+    return aliases
 
 
 def one_or_default(one: Callable[[View, str], model.Database]) -> Callable[..., model.Database]:

@@ -84,12 +84,13 @@ def rails_yaml(database: Database, environment: str) -> str:
     database.need("rails_yaml", POSTGRESQL, MYSQL)
     if database.engine == POSTGRESQL:
         adapter = "postgis" if database.notation.scheme == "postgis" else "postgresql"
-        fields = {"adapter": adapter, "host": database.host_list, "port": database.port_list}
+        fields = {"adapter": adapter, "host": database.host_list, "port": database.stated_port}
     else:
-        host, port = database.only_host("rails_yaml")
-        where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
+        host, _ = database.only_host("rails_yaml")
+        where = {"socket": host} if host.startswith("/") else {"host": host, "port": database.stated_port}
         fields = {"adapter": "mysql2", **where}
-    texts = {"database": database.database, "username": database.user}
+    fields = formats.stated(fields)
+    texts = formats.stated({"database": database.database, "username": database.user})
     if database.password is not None:
         texts["password"] = database.password
     driver = mysql_drivers.RAILS if database.engine == MYSQL else postgresql_drivers.RAILS

@@ -62,12 +62,29 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host and not host.startswith("/") else host
 
 
+def stated(fields: Mapping[str, str]) -> dict[str, str]:
+    """The fields that have a value. An empty one would hide that of libpq's environment or service file."""
+    return {name: value for name, value in fields.items() if value}
+
+
+def _with_port(database: Database, host: str, port: int) -> str:
+    return f"{host}:{port}" if database.stated_port else host
+
+
+def _libpq_address(database: Database) -> dict[str, str]:
+    return stated(
+        {"host": database.host_list, "port": database.stated_port, "dbname": database.stated_database}
+    )
+
+
 def libpq_uri(database: Database, driver: Driver = postgresql_drivers.LIBPQ, scheme: str = POSTGRESQL) -> str:
     """``postgresql://...`` for libpq and everything built on it (PostgreSQL, "Connection URIs")."""
     database.need("libpq_uri", POSTGRESQL)
     hosts, parameters = _libpq_hosts(database)
     parameters += translated(database, driver).items()
-    return f"{scheme}://{_credentials(database)}{hosts}/{encoded(database.database)}{query(parameters)}"
+    return (
+        f"{scheme}://{_credentials(database)}{hosts}/{encoded(database.stated_database)}{query(parameters)}"
+    )
 
 
 def _libpq_hosts(database: Database) -> tuple[str, list[tuple[str, str]]]:
@@ -75,15 +92,15 @@ def _libpq_hosts(database: Database) -> tuple[str, list[tuple[str, str]]]:
 
     libpq reads them in both places, but SQLAlchemy takes a socket only as a parameter.
     """
-    port = [] if database.port_list == "5432" else [("port", database.port_list)]
+    port = [("port", database.stated_port)] if database.stated_port else []
     if database.host_list == DEFAULT_SOCKET:
         return "", port
     if database.notation.host_parameter:
         placeholder, parameters = _url_host(database.notation.first_host), [("host", database.host_list)]
         if placeholder and len(database.hosts) == 1:
-            return f"{placeholder}:{database.port_list}", parameters
+            return _with_port(database, placeholder, database.hosts[0][1]), parameters
         return "", parameters + port
-    return ",".join(f"{_url_host(host)}:{number}" for host, number in database.hosts), []
+    return ",".join(_with_port(database, _url_host(host), number) for host, number in database.hosts), []
 
 
 def _url_host(host: str) -> str:
@@ -94,9 +111,7 @@ def libpq_dsn(database: Database, driver: Driver = postgresql_drivers.LIBPQ) -> 
     """``host='...' port='...'`` (PostgreSQL, "Keyword/Value Connection Strings")."""
     database.need("libpq_dsn", POSTGRESQL)
     fields = {
-        **({"host": database.host_list} if database.host_list else {}),
-        "port": database.port_list,
-        "dbname": database.database,
+        **_libpq_address(database),
         **({"user": database.user} if database.user else {}),
         **({} if database.password is None else {"password": database.password}),
         **translated(database, driver),
@@ -115,6 +130,7 @@ def pgpass(databases: Iterable[Database]) -> str:
     for database in databases:
         if database.engine != POSTGRESQL or database.password is None or database.is_pool_only:
             continue
+        database.need_address("the password file")
         for host, port in database.hosts:
             # libpq uses "localhost" for its default folder, which depends on how it was built.
             names = [host, "localhost"] if host in _DEFAULT_SOCKET_FOLDERS else [host or "localhost"]
@@ -138,13 +154,13 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
     else:
         names = []
     pairs = list(_translated_except(database, table, names).items())
-    path = database.database
+    path = database.stated_database
     if encoded(path) != path:
         # SQLAlchemy's versions differ in whether they decode the path. Parameters go to the driver.
         pairs.insert(0, ("dbname" if table.takes_standard else "database", path))
         path = ""
     first, port = database.hosts[0]
-    where = f"{bracketed(first)}:{port}"
+    where = _with_port(database, bracketed(first), port)
     if database.host_list == DEFAULT_SOCKET:
         where, pairs[:0] = _libpq_hosts(database)
     elif first.startswith("/") and len(database.hosts) == 1:
@@ -152,12 +168,14 @@ def sqlalchemy_url(database: Database, driver: str = "") -> str:
         if database.engine == MYSQL:
             pairs.insert(0, ("unix_socket", first))
         else:
-            pairs[:0] = [("host", first), ("port", str(port))]
+            pairs[:0] = stated({"host": first, "port": database.stated_port}).items()
     elif len(database.hosts) > 1:
         if database.engine != POSTGRESQL or any(host.startswith("/") for host, _ in database.hosts):
             database.only_host("sqlalchemy_url")
         where = ""
-        pairs[:0] = [("host", f"{bracketed(host)}:{number}") for host, number in database.hosts]
+        pairs[:0] = [
+            ("host", _with_port(database, bracketed(host), number)) for host, number in database.hosts
+        ]
     return f"{driver}://{_credentials(database)}{where}/{path}{query(pairs)}"
 
 
@@ -247,8 +265,8 @@ def _utf16(character: str) -> list[int]:
 def my_cnf(database: Database, reader: str = "") -> str:
     """``[client]`` of an option file (MySQL, "Using Option Files"); see ``option_file`` for ``reader``."""
     database.need("my_cnf", MYSQL)
-    host, port = database.only_host("my_cnf")
-    where = {"socket": host} if host.startswith("/") else {"host": host, "port": str(port)}
+    host, _ = database.only_host("my_cnf")
+    where = {"socket": host} if host.startswith("/") else stated({"host": host, "port": database.stated_port})
     options = translated(database, mysql_drivers.OPTION_FILE)
     of_mariadb = _taken(options, "mariadb.")
     if command := standard(database, database.options, set()).get("init-command"):
@@ -271,15 +289,14 @@ def _my_lines(fields: Mapping[str, str]) -> str:
     return "".join(f'{name}="{_escaped(value, chr(92) + chr(34))}"\n' for name, value in fields.items())
 
 
-def django_databases(databases: Iterable[Database], default: str = "") -> str:
+def django_databases(databases: Iterable[Database], default: str = "", in_use: Collection[str] = ()) -> str:
     """A Python module with ``DATABASES``; ``default`` names the database for Django's "default".
 
-    Without that name, a single database is there under its own name and as "default".
+    Without that name, a single database is there under its own name and as "default". ``in_use`` are
+    the aliases of the current file: none of them is left out while its database has keys.
     """
     found: dict[str, dict[str, object]] = {}
-    for database in databases:
-        if database.engine not in _DJANGO or database.is_pool_only:
-            continue
+    for database in _for_django(list(databases), default, in_use):
         options = _django_options(database)
         alias = "default" if database.name == default else database.name
         entry: dict[str, object] = {
@@ -287,7 +304,7 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
             "NAME": database.database,
             "USER": database.user,
             "HOST": database.host_list,
-            "PORT": database.port_list,
+            "PORT": database.stated_port,
         }
         if database.engine == MYSQL:
             database.only_host("django_databases")
@@ -302,8 +319,26 @@ def django_databases(databases: Iterable[Database], default: str = "") -> str:
         (found["default"],) = found.values()
     if "default" not in found:
         known = ", ".join(found) or "none"
-        warn(f'Django needs a database "default"; choose it with the setting name (known: {known})')
+        problem = f'Django needs a database "default"; choose it with the setting name (known: {known})'
+        if "default" in in_use:
+            raise RenderError(problem)
+        warn(problem)
     return f"DATABASES = {_python(found)}\n"
+
+
+def _for_django(databases: Collection[Database], default: str, in_use: Collection[str]) -> list[Database]:
+    """The databases that Django can log in to. Raises RenderError if it needs one of the others."""
+    usable = [database for database in databases if database.engine in _DJANGO and not database.is_pool_only]
+    for database in databases:
+        alias = "default" if database.name == default else database.name
+        is_replaced = database.name == "default" and default not in ("", "default")
+        if database in usable or is_replaced:
+            continue
+        if alias in in_use or (database.is_pool_only and not usable and (in_use or database.notation.scheme)):
+            database.need("django_databases", *_DJANGO)
+            missing = "database" if database.user else "user"
+            database.refuse(f"the field {missing!r} is missing; only pgbouncer needs none")
+    return usable
 
 
 def _django_options(database: Database) -> dict[str, Any]:
@@ -316,6 +351,17 @@ def _django_options(database: Database) -> dict[str, Any]:
         is_text = name in POSTGRESQL_OPTIONS and database.engine == POSTGRESQL
         is_literal = not is_text and _LITERAL.fullmatch(value.lower()) and not _DJANGO_TEXTS.fullmatch(name)
         options[name] = json.loads(value.lower()) if is_literal else value
+    if options.get("CONN_MAX_AGE") == "None":
+        options["CONN_MAX_AGE"] = None
+    if (
+        options.get("autocommit") is False
+        and "autocommit" in database.url_options
+        and "AUTOCOMMIT" not in options
+    ):
+        warn(
+            f"/databases/{database.name}: Django overrides the option 'autocommit'; under django, set "
+            "AUTOCOMMIT to false if django-environ has read the URL, else to true"
+        )
     for outer in {name.partition(".")[0]: None for name in options if "." in name}:
         options[outer] = _taken(options, f"{outer}.")
     return options
@@ -336,7 +382,7 @@ def php_array(database: Database) -> str:
     database.need("php_array", POSTGRESQL, MYSQL)
     options = translated(database, mysql_drivers.PDO if database.engine == MYSQL else postgresql_drivers.PDO)
     attributes = {name: options.pop(name) for name in list(options) if _PDO_ATTRIBUTE.fullmatch(name)}
-    fields = {"dsn": _pdo(database, options), "username": database.user}
+    fields = {"dsn": _pdo(database, options), "username": database.user or None}
     if database.password is not None:
         fields["password"] = database.password
     lines = [f"    {_php(name)} => {_php(value)},\n" for name, value in fields.items()]
@@ -349,24 +395,21 @@ def php_array(database: Database) -> str:
     return "<?php\n\nreturn [\n" + "".join(lines) + "];\n"
 
 
-def _php(text: str) -> str:
-    return "'" + _escaped(text, "\\'") + "'"
+def _php(text: str | None) -> str:
+    return "null" if text is None else "'" + _escaped(text, "\\'") + "'"
 
 
 def _pdo(database: Database, options: Mapping[str, str]) -> str:
     """PDO's drivers split at semicolons first, so no value may contain one."""
     if database.engine == POSTGRESQL:
-        fields = {
-            "host": database.host_list,
-            "port": database.port_list,
-            "dbname": database.database,
-            **options,
-        }
+        fields = {**_libpq_address(database), **options}
         parts = [f"{name}='{_escaped(value, chr(92) + chr(39))}'" for name, value in fields.items()]
     else:
-        host, port = database.only_host("php_array")
+        host, _ = database.only_host("php_array")
         fields = (
-            {"unix_socket": host} if host.startswith("/") else {"host": bracketed(host), "port": str(port)}
+            {"unix_socket": host}
+            if host.startswith("/")
+            else stated({"host": bracketed(host), "port": database.stated_port})
         )
         fields = {**fields, "dbname": database.database, **options}
         parts = [f"{name}={value}" for name, value in fields.items()]
@@ -380,17 +423,23 @@ def database_env(database: Database, prefix: str = "DATABASE_", *, reader: str =
     fields = {
         "URL": _with_given_plus(_application_url(database), database.notation),
         "HOST": database.host_list,
-        "PORT": database.port_list,
+        "PORT": database.stated_port if database.has_service else database.port_list,
         "NAME": database.database,
         "USER": database.user,
     }
     if database.password is not None:
         fields["PASSWORD"] = database.password
-    for name, value in standard(database, database.options, set()).items():
+    for name, value in _standard_of_url(database).items():
         if name in _TLS_VARIABLES:  # for programs that read the single variables instead of the URL
             fields[_TLS_VARIABLES[name]] = VERIFY_CA if value == CA_ONLY else value
     variables = {f"{prefix}{name}": value for name, value in fields.items()}
     return envfile.lines(variables, variables, reader)
+
+
+def _standard_of_url(database: Database) -> dict[str, str]:
+    """The checked options of a URL for any application. Node's drivers take a JSON object as ``ssl``."""
+    is_object = database.engine == MYSQL and database.options.get("ssl", "").startswith("{")
+    return standard(database, {**database.options, **({"ssl": "true"} if is_object else {})}, set())
 
 
 def _with_given_plus(url: str, notation: Notation) -> str:
@@ -421,10 +470,13 @@ def libpq_env(database: Database, *, reader: str = "shell") -> str:
     database.need("libpq_env", POSTGRESQL)
     fields = {
         "PGHOST": database.host_list,
-        "PGPORT": database.port_list,
-        "PGDATABASE": database.database,
+        "PGPORT": database.stated_port,
+        "PGDATABASE": database.stated_database,
         "PGUSER": database.user,
     }
+    fields = stated(fields)
+    if database.has_service and fields:
+        warn(f"/databases/{database.name}: what the service file sets overrides {', '.join(fields)}")
     if database.password is not None:
         fields["PGPASSWORD"] = database.password
     fields |= translated(database, postgresql_drivers.ENVIRONMENT)
@@ -436,11 +488,11 @@ def mysql_url(database: Database, scheme: str = MYSQL) -> str:
     database.need("mysql_url", MYSQL)
     host, port = database.only_host("mysql_url")
     # Each program that reads such a URL has its own names, so the options are checked and stay as they are.
-    standard(database, database.options, set())
+    _standard_of_url(database)
     notation = database.notation if database.notation.scheme == scheme else Notation()
     parameters = list(database.options.items())
     if not host.startswith("/"):
-        where = f"{bracketed(host)}:{port}"
+        where = _with_port(database, bracketed(host), port)
     elif notation.first_host.startswith("/"):
         where = encoded(host)
     else:
@@ -502,9 +554,10 @@ def mongodb_url(database: Database, group: str = "") -> str:
 
 def as_json(database: Database) -> str:
     """All fields as one JSON object, for programs without a format of their own."""
+    knows_port = database.stated_port or not database.has_service
     fields: dict[str, object] = {
         "engine": database.variant or database.engine,
-        "hosts": [{"host": host, "port": port} for host, port in database.hosts],
+        "hosts": [{"host": host, "port": port if knows_port else None} for host, port in database.hosts],
         "user": database.user,
         "database": database.database,
         "options": dict(database.options),

@@ -67,6 +67,23 @@ class Database:
     notation: urls.Notation = field(default=urls.Notation(), compare=False)
     has_default_user: bool = field(default=False, compare=False)
     """Whether a URL leaves the user to the driver, which takes the account that the application runs as."""
+    left_open: tuple[str, ...] = field(default=(), compare=False)
+    """Which of "port" and "database" a URL leaves to the driver's environment or files."""
+    url_options: tuple[str, ...] = field(default=(), compare=False)
+    """The names of the options that come from a URL."""
+
+    @property
+    def stated_port(self) -> str:
+        return "" if "port" in self.left_open else self.port_list
+
+    @property
+    def stated_database(self) -> str:
+        return "" if "database" in self.left_open else self.database
+
+    @property
+    def has_service(self) -> bool:
+        """Whether a URL leaves what it does not state to an entry of libpq's service file."""
+        return self.engine == POSTGRESQL and "service" in self.url_options
 
     @property
     def host_list(self) -> str:
@@ -79,6 +96,8 @@ class Database:
     @property
     def is_pool_only(self) -> bool:
         """Whether this is only an entry of pgbouncer, whose clients bring the user or the database's name."""
+        if self.has_service and self.name != FALLBACK:
+            return False
         return self.engine == POSTGRESQL and not ((self.user or self.has_default_user) and self.database)
 
     def own_options(self, group: str) -> Mapping[str, str]:
@@ -105,6 +124,16 @@ class Database:
             "gets TCP to localhost; name the host in the URL"
         )
         return replace(self, hosts=tuple((host or "localhost", port) for host, port in self.hosts))
+
+    def need_address(self, form: str) -> None:
+        """Raise RenderError if only the service file, which the format cannot use, has the address."""
+        if not self.has_service:
+            return
+        reason = f"{form} cannot follow the option 'service'; name host, port and database in the URL"
+        if not self.host_list or "database" in self.left_open:
+            self.refuse(reason)
+        if not self.stated_port:
+            warn(f"/databases/{self.name}: {reason}")
 
     def need(self, form: str, *engines: str) -> None:
         """Raise RenderError if the format is for other engines."""
@@ -174,6 +203,7 @@ class _Reader(Reader):
         data = self._object(top, "url") if self.exists(top) else self._tree(top)
         self.names(top, data, (*_FIELDS, *_GROUPS))
         has_url, has_host_field = "url" in data, "host" in data
+        url_options = tuple(self.field(top, data, "url", _url)[0]["options"]) if has_url else ()
         data, notation = self._with_url(top, data) if has_url else (data, urls.Notation())
         named = self.field(top, data, "engine", choice(tuple(urls.ENGINES)), POSTGRESQL)
         engine, default_port = urls.ENGINES[named]
@@ -187,7 +217,8 @@ class _Reader(Reader):
             database = self.field(top, data, "database", _filled, "" if name == FALLBACK else name)
         if has_url and "database" not in data and name != FALLBACK:
             # What these URLs mean. MongoDB would look for the user in a database that we added.
-            database = {POSTGRESQL: user or name, MONGODB: ""}.get(engine, database)
+            of_libpq = "" if "service" in url_options else user or name
+            database = {POSTGRESQL: of_libpq, MONGODB: ""}.get(engine, database)
         if engine == MONGODB and "password" in data and not user:
             self.fail(top, "the field 'user' is missing")
         is_of_libpq = has_url and engine == POSTGRESQL and not notation.is_of_jdbc
@@ -206,6 +237,8 @@ class _Reader(Reader):
             variant=named if named in (MARIADB, MONGODB_SRV) else "",
             notation=notation,
             has_default_user=has_url and "database" in data and not user and name != FALLBACK,
+            left_open=_left_open(name, engine, data) if has_url and not notation.is_of_jdbc else (),
+            url_options=url_options,
             **groups,
         )
 
@@ -290,6 +323,14 @@ class _Reader(Reader):
             except ValueError as error:
                 self.fail(top, f"{group}.{name}: {error}")
         return dict(sorted(found.items()))
+
+
+def _left_open(name: str, engine: str, data: Mapping[str, Any]) -> tuple[str, ...]:
+    """The fields that a URL lacks and that the engine's drivers may find elsewhere."""
+    if "patroni" in data or engine not in (POSTGRESQL, MYSQL):
+        return ()
+    parts = ("port", "database") if engine == POSTGRESQL and name != FALLBACK else ("port",)
+    return tuple(part for part in parts if part not in data)
 
 
 def _url(value: Any) -> tuple[dict[str, Any], urls.Notation]:

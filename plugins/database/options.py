@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from etcd_agent import tables, warn
 
+from . import frameworks
 from .model import MYSQL, POSTGRESQL, Database
 from .option_names import MYSQL_OPTIONS, POSTGRESQL_OPTIONS, is_about_security, standard_name
 
@@ -94,6 +95,7 @@ def translated(database: Database, driver: Driver) -> dict[str, str]:
 
     In that field, the name of an option replaces the option's value, and an empty value leaves it out.
     """
+    database = frameworks.for_format(database, driver.group, driver.title)
     own = dict(database.own_options(driver.group))
     given = {name: own.get(name, value) for name, value in database.options.items()}
     given |= {name: value for name, value in own.items() if "-" in name and name in MYSQL_OPTIONS}
@@ -231,7 +233,7 @@ def _warn_of_plus(database: Database, driver: Driver, given: Mapping[str, str]) 
     if not (driver.group and database.notation.is_of_libpq):
         return
     for name, value, _ in database.notation.with_plus:
-        if given.get(name) == value:
+        if given.get(name, "").endswith(value):
             warn(
                 f"/databases/{database.name}: {driver.title} gets the + in the option {name!r} as a plus "
                 "sign; in the URL, write %20 for a space or %2B for a plus sign"
@@ -247,7 +249,11 @@ def _warn_if_unknown(database: Database, driver: Driver, name: str) -> None:
         near = tables.nearest(
             name, list(POSTGRESQL_OPTIONS if database.engine == POSTGRESQL else MYSQL_OPTIONS)
         )
-        cure = f"give it an empty value under {driver.group}" if driver.group else "remove it"
+        cure = (
+            f"give it an empty value under {driver.group}, and put the driver's own option there"
+            if driver.group
+            else "if libpq reads this file, replace the option by libpq's own"
+        )
         warn(
             f"/databases/{database.name}: the option {name!r} is not known to {driver.title}, so every "
             f"login may fail; {f'did you mean {near!r}?' if near else cure}"

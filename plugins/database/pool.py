@@ -62,11 +62,11 @@ class Console:
 
 def ini(databases: Iterable[Database], pool: Pool, *, has_console: bool = False) -> str:
     """pgbouncer.ini; without settings only its ``[databases]``, to be included at the end of another file."""
-    pooled = [
-        database.without_default_socket("pgbouncer")
-        for database in databases
-        if database.engine == POSTGRESQL
-    ]
+    pooled = []
+    for database in databases:
+        if database.engine == POSTGRESQL:
+            database.need_address("pgbouncer")
+            pooled.append(database.without_default_socket("pgbouncer"))
     pool, comments = pool_tls.secured(pooled, pool, has_console=has_console)
     sections = {
         "pgbouncer": [f"{name} = {value}" for name, value in sorted(pool.settings.items())],
