@@ -216,7 +216,8 @@ def warn_of_other_readers(config: AgentConfig, store: Store, keys: Sequence[str]
         warning = f"warning: these keys are also read by {', '.join(names)}{remedy}"
         echo(styled(printable(warning), fg="yellow"), err=True)
     if found.unreadable:
-        echo(f"Other groups may read these keys: {' and '.join(found.unreadable)} cannot be read.", err=True)
+        unreadable = " and ".join(found.unreadable)
+        echo(f"Not checked whether other groups use these keys: {unreadable} cannot be read.", err=True)
 
 
 def _warn_of_unread(config: AgentConfig, change: Change) -> list[str]:

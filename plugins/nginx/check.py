@@ -32,7 +32,7 @@ def check(conf: str, invocation: Invocation, staged: Staged, timeout_s: float) -
         raise CheckError(f"the configuration cannot be copied for nginx -t: {error}") from error
     if unread := copy.unread(dump):
         why = f"nothing includes it, and no directive names it, starting from {conf}"
-        raise CheckError(f"nginx would not read {unread[0]}: {why}")
+        raise CheckError(f"nginx would not read {unread[0]}: {why}; include it, or enable its site again")
 
 
 def _run(copy: tree.Tree, invocation: Invocation, user: procfs.ProcessUser | None, timeout_s: float) -> str:
