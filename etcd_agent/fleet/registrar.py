@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from etcd_agent.hooks.builtin import http_problem
 from etcd_agent.model.settings import ServiceCheck, ServiceConfig
 from etcd_agent.process import commands
+from etcd_agent.store.follower import with_remedy
 from etcd_agent.systemd import own_unit
 from etcd_client import Client, EtcdError
 from etcd_client.registry import Registration, parse
@@ -120,7 +121,8 @@ class Watcher(threading.Thread):
         if registration is None:
             return reason or "registering"
         if not registration.registered:
-            return f"not registered: {registration.last_error}" if registration.last_error else "registering"
+            error = registration.last_error
+            return f"not registered: {with_remedy(error)}" if error else "registering"
         return (
             "registered"
             if reason in (None, NOT_CHECKED)
