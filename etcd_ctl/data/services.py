@@ -122,6 +122,8 @@ def drain(settings: Settings, *, name: str, instance: str, force: bool) -> None:
             puts = [ops.put(mark.key, mark.value) for mark in marks]
             if client.txn([] if force else [is_unchanged], puts).succeeded:
                 echo(*(f"{mark.instance} is drained" for mark in marks))
+                if any(is_drained(mark.instance, mark.address, listing.marks) for mark in marks):
+                    echo(f"Warning: {instance} was already drained", err=True)
                 return
     raise Failure(
         f"the keys below {listing.prefix} keep changing; nothing was drained; try again, or give --force"

@@ -260,6 +260,7 @@ def test_a_drain_outlasts_a_restart_under_a_new_id(server, client, name, folder)
     client.put(f"{folder}idle", '{"Addr": "10.0.0.3:80", "Metadata": {"weight": "0"}}')
     assert "no instance 9" in ctl("drain", "9").stderr
     assert ctl("drain", "1").stdout == f"{folder}1 is drained\n"
+    assert ctl("drain", "1").stderr == "Warning: 1 was already drained\n"
     refused = ctl("drain", "10.0.0.2:80")
     assert refused.returncode == 1 and "the last instance" in refused.stderr
     client.delete(f"{folder}1")
