@@ -330,6 +330,38 @@ def changes(batch: WatchBatch) -> Iterator[tuple[str, Entry | None]]:
         yield key_text(kv.key), entry
 
 
+class _ExpiryCheck:
+    """Has the store confirm that keys with a lease are gone, for one watch after the list ``listed``.
+
+    A host whose packets get lost still hears that its registrations expire. Its watch then stalls until well
+    after they are back, so the agent would drop instances that are healthy.
+    """
+
+    def __init__(self, store: Store, tops: Sequence[str], listed: Snapshot) -> None:
+        self._store = store
+        self._tops = tops
+        self._leased = {key for key, entry in listed.entries.items() if entry.leased}
+        self._confirmed_revision = listed.revision
+
+    def is_outdated(self, batch: WatchBatch) -> bool:
+        """Whether a new list must replace this batch and its watch. Raises StoreError."""
+        gone = []
+        for key, entry in dict(changes(batch)).items():
+            if entry is None and key in self._leased:
+                gone.append(key)
+            self._leased.discard(key)
+            if entry is not None and entry.leased and any(in_subtree(key, top) for top in self._tops):
+                self._leased.add(key)
+        if not gone or batch.revision <= self._confirmed_revision:  # One read serves a burst of deletions.
+            return False
+        asked_s = time.monotonic()
+        present = self._store.read(gone[:_MOST_RANGES])
+        self._confirmed_revision = present.revision
+        may_have_stalled = time.monotonic() - asked_s > _PATIENCE_S
+        is_back = any(entry.mod_revision > batch.revision for entry in present.entries.values())
+        return is_back or may_have_stalled
+
+
 class Follower(threading.Thread):
     """Follows the subtrees ``tops``, all of them below ``above``, and reports from its own thread.
 
@@ -431,21 +463,24 @@ class Follower(threading.Thread):
         self._list_error, self.rejected = None, False
         self._on_list(snapshot)
         if self._watching:
-            self._follow(snapshot.revision + 1, replacements)
+            self._follow(snapshot, replacements)
         else:
             self._wake.wait()
 
-    def _follow(self, start_revision: int, replacements: int) -> None:
+    def _follow(self, listed: Snapshot, replacements: int) -> None:
         """Read batches until the watch ends for a reason that a new list resolves.
 
         ``replacements`` is the value before the list: list and watch must be of the same store.
         """
+        expiry_check = _ExpiryCheck(self._store, self.tops, listed)
         with self._lock:
             if self._wake.is_set():
                 return
-            watch = self._watch = self._store.watch(self.above, self.tops, start_revision)
+            watch = self._watch = self._store.watch(self.above, self.tops, listed.revision + 1)
         try:
             for batch in watch if self._store.replacements == replacements else ():
+                if expiry_check.is_outdated(batch):
+                    return
                 self._on_batch(batch)
         except (Compacted, Lagging) as error:
             # A compaction is usual for keys that rarely change. A lag has been logged.
