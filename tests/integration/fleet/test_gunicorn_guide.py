@@ -103,7 +103,7 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
 
     with start_server("etcd-py", tmp_path) as store, ThreadPoolExecutor() as pool:
         local = {"http://127.0.0.1:2379": store.url, "/srv/shop/venv/bin": BIN, "8080": site}
-        local |= {"/srv/": f"{tmp_path}/srv/", "/etc/": f"{tmp_path}/etc/"}
+        local |= {"/srv/": f"{tmp_path}/srv/", "/etc/": f"{tmp_path}/etc/", "/var/cache/shop": tmp_path}
         local |= dict(zip(("8001", "8002", "8003"), ports, strict=True))
         page = re.sub("|".join(local), lambda found: str(local[found[0]]), markdown.read("docs/gunicorn.md"))
         blocks = markdown.blocks(page)
@@ -125,3 +125,4 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
         finally:
             done.set()
     assert before <= set(client.result()) <= before | after
+    assert (tmp_path / "settings.json").exists()
