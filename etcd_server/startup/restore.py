@@ -15,6 +15,7 @@ which no server starts; a repeated restore replaces it.
 from __future__ import annotations
 
 import hashlib
+import secrets
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -85,17 +86,20 @@ class NewDirectory:
             make_private(directory.restored_path)
             self._work.mkdir(mode=0o700)
 
-    def fill_from_work_state(self, bump_revision: int) -> Restored:
+    def fill_from_work_state(self, bump_revision: int, *, is_unique: bool = False) -> Restored:
         """As `fill`, with the state at `work_state_path`."""
         path = self._work / "snapshot.db"
         with failures_of(str(path)), path.open("w+b") as file:
             export.write(self.work_state_path, file, CLUSTER_VERSION)
         snapshot.remove(self.work_state_path)
         with BoltFile(path) as opened:
-            return self.fill(Source(opened), bump_revision)
+            return self.fill(Source(opened), bump_revision, is_unique=is_unique)
 
-    def fill(self, source: Source, bump_revision: int) -> Restored:
-        """Make the files of the member. Raises StorageError."""
+    def fill(self, source: Source, bump_revision: int, *, is_unique: bool = False) -> Restored:
+        """Make the files of the member. Raises StorageError.
+
+        is_unique: a single member gets a random cluster ID. Several members must all compute the same one.
+        """
         directory, first = self._directory, self._first
         members = []
         for entry in first.entries:
@@ -106,7 +110,8 @@ class NewDirectory:
         shutil.rmtree(self._work)
         with ThreadPoolExecutor(1) as pool:  # The digest is computed while the disk writes.
             syncing = pool.submit(sync_file, path)
-            identity = Identity(first.member_id, _cluster_id(first.cluster_id, digest_of(path)))
+            digest = secrets.token_bytes() if is_unique and len(members) == 1 else digest_of(path)
+            identity = Identity(first.member_id, _cluster_id(first.cluster_id, digest))
             syncing.result()
         write_origin(directory.path, Origin.new(identity.member_id, loaded.revision))
         raft_log = RaftLog.open(directory.raft_log_path)

@@ -167,7 +167,7 @@ def restore(
         raise click.UsageError("--to-revision cannot be combined with --to-time or --before-key-change")
     if key == "":
         raise click.UsageError("--before-key-change: expected a key")
-    with new_member(member) as state:
+    with new_member(member, is_unique=True) as state:
         with waiting(f"reading {archive}"):
             rebuilt = rebuild(
                 archive,

@@ -134,10 +134,11 @@ def make_member(
 
 
 @contextmanager
-def new_member(member: dict[str, Any]) -> Iterator[str]:
+def new_member(member: dict[str, Any], *, is_unique: bool = False) -> Iterator[str]:
     """The path for a temporary state.db, of which a member with these options is made at the end.
 
     It is in a private folder of the new data directory. That is not left behind if the block fails.
+    is_unique: see `NewDirectory.fill`.
     """
     from etcd_common.display.progress import waiting
     from etcd_server.startup.restore import new_directory
@@ -153,7 +154,7 @@ def new_member(member: dict[str, Any]) -> Iterator[str]:
                 undoing.callback(shutil.rmtree, config.data_dir, ignore_errors=True)
             yield directory.work_state_path
             with waiting("writing the data directory"):
-                made = directory.fill_from_work_state(bump_revision)
+                made = directory.fill_from_work_state(bump_revision, is_unique=is_unique)
         undoing.pop_all()
     echo(_described(config, made))
 

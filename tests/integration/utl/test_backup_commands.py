@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 from collections.abc import Iterator
@@ -73,6 +74,13 @@ def test_the_commands_of_the_chapter(tmp_path: Path, monkeypatch: pytest.MonkeyP
         with other, other.calls() as calls:
             assert calls.get(b"/app/config") == value
             wait_until(lambda server=other: REFUSED in server.output, "the archive of the former cluster")
+
+
+def test_each_restore_of_a_single_member_is_another_cluster(tmp_path: Path) -> None:
+    """Agents that have followed the first restore must not take the second one for it."""
+    archived = Member(tmp_path / "former", 1).live(1).archive
+    printed = "".join(run("backup", "restore", archived, "--data-dir", tmp_path / name) for name in "ab")
+    assert len(set(re.findall(r"member 8e9e05c52164694d of cluster (\w+)", printed))) == 2
 
 
 def test_three_members_are_restored_as_printed(tmp_path: Path) -> None:
