@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 from etcd_agent.errors import AgentError, ConfigError, GuardError, StoreError
-from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.keys import exact_ranges
 from etcd_agent.model.settings import (
     AgentConfig,
 )
@@ -53,7 +53,8 @@ def error_of(error: EtcdError) -> AgentError:
 
 def check_permissions(config: AgentConfig, subtrees: Iterable[str], keys: Iterable[str]) -> None:
     """Raise ConfigError unless the user may read the subtrees and write the keys. Changes nothing."""
-    operations = [*(ops.get(*subtree_range(top)) for top in subtrees), *map(ops.delete, keys)]
+    reads = [ops.get(*span) for top in subtrees for span in exact_ranges(top)]
+    operations = [*reads, *map(ops.delete, keys)]
     with client_of(config) as client, suppress(InvalidArgument):  # the write will report that
         for at in range(0, len(operations), _OPERATIONS_AT_ONCE):
             # The store checks the permissions of both branches; without a comparison it runs only the first.

@@ -21,7 +21,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Protocol
 
 from etcd_agent.errors import ConfigError, StoreError
-from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.keys import exact_ranges, subtree_range
 from etcd_agent.model.results import NO_KEYS, Entry, Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource, Retry
 from etcd_agent.process.backoff import backoff_s
@@ -29,6 +29,7 @@ from etcd_agent.store.apis import is_of_v2
 from etcd_agent.store.keyspace import in_subtree, key_text
 from etcd_agent.store.members import known_nodes, learn
 from etcd_agent.store.schema import schemas_of
+from etcd_agent.store.split_watch import SplitWatch
 from etcd_client import (
     Client,
     Compacted,
@@ -138,6 +139,7 @@ class Store:
         self._credentials = config.credentials
         self._config = config
         self._lag_checks: dict[tuple[str, str], LagCheck] = {}
+        self._exact_tops: set[str] = set()  # Subtrees that the user may not read as one range.
         self._tree: TreeV2 | None = None
         self._falls_back = backend.type == "etcd"
         if backend.random_node and self.nodes:  # DNS has its own order.
@@ -195,28 +197,49 @@ class Store:
                 raise self._error(error, tops) from error
         wanted = [above] if above is not None and len(tops) > _MOST_RANGES else list(tops)
         try:
-            if len(wanted) == 1:
-                start, end = _range(wanted[0], tops)
-                results = [self.client.range(start, end, serializable=self._serializable)]
-            else:
-                reads = [ops.get(*subtree_range(top), serializable=self._serializable) for top in wanted]
-                txn = self.client.txn(success=reads)
-                results = [result for result in txn.responses if isinstance(result, RangeResult)]
-                results[:] = [_at(result, txn.revision) for result in results]
-            if not results or not results[0].revision:  # even an empty store is at revision 1
+            try:
+                answers = self._read_ranges(wanted, tops)
+            except PermissionDenied:
+                self._find_exact_tops([top for top in wanted if top in tops])
+                answers = self._read_ranges(wanted, tops)
+            first = answers[0][1] if answers else None
+            if first is None or not first.revision:  # even an empty store is at revision 1
                 raise BadAnswer("the answer has no revision, so it is not that of a store")
-            cluster_id = (
-                results[0].cluster_id or self.client.range(*subtree_range(tops[0]), limit=1).cluster_id
-            )
+            cluster_id = first.cluster_id or self.client.range(tops[0] or "\0", limit=1).cluster_id
         except (EtcdError, ValueError) as error:  # ValueError: the password file is read for this call
             raise self._error(error, wanted) from error
         entries = {
             key_text(kv.key): Entry(kv.value, kv.mod_revision, bool(kv.lease))
-            for top, result in zip(wanted, results, strict=True)
+            for top, result in answers
             for kv in result.kvs
             if in_subtree(key_text(kv.key), top)
         }
-        return Snapshot(cluster_id, results[0].revision, entries)
+        return Snapshot(cluster_id, first.revision, entries)
+
+    def _read_ranges(self, wanted: Sequence[str], tops: Sequence[str]) -> list[tuple[str, RangeResult]]:
+        """Read the subtrees ``wanted`` at one revision. Returns each answer with its subtree."""
+        ranges = [(top, keys) for top in wanted for keys in self._ranges(top, tops)]
+        if len(ranges) == 1:
+            return [(top, self.client.range(*keys, serializable=self._serializable)) for top, keys in ranges]
+        txn = self.client.txn(success=[ops.get(*keys, serializable=self._serializable) for _, keys in ranges])
+        results = [_at(result, txn.revision) for result in txn.responses if isinstance(result, RangeResult)]
+        return [(top, result) for (top, _), result in zip(ranges, results, strict=True)] if results else []
+
+    def _ranges(self, above: str, tops: Sequence[str]) -> list[tuple[str, str]]:
+        return exact_ranges(above) if above in self._exact_tops and above in tops else [_range(above, tops)]
+
+    def _find_exact_tops(self, tops: Sequence[str]) -> None:
+        """Note the subtrees that are permitted without their neighbours, as by ``etcd-pyctl grant``.
+
+        Raises PermissionDenied if one is not permitted at all.
+        """
+        for top in tops:
+            for keys in exact_ranges(top):
+                self.client.range(*keys, count_only=True, serializable=self._serializable)
+            try:
+                self.client.range(*subtree_range(top), count_only=True, serializable=self._serializable)
+            except PermissionDenied:
+                self._exact_tops.add(top)
 
     def _read_either(self, tops: Sequence[str], above: str | None) -> Snapshot:
         """The keys of the API that has some, as ``apis`` describes it."""
@@ -243,6 +266,8 @@ class Store:
                 f"store: {error}; {path} begins with a byte order mark, which is no part of the password; "
                 f"if it was stored with the mark, set it again: etcd-pyctl user passwd {user}"
             )
+        if isinstance(error, Unauthenticated) and self._credentials.is_from_invitation:
+            return StoreError(f"store: {error}; if it was revoked, invite this host again")
         return _store_error(error, tops, self._config)
 
     def watch(self, above: str, tops: Sequence[str], start_revision: int) -> Changes:
@@ -251,10 +276,11 @@ class Store:
         """
         if self._tree is not None:
             return self._tree.watch(above, start_revision)
-        keys = _range(above, tops)
+        *own_key, keys = self._ranges(above, tops)
         if keys not in self._lag_checks:
             self._lag_checks[keys] = LagCheck(self.client, *keys, idle_timeout_s=self._idle_s)
-        return self._lag_checks[keys].watch(start_revision)
+        watch = self._lag_checks[keys].watch(start_revision)
+        return SplitWatch(self.client, above, watch, start_revision) if own_key else watch
 
 
 def _range(above: str, tops: Sequence[str]) -> tuple[str, str]:

@@ -6,7 +6,7 @@ import logging
 from dataclasses import replace
 from functools import cache
 
-from etcd_agent.model.keys import subtree_range
+from etcd_agent.model.keys import exact_ranges, subtree_range
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.settings import AgentConfig, Resource
 from etcd_agent.store.follower import Store, read_resource
@@ -32,7 +32,12 @@ def _settled(config: AgentConfig, store: Store, resource: Resource) -> Resource:
     client = store.client
     layers = [spellings(each, config.host_id, config.labels) for each in resource.layer_patterns]
     top = resource.keys[0].rstrip("/")
-    found = finish(readable_layers(client, layers, _warn_once, lambda name: subtree_range(name + top)))
+
+    def range_of(name: str) -> tuple[str, str]:
+        has_exact_grants = config.credentials.is_from_invitation
+        return exact_ranges(name + top)[-1] if has_exact_grants else subtree_range(name + top)
+
+    found = finish(readable_layers(client, layers, _warn_once, range_of))
     prefix, trigger = found[0][-1], resource.trigger
     if trigger and len(found[0]) > 1:
         prefix = next((each for each in reversed(found[0]) if client.get(each + trigger)), prefix)

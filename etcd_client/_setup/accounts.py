@@ -45,7 +45,7 @@ def record_key(user: str) -> str:
     return f"{AGENTS}/setup/invitations/{user}"
 
 
-def _own_role(user: str) -> str:
+def own_role(user: str) -> str:
     return f"invited-{user}"
 
 
@@ -99,7 +99,7 @@ class Accounts:
             if record and "sealed" in parse_object(record.value):
                 continue
             with suppress(FailedPrecondition):  # Another member has just deleted it.
-                if set(self._users.roles_of(ticket)) == {_own_role(ticket)}:
+                if set(self._users.roles_of(ticket)) == {own_role(ticket)}:
                     self._client.txn([compare.missing(key)], [ops.put(key, "{}")])
                     self._delete(ticket)
 
@@ -117,15 +117,15 @@ class Accounts:
     def _create(
         self, user: str, password: str, roles: Iterable[str], permissions: Iterable[Permission]
     ) -> None:
-        self.grant(_own_role(user), permissions)
+        self.grant(own_role(user), permissions)
         self._users.add_user(user, password)
-        for role in (_own_role(user), *roles):
+        for role in (own_role(user), *roles):
             self._users.grant_role(user, role)
 
     def _delete(self, user: str) -> bool:
         exists = user in self._users.users()
         if exists:
             self._users.delete_user(user)
-        if _own_role(user) in self._users.roles():
-            self._users.delete_role(_own_role(user))
+        if own_role(user) in self._users.roles():
+            self._users.delete_role(own_role(user))
         return exists

@@ -66,6 +66,7 @@ class Tokens:
         self._released = Condition(runtime)
         self._token: str | None = None
         self._told = False
+        self._refusal = ""
 
     @property
     def current(self) -> str:
@@ -98,7 +99,8 @@ class Tokens:
         Raises the errors of the call, and Unavailable when another thread needs longer than `timeout_s`.
         """
         if not await self._released.wait_for(lambda: self._lock.acquire(blocking=False), timeout_s):
-            raise Unavailable("timed out while another thread authenticates")
+            before = f"; the last answer was: {self._refusal}" if self._refusal else ""
+            raise Unavailable(f"timed out while another thread authenticates{before}")
         try:
             if self._token is None or self._token == refused:
                 self._token = await self._authenticate(ask)
@@ -127,9 +129,9 @@ class Tokens:
                 logger.warning("user %r: %s; going on without", credentials.user, error)
             return ""
         except Unauthenticated as error:
-            text = f"user {credentials.user!r}: {error.text}"
+            text = self._refusal = f"user {credentials.user!r}: {error.text}"
             raise Unauthenticated(text, code=error.code, endpoint=error.endpoint) from None
-        self._told = False
+        self._told, self._refusal = False, ""
         return str(token or "")
 
 

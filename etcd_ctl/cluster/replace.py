@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from etcd_client._setup.invitation import Kind
 from etcd_client.admin.gateway import Message, call
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError, NotFound, NotNow, OutcomeUnknown
@@ -63,6 +64,11 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
         echo(f"{name} is a voter and answers: there is nothing to replace")
         return
     running = _running_voters(members)
+    if settings.saved and (settings.saved.user or "").startswith(f"{Kind.MEMBER}-"):
+        raise Failure(
+            f"a member of `etcd-py setup` needs certificates: run `etcd-pyctl revoke member {name}`, then "
+            f"`etcd-pyctl invite member {name}=ADDRESS | ssh ADDRESS etcd-py join`; nothing was changed"
+        )
     # A learner, also one at the old address, would refuse these calls.
     with changed(settings, discovery_srv=None).client(
         *(each.url for each in running), lasting=True

@@ -16,7 +16,7 @@ from cryptography.fernet import Fernet
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from etcd_client._fleet.protocol.paths import host_key
-from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password
+from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role
 from etcd_client._setup.invitation import Invitation, Kind
 from etcd_client._setup.places import CA_FILES, CA_FOLDER
 from etcd_client.admin.gateway import call
@@ -25,7 +25,6 @@ from etcd_client.admin.users import Users
 from etcd_client.certificates.cluster import PEER_PORT, member_from
 from etcd_client.certificates.pem import read_certificates
 from etcd_client.client import Client
-from etcd_common.display import printable
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.settings import Duration, Settings, with_settings
@@ -108,9 +107,13 @@ def agent(
         raise Failure("a shared invitation lasts until it is revoked: expected --shared or --ttl", ARGUMENTS)
     with settings.client(lasting=True) as client:
         invitation = replace(_draft(settings, client, Kind.AGENT, name), group=group, is_shared=shared)
-        _grant(client, group, read, write)
+        role = permissions.group_role(group)
+        if not read and role not in Users(client).roles():
+            remedy = f"etcd-pyctl grant {group} --read PREFIX"
+            echo(f"The group {group} is new; to let it read keys: {remedy}", err=True)
+        Accounts(client).grant(role, permissions.of_group(group, read, write))
         own = permissions.of_agent(name, is_shared=shared)
-        _issue(client, invitation, ttl_s, [permissions.group_role(group)], own, {})
+        _issue(client, invitation, ttl_s, [role], own, {})
 
 
 @invite.command()
@@ -160,9 +163,12 @@ def grant(settings: Settings, *, group: str, read: Sequence[str], write: Sequenc
     with settings.client(lasting=True) as client:
         users = Users(client)
         if role not in users.roles():
+            if own_role(group) in users.roles():
+                command = f"etcd-pyctl role grant-permission {own_role(group)} --prefix read PREFIX"
+                raise Failure(f"{group} is a user, not a group of agents: run `{command}`, or with readwrite")
             raise Failure(f"no agent was invited to a group {group}; `etcd-pyctl role list` shows the groups")
         before = set(users.permissions_of(role))
-        _grant(client, group, read, write)
+        Accounts(client).grant(role, permissions.of_group(group, read, write))
         added = sorted(set(users.permissions_of(role)) - before)
     for permission in added:
         echo(f"granted to {role}: {permission}")
@@ -210,21 +216,6 @@ def _remove_member(client: Client, name: str, *, yes: bool) -> bool:
     return False
 
 
-def _grant(client: Client, group: str, read: Sequence[str], write: Sequence[str]) -> None:
-    """Add permissions to a group's role. An agent reads one range, so that of /app/ includes /app-old/."""
-    role, wanted = permissions.group_role(group), permissions.of_group(group, read, write)
-    for prefix in read:
-        top = prefix.rstrip("/")
-        if top in ("", prefix):
-            continue
-        for neighbour in client.range(f"{top}\0", f"{top}/", limit=1, keys_only=True).kvs:
-            raise Failure(
-                f"an agent that reads {prefix} can also read {printable(neighbour.key)}: "
-                f"move that key, or accept this with --read {top}"
-            )
-    Accounts(client).grant(role, wanted)
-
-
 def _draft(settings: Settings, client: Client, kind: Kind, name: str) -> Invitation:
     """Return an invitation that is not stored yet. Raises Failure if the cluster or the name does not fit."""
     user = kind.user(name)
@@ -232,7 +223,10 @@ def _draft(settings: Settings, client: Client, kind: Kind, name: str) -> Invitat
     if not settings.ca_file or not has_tls or Users(client).is_off():
         raise Failure("invitations need https, --cacert and authentication; `etcd-py setup` provides them")
     if Accounts(client).has_joined(user):
-        raise Failure(f"the name {name} is in use: choose another, or run `etcd-pyctl revoke {kind} {name}`")
+        raise Failure(
+            f"the name {name} is in use: the {kind} has joined already. "
+            f"Only to replace it, run `etcd-pyctl revoke {kind} {name}` first"
+        )
     urls = [url for known in client.member_list() for url in known.client_urls if url.startswith("https://")]
     sources = client.get(METRICS_SOURCES)
     return Invitation(

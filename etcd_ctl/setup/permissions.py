@@ -25,7 +25,8 @@ def of_group(group: str, read: Iterable[str], write: Iterable[str]) -> list[Perm
         _below("readwrite", Paths(_ROLLOUTS, group).top),
         _below("readwrite", f"{LAST_GOOD}/{key_part(group)}/"),
         _below("read", f"{REPORTS}/"),
-        *(Permission("read", subtree(prefix)) for prefix in (SCHEMAS, *read)),
+        Permission("read", Span(SCHEMAS.encode(), f"{SCHEMAS}0".encode())),  # One range needs only one watch.
+        *(permission for prefix in read for permission in _read_subtree(prefix)),
         *(_below("readwrite", prefix) for prefix in write),
     ]
 
@@ -47,10 +48,11 @@ def of_operator(read: Iterable[str], write: Iterable[str], groups: Iterable[str]
     ]
 
 
-def subtree(prefix: str) -> Span:
-    """Return the range that an agent requests for a key and all below it. "0" follows "/"."""
-    top = _checked(prefix).rstrip("/").encode()
-    return Span(top or b"/", top + b"0")
+def _read_subtree(prefix: str) -> Iterable[Permission]:
+    """Yield the permissions for a key and all below it, which is what a resource reads."""
+    yield _below("read", prefix)
+    if top := prefix.rstrip("/"):
+        yield Permission("read", Span(top.encode()))
 
 
 def _below(kind: str, prefix: str) -> Permission:

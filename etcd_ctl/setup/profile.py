@@ -49,6 +49,8 @@ def join(file: BinaryIO, **options: Any) -> None:
         f"The console is at {login.profile.endpoints[0]}/console/; let your browser trust {ca_path}.",
         "`etcd-pyctl profile password` prints your password.",
     )
+    if os.access(MEMBER_PROFILE, os.R_OK):
+        echo(f"To administer the cluster again: etcd-pyctl profile use {MEMBER_PROFILE.stem}")
 
 
 @click.group()

@@ -77,7 +77,12 @@ def setup(
     if not is_secured:
         if not (yes or is_confirmed("Set up this member?")):
             raise SetupError("nothing was changed")
+        had_data, had_cas = own.has_data, (CA_FOLDER / "ca.crt").exists()
         first_member.secure(own)
+        if had_cas:
+            echo(f'The CAs in {CA_FOLDER} were kept. For new ones, see "Replacing the CAs" in docs/setup.md.')
+        if had_data:
+            echo("After a restore, agents report failures until you run `etcd-py-agent accept-cluster`.")
     first_member.finish(own)
     echo(
         f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts:",

@@ -65,7 +65,7 @@ def is_secured(unit: Unit) -> bool:
 
 def plan(unit: Unit) -> list[str]:
     """Return the steps, for a person to confirm."""
-    cas = "use the CAs" if (CA_FOLDER / "ca.crt").exists() else "create two CAs"
+    cas = "keep the existing CAs" if (CA_FOLDER / "ca.crt").exists() else "create two CAs"
     steps = [
         f"{cas} in {CA_FOLDER}, and issue certificates that a timer renews",
         f"turn on authentication, and save a login for this host's root in {MEMBER_PROFILE}",

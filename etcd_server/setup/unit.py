@@ -19,6 +19,7 @@ from pathlib import Path
 from etcd_client._setup import SetupError, files, host
 from etcd_client._setup.places import CONFIGURATION
 from etcd_client.certificates import cluster
+from etcd_common.display.streams import echo
 from etcd_server.setup import certificates
 from etcd_server.startup.bootstrap import is_new
 
@@ -128,7 +129,8 @@ class Unit:
         if self.variables.get("ETCD_ARCHIVE_DIR", str(ARCHIVE)) != str(ARCHIVE):
             return
         if any(ARCHIVE.glob("*")) and not (self.data_dir / "archive.claim").exists():
-            ARCHIVE.rename(f"{ARCHIVE}.until-{time.strftime('%Y%m%d-%H%M%S')}")
+            moved = ARCHIVE.rename(f"{ARCHIVE}.until-{time.strftime('%Y%m%d-%H%M%S')}")
+            echo(f"The earlier backups were moved to {moved}; {ARCHIVE} starts again from now.")
         ARCHIVE.mkdir(mode=0o700, parents=True, exist_ok=True)
         shutil.chown(ARCHIVE, USER, USER)
 

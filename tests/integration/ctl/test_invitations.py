@@ -1,6 +1,7 @@
 """Invitations and profiles, on a member with TLS and users that was set up by hand."""
 
 import os
+import queue
 import random
 import time
 from dataclasses import replace
@@ -12,8 +13,9 @@ from etcd_agent.cli.main import cli as agent_cli
 from etcd_agent.config.agent_file import load
 from etcd_agent.errors import StoreError
 from etcd_agent.store.expiry import expiries
-from etcd_agent.store.follower import Store
+from etcd_agent.store.follower import Follower, Store
 from etcd_agent.store.members import known_nodes
+from etcd_client import PermissionDenied
 from etcd_client._setup import SetupError, profiles
 from etcd_client._setup.accounts import record_key
 from etcd_client._setup.invitation import Invitation, Kind, decode
@@ -21,7 +23,7 @@ from etcd_ctl.settings import taken
 from tests.ctl import run_ctl
 from tests.servers import EtcdPy, free_ports
 from tests.tls import Issuer
-from tests.waiting import wait_until
+from tests.waiting import WAIT_S, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +60,9 @@ def test_an_operator_from_invitation_to_revocation(admin):
     assert person("put /nginx/a 1").stdout == "OK\n"
     for line in ("put /nginx-old 1", "get /other", "invite operator eve --admin"):
         assert "permission denied" in person(line).stderr
+    assert "role grant-permission invited-ann" in admin("grant ann --read /pay/").stderr
+    admin("role grant-permission invited-ann --prefix read /pay/")
+    assert person("get /pay/a").returncode == 0
     assert admin("revoke operator ann").returncode == 0
     assert "authentication failed" in person("get /nginx/a").stderr
     assert "revoked" in person("join", text).stderr
@@ -120,13 +125,68 @@ def test_hosts_share_an_invitation_and_are_told_what_to_grant(admin, tmp_path):
     assert store.nodes == known_nodes(stale) == config.nodes
     with pytest.raises(StoreError, match="`etcd-pyctl grant web --read /shop/`"):
         store.read(["/shop"])
-    admin("put /shop-secrets/a 1")
-    assert "can also read /shop-secrets/a" in admin("grant web --read /shop/").stderr
-    admin("del /shop-secrets/a")
     admin("put /shop/a 1")
     admin("grant web --read /shop/")
     assert "/shop/a" in store.read(["/shop", "/nginx"]).entries
     store.close()
+
+
+def test_an_agent_follows_exactly_the_granted_keys(admin, tmp_path):
+    path, text = str(tmp_path / "agent.toml"), admin("invite agent exact --group app --read /app/").stdout
+    CliRunner().invoke(agent_cli, ["--config", path, "join"], input=text, catch_exceptions=False)
+    config, seen = load(path), queue.SimpleQueue()
+    store = Store(config)
+    for key in ("/app-old/a", "/app.bak", "/app0"):
+        admin(f"put {key} secret")
+        with pytest.raises(PermissionDenied):
+            store.client.get(key)
+    follower = Follower(
+        store,
+        "/app",
+        ["/app"],
+        watch=True,
+        retry=config.backend.retry,
+        on_list=lambda snapshot: seen.put(sorted(snapshot.entries)),
+        on_batch=lambda batch: batch.events and seen.put(batch.events[0].kv.key),
+        on_trouble=lambda: seen.put("trouble"),
+    )
+    follower.start()
+    try:
+        assert seen.get(timeout=WAIT_S) == []
+        for line, expected in (
+            ("put /app/a 1", b"/app/a"),
+            ("put /app 1", ["/app", "/app/a"]),
+            ("put /app/b 1", b"/app/b"),
+            ("del /app /app/b", ["/app/b"]),  # One revision changes the key and one below it.
+        ):
+            admin(line)
+            assert seen.get(timeout=WAIT_S) == expected
+        follower.stop()
+        admin("revoke agent exact")
+        with pytest.raises(StoreError, match="if it was revoked"):
+            store.read(["/app"])
+    finally:
+        follower.stop()
+        store.close()
+
+
+def test_a_new_group_without_keys_is_pointed_out(admin):
+    assert "group shpo is new" in admin("invite agent typo --group shpo").stderr
+    assert admin("invite agent typo --group shpo").stderr == ""
+
+
+def test_profiles_are_saved_chosen_and_removed(admin):
+    for name in ("one", "two"):
+        assert admin(f"profile save {name}").returncode == 0
+    assert "exists" in admin("profile save one").stderr
+    assert person("profile use two").returncode == 0
+    assert person("profile use three").returncode != 0
+    listed = person("profile list").stdout.splitlines()
+    assert [line.partition(" at ")[0] for line in listed] == ["  one: root", "* two: root"]
+    assert person("put /saved 1").stdout == "OK\n"
+    assert person("profile remove two").returncode == 0
+    assert person("profile list").stdout.splitlines() == listed[:1]
+    assert "no profile two" in person("profile remove two").stderr
 
 
 def test_damage_never_yields_another_invitation():
