@@ -14,6 +14,7 @@ from etcd_agent.apply.checks import Checker
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.observer import Observer
+from etcd_agent.apply.probation import Probations
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.retries import Retries
 from etcd_agent.apply.service import ServiceControl
@@ -117,6 +118,7 @@ class ApplyContext:
             checker=self.checker,
             swap=Swap(resource, self.files, state),
             service=service,
+            probations=Probations(state, self._clock),
             retries=Retries(resource, state, service, memory, self._retry, self._clock),
             reloads=self._reloads,
             memory=memory,

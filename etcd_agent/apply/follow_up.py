@@ -1,7 +1,7 @@
 """The last step of each pass: compares the services with the files on disk, and does what is still due.
 
 That is a reload that a service has missed, the first health check of a service that has started since, or
-the rollback of files with which it has crashed after the apply.
+the rollback of files with which it has failed during their probation.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from etcd_agent.apply.health import unhealthy
 from etcd_agent.apply.installer import Installer
 from etcd_agent.apply.observer import States
 from etcd_agent.disk.manifest import Manifest, Phase
-from etcd_agent.errors import CheckError, ReloadError
+from etcd_agent.errors import CheckError, HealthError, ReloadError
 from etcd_agent.model.results import HELD, RESUMED, ROLLED_BACK, UNCHANGED, PassOutcome
 from etcd_agent.model.service import Activity, Due, due_after, needs_reload
 
 # A second one is needed if the service restarts just before the first.
 _MOST_RELOADS = 2
+# After this many attempts, a failed unit is started only once a minute.
+_SLOW_RETRIES = 4
 
 
 def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
@@ -35,11 +37,12 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
         outcome = _combined(outcome, installer.reload_current(manifest))
     elif manifest.changed:
         return outcome  # restored with `rollback.reload = false`
+    installer.probations.end_if_passed(manifest.current)
     for reloads in itertools.count():
         manifest = state.manifest()
         states = _look(installer, manifest)
         if rolled_back := _roll_back_after_crash(installer, manifest, states):
-            return replace(rolled_back, is_late=True)
+            return _watched(installer, rolled_back)
         if not needs_reload(states, state.due()):
             break
         if reloads == _MOST_RELOADS:
@@ -48,10 +51,16 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
             raise error
         reloaded = _make_up_reload(installer, manifest)
         if reloaded.kind is not RESUMED:
-            return replace(reloaded, is_late=True)
+            return _watched(installer, replace(reloaded, is_late=True))
         outcome = _combined(outcome, reloaded)
     installer.retries.forget_failed_reload()
-    return _with_health(installer, manifest, states, _with_states(installer, states, outcome))
+    _time_probation(installer, manifest, states)
+    try:
+        return _with_health(installer, manifest, states, _with_states(installer, states, outcome))
+    except HealthError as error:
+        if reopened := _reopened(installer, manifest):
+            return _watched(installer, installer.roll_back_failed(reopened, error, is_late=True))
+        raise
 
 
 def _look(installer: Installer, manifest: Manifest) -> States:
@@ -62,17 +71,47 @@ def _look(installer: Installer, manifest: Manifest) -> States:
         raise
 
 
+def _reopened(installer: Installer, manifest: Manifest) -> Manifest | None:
+    if reopened := installer.probations.reopen(manifest):
+        installer.on_swap(installer.resource.name)
+    return reopened
+
+
+def _watched(installer: Installer, outcome: PassOutcome) -> PassOutcome:
+    """Return the outcome of a late rollback, and have the services watched with the restored files."""
+    restored, service = installer.state.manifest().current, installer.service
+    installer.service_watch.note(installer.resource, service.at_rest(restored), service.look(restored))
+    return outcome
+
+
+def _time_probation(installer: Installer, manifest: Manifest, states: States) -> None:
+    """Let the time of a probation run only from the start of the service, also after a reboot."""
+    probation = installer.probations.of(manifest.current)
+    if probation is None:
+        return
+    if installer.service.awaits_boot(manifest.current):
+        installer.probations.renew(manifest.current, None)
+    elif probation.until is None and all(service.is_running for service in states):
+        # The health check has its result only at the end of the time to start.
+        installer.probations.renew(manifest.current, 2 * installer.memory.start_timeout_s)
+
+
 def _roll_back_after_crash(installer: Installer, manifest: Manifest, states: States) -> PassOutcome | None:
-    """Roll back if a unit without a health check has crashed within its time to start."""
-    probation = installer.memory.probation
-    if probation is None or installer.clock() >= probation.until:
+    """Roll back if a unit has crashed with files on probation. Raises ReloadError if there is no way back."""
+    if installer.probations.of(manifest.current) is None:
         return None
     was_running = installer.state.baseline().running
-    for service in states:
-        has_crashed = service.activity is Activity.FAILED or service.restarts > 0
-        if service.name in was_running and has_crashed and (reopened := installer.reopen(manifest)):
-            error = ReloadError(f"{service.name} has failed soon after its restart")
-            return installer.roll_back_failed(reopened, error, probation)
+    for unit in (service for service in states if service.is_unit and service.name in was_running):
+        is_down = unit.activity is Activity.FAILED
+        error = ReloadError(f"{unit.name} has failed soon after its restart")
+        if (is_down or unit.restarts) and (reopened := _reopened(installer, manifest)):
+            return installer.roll_back_failed(reopened, error, is_late=True)
+        if is_down:  # a pending reload brings it back
+            installer.retries.note_failed_reload(error, attempt=_SLOW_RETRIES)
+            installer.state.save(
+                replace(manifest, reload_pending=True, changed=tuple(manifest.current.files))
+            )
+            raise error
     return None
 
 
@@ -80,7 +119,7 @@ def _make_up_reload(installer: Installer, manifest: Manifest) -> PassOutcome:
     """Reload a service that has missed the files. Files that it has never had can still be rolled back."""
     installer.retries.admit_pending_reload(manifest.current)
     installer.service.record_baseline(manifest)
-    if reopened := installer.reopen(manifest):
+    if reopened := _reopened(installer, manifest):
         return installer.bring_into_force(reopened, RESUMED)
     files = installer.service.at_rest(manifest.current).files
     return installer.reload_current(
@@ -130,4 +169,6 @@ def _with_health(
         summary = "the service fails its health check, as it did before the change"
         return outcome.with_findings(service=summary, unhealthy=str(unhealthy(failing)))
     state.note_due(Due.NOTHING)
+    if installer.resource.health.configured or not any(running.is_unit for running in states):
+        installer.probations.end()
     return outcome

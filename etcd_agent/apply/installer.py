@@ -17,9 +17,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from etcd_agent.apply.checks import Checker
-from etcd_agent.apply.memory import Memory, Probation
+from etcd_agent.apply.memory import Memory
 from etcd_agent.apply.modes import Override, Timing
 from etcd_agent.apply.plan import Plan
+from etcd_agent.apply.probation import Probations
 from etcd_agent.apply.redact import masked
 from etcd_agent.apply.reloads import Reloads
 from etcd_agent.apply.retries import Retries
@@ -76,6 +77,7 @@ class Installer:
     swap: Swap
     service: ServiceControl
     retries: Retries
+    probations: Probations
     reloads: Reloads
     memory: Memory
     service_watch: ServiceWatch
@@ -89,6 +91,7 @@ class Installer:
     def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
         """Apply a plan made from the present manifest. After an AgentError, nothing has changed."""
         manifest, revision = self.state.manifest(), plan.target.revision
+        self.probations.end_if_passed(manifest.current)
         if not override.is_forced:
             if not plan.actions:
                 return self._keep(manifest, plan, snapshot, timing)
@@ -152,28 +155,6 @@ class Installer:
             self.state.save_leased(self.state.leased() | gone)
         return self.bring_into_force(self._replace_files(plan, held, then=Phase.RELOADING), APPLIED)
 
-    def reopen(self, manifest: Manifest) -> Manifest | None:
-        """Return the last apply to the phase RELOADING, if it is on probation and can be rolled back."""
-        probation, self.memory.probation = self.memory.probation, None
-        if probation is None or probation.hash != manifest.current.hash:
-            return None
-        if manifest.generation not in self.state.generations.numbers():
-            return None
-        previous = self.state.generations.read(manifest.generation)
-        if not any(previous.states.values()):
-            return None  # the service may need its first files
-        reopened = replace(
-            manifest,
-            current=previous.content,
-            applied_at=previous.applied_at,
-            target=manifest.current,
-            phase=Phase.RELOADING,
-            reload_pending=True,
-            changed=tuple(previous.states),
-        )
-        self.on_swap(self.resource.name)
-        return self.state.save(reopened)
-
     # Before and during the swap.
 
     def _admit(self, plan: Plan, snapshot: Snapshot) -> None:
@@ -196,7 +177,6 @@ class Installer:
         self.on_swap(self.resource.name)
         self.state.reloaded.write(b"")
         self.retries.forget_failed_reload()
-        self.memory.probation = None
         swapped = self.swap.run(plan, before, needs_reload=not self.sync_only)
         return self.state.save(replace(swapped, phase=then))
 
@@ -249,12 +229,15 @@ class Installer:
         """Make the target the current content. Returns the hold that goes on, if there is one."""
         # An operator's rollback holds the keys; any other apply has ended that before its swap.
         bad = manifest.bad if manifest.is_held_by_hand and not manifest.refuses(target) else None
-        is_unproven = self.service.probation_s or self.state.due() is Due.RELOAD
-        if is_unproven and self.resource.rollback.enabled and bad is None:
-            is_repeated = self.retries.attempts_with(target) is not None
-            self.memory.probation = Probation(
-                target.hash, self.clock() + self.service.probation_s, is_repeated
-            )
+        due, seconds = self.state.due(), self.service.probation_s
+        is_interrupted = due is Due.HEALTH_TEST and bool(self.state.baseline().running)
+        is_unproven = seconds or is_interrupted or due is Due.RELOAD
+        if not is_unproven or bad is not None or not self.resource.rollback.enabled:
+            self.probations.end()
+        elif target.hash == manifest.current.hash:
+            self.probations.renew(target, seconds or None)
+        else:
+            self.probations.begin(target, manifest.generation, seconds or None)
         self.retries.forget_all()
         self._finish(replace(manifest, current=target, bad=bad, applied_at=self.clock()))
         return bad
@@ -262,26 +245,26 @@ class Installer:
     # Back to the old files.
 
     def roll_back_failed(
-        self, manifest: Manifest, error: AgentError, probation: Probation | None = None
+        self, manifest: Manifest, error: AgentError, *, is_late: bool = False
     ) -> PassOutcome:
         """Restore the files from before the manifest's target, and hold that if it is to blame for ``error``.
 
-        ``probation``: the service has crashed in it, after the end of the apply.
+        ``is_late``: the service has failed after the end of the apply, while the files were on probation.
         """
         target, reloading, baseline = manifest.target, self.service.reloading, self.state.baseline()
         assert target is not None
         earlier = self.retries.attempts_with(target)
-        attempt = 1 + (earlier.count if earlier else int(probation is not None and probation.is_repeated))
+        attempt = 1 + (earlier.count if earlier else 0)
         now = reloading.look_now() if reloading else ()
-        has_crashed = probation is not None or (reloading is not None and bool(reloading.crash(now)))
+        has_crashed = is_late or (reloading is not None and bool(reloading.crash(now)))
         self.reloads.note_failure(self.resource)
         self.retries.note_failed_content(target, str(error), attempt)  # also if the agent is killed now
         old_files_work, message = self._restore(self._save_restoring(manifest), str(error), attempt)
         self.retries.note_failed_content(target, message, attempt)
         have_others_failed = self.reloads.failures_of_others(self.resource) != self.memory.failures_of_others
         was_stopped = bool(baseline.stopped) and not baseline.running
-        # In a group, a retry would pass its bake time again, and let the next hosts follow.
-        gets_benefit_of_doubt = probation is not None and self.gate is None
+        # Without a health check a retry would look like a success, and then crash again.
+        is_final = attempt > 1 or (is_late and not self.resource.health.configured)
         facts = RollbackFacts(
             failed_before=was_stopped or bool(baseline.failing_checks),
             broke=(has_crashed or isinstance(error, HealthError)) and not was_stopped,
@@ -290,10 +273,10 @@ class Installer:
             and reloading is not None
             and reloading.was_interrupted(now),
             ignored_reload=isinstance(error, NoEffectError),
-            may_have_other_cause=have_others_failed or gets_benefit_of_doubt,
-            is_repeated=attempt > 1,
+            may_have_other_cause=have_others_failed,
+            is_repeated=is_final,
         )
-        return self._end_rollback(manifest, judge(facts), str(error), message)
+        return self._end_rollback(manifest, judge(facts), str(error), message, is_late=is_late)
 
     def _finish_restoring(self, manifest: Manifest) -> PassOutcome:
         """Complete a rollback that a kill has interrupted. Nothing is known against the new files."""
@@ -321,15 +304,17 @@ class Installer:
         is_tested = reloading is None or all(state.is_running for state in reloading.after or ())
         return (True if is_tested else None), error
 
-    def _end_rollback(self, failed: Manifest, verdict: Verdict, cause: str, message: str) -> PassOutcome:
+    def _end_rollback(
+        self, failed: Manifest, verdict: Verdict, cause: str, message: str, *, is_late: bool = False
+    ) -> PassOutcome:
         """Record the verdict on the target of the manifest ``failed``."""
         target, manifest = failed.target or failed.current, self.state.manifest()
         if manifest.is_held_by_hand:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
         elif verdict is Verdict.CONTENT:
-            self.state.save(
-                replace(manifest, bad=HeldContent(target.data_revision, target.hash, masked(cause)))
-            )
+            held = HeldContent(target.data_revision, target.hash, masked(cause))
+            # A hold that is there after a late failure is of the newer files that were rolled back to these.
+            self.state.save(replace(manifest, bad=(manifest.bad or held) if is_late else held))
         else:
             # Each attempt saves the same old files again, which would push out the earlier generations.
             self.state.save(replace(manifest, generation=manifest.generation - 1))
@@ -342,6 +327,7 @@ class Installer:
             reloaded=True,
             hash=manifest.current.hash,
             verdict=verdict,
+            is_late=is_late,
         )
 
     def reload_current(self, manifest: Manifest, attempt: int = 1) -> PassOutcome:
@@ -357,6 +343,10 @@ class Installer:
             self.state.reloaded.write(b"")
             self.retries.note_failed_reload(error, attempt)
             raise
+        if self.service.probation_s:
+            self.probations.renew(current, self.service.probation_s)
+        elif self.state.due() is Due.NOTHING:
+            self.probations.end()
         self._finish(manifest)
         return PassOutcome(
             RESUMED, current.revision, manifest.changed, detail, reloaded=True, hash=current.hash

@@ -7,18 +7,6 @@ from dataclasses import dataclass
 from etcd_agent.model.service import DEFAULT_START_TIMEOUT_S
 
 
-@dataclass(frozen=True, slots=True)
-class Probation:
-    """The files with ``hash`` are applied, but the service has not shown yet that it works with them.
-
-    ``until``: a crash before this time is rolled back. ``is_repeated``: this was their second attempt.
-    """
-
-    hash: str
-    until: float
-    is_repeated: bool
-
-
 @dataclass(slots=True)
 class Memory:
     """The memory of one resource."""
@@ -31,4 +19,3 @@ class Memory:
     """The main processes that have had their time to start."""
     start_timeout_s: float = DEFAULT_START_TIMEOUT_S
     """The longest one that a service of the resource has shown."""
-    probation: Probation | None = None

@@ -153,7 +153,8 @@ class Reloading:
     def was_stopped_by_others(self, now: States) -> bool:
         """Whether someone else has stopped all services since the reload."""
         is_final = all(state.activity is Activity.STOPPED and not state.is_in_transition for state in now)
-        return is_final and not self.is_opaque and are_left_alone(now, ())
+        have_run = bool(now) and all(state.is_unit and state.is_running for state in self.after or ())
+        return is_final and not self.is_opaque and (have_run or are_left_alone(now, ()))
 
     def was_interrupted(self, now: States) -> bool:
         """Whether someone else has stopped or restarted a service during a reload that has failed."""
@@ -165,7 +166,7 @@ class Reloading:
     def is_opaque(self) -> bool:
         """Whether the reload is a command that may itself stop or restart the service."""
         command = self.resource.reload.cmd
-        return command is not None and Unit.of_command(command, self.resource) is None
+        return command is not None and Unit.within(command, self.resource) is None
 
     def _has_stopped_or_restarted(self, states: States) -> bool:
         now = {each.name: each for each in states}

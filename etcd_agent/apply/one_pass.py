@@ -117,7 +117,7 @@ class Pass:
             outcome = self.installer.apply(plan, snapshot, timing, self.override)
         except AgentError:
             manifest = self.installer.state.manifest()
-            if manifest.reload_pending or self.installer.memory.probation:
+            if manifest.reload_pending or self.installer.probations.of(manifest.current):
                 with contextlib.suppress(AgentError):  # refused keys must not keep the service down
                     follow_up(self.installer, unchanged(manifest))
             raise

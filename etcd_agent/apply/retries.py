@@ -67,6 +67,9 @@ class Retries:
         """Raise ReloadError if a reload of the files on disk has failed, and must not be repeated now."""
         entries = self.state.failed_attempts()
         reloads = entries.get(_PENDING_RELOAD)
+        if reloads is not None and reloads.was_down and self.service.is_running(on_disk):
+            self.state.reloaded.write(b"yes")  # someone else has started it
+            return
         if reloads is None or self.settings.is_explicit or self.memory.is_retry_requested:
             return
         if not reloads.count or self.service.is_stopped(on_disk):
@@ -98,9 +101,10 @@ class Retries:
         """
         earlier = self.state.failed_attempts().get(_PENDING_RELOAD)
         count = max(attempt, earlier.count + 1 if earlier else 1)
+        was_down = self.service.has_crashed(self.state.manifest().current)
         if self.service.was_merely_reloaded():
             count = 0
-        self._note(_PENDING_RELOAD, FailedAttempts(count, "", masked(str(error)), self.clock()))
+        self._note(_PENDING_RELOAD, FailedAttempts(count, "", masked(str(error)), self.clock(), was_down))
 
     def forget_failed_reload(self) -> None:
         entries = self.state.failed_attempts()

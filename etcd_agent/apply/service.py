@@ -27,6 +27,7 @@ from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, Due, are_left_alone, is_left_alone
 from etcd_agent.model.settings import Resource
+from etcd_agent.systemd.units import Unit
 
 # The action with the greatest effect comes first: one action covers all changed files.
 _ACTIONS = ("restart", "reload-or-restart", "reload")
@@ -100,6 +101,12 @@ class ServiceControl:
     def awaits_boot(self, content: Content) -> bool:
         """Whether the agent is not ready yet and the service is stopped, so that it may start any moment."""
         return not self._startup.is_over and self.is_stopped(content)
+
+    def is_running(self, content: Content) -> bool:
+        """Whether services are observed, and all that the agent has not found stopped run."""
+        stopped = self._state.baseline().stopped
+        states = [state for state in self._states(content) if state.name not in stopped]
+        return bool(states) and all(state.is_running for state in states)
 
     def has_crashed(self, content: Content) -> bool:
         """Whether a service that ran before the last change has failed."""
@@ -208,7 +215,8 @@ class ServiceControl:
 
     def _to_bring_back(self, manifest: Manifest) -> tuple[str, ...]:
         """The services that ran before a change from which they have not recovered."""
-        return self._state.baseline().running if manifest.reload_pending or manifest.changed else ()
+        is_open = manifest.reload_pending or manifest.changed or self._state.probations()
+        return self._state.baseline().running if is_open else ()
 
     def _failing_before_change(self, content: Content, states: States, *, may_wait: bool) -> Failing:
         applied = Applied(content.revision, tuple(content.files), (), resources=(self._resource.name,))
@@ -304,11 +312,11 @@ class ServiceControl:
 
     def _may_wait_for_a_unit(self, reloading: Reloading) -> bool:
         reloading.look_before()
-        if reloading.is_opaque:
+        settings = self._resource.reload
+        if settings.cmd is not None and Unit.of_command(settings.cmd, self._resource) is None:
             return True
         if reloading.before:
             return not reloading.is_skipped
-        settings = self._resource.reload
         is_unobserved = settings.cmd is not None or not settings.observe
         return is_unobserved or self._plugins.has_foreign("agent_reload", self._resource)
 

@@ -19,7 +19,7 @@ from etcd_agent.disk.manifest import Manifest, cause_line, from_json, to_json
 from etcd_agent.disk.ownership import Owners
 from etcd_agent.disk.saved_acls import SavedAcls
 from etcd_agent.disk.stage import Stage
-from etcd_agent.model.blame import Baseline, FailedAttempts
+from etcd_agent.model.blame import Baseline, FailedAttempts, Probation
 from etcd_agent.model.results import Snapshot
 from etcd_agent.model.service import Due
 
@@ -50,6 +50,7 @@ class StateFolder:
         self.acls = SavedAcls(files, f"{path}/acls")
         self._attempts = Note(files, f"{path}/attempts")
         self._hold = Note(files, f"{path}/hold")
+        self._probations = Note(files, f"{path}/probations")
         self._baseline = Note(files, f"{path}/baseline")
         self.reloaded = Note(files, f"{path}/reloaded")
         self.checks = Note(files, f"{path}/checks")
@@ -137,6 +138,15 @@ class StateFolder:
     def save_failed_attempts(self, entries: Mapping[str, FailedAttempts]) -> None:
         self._attempts.write(json.dumps(entries, default=asdict).encode() if entries else b"")
 
+    def probations(self) -> dict[str, Probation]:
+        """The contents that can still be rolled back, by their hashes."""
+        with contextlib.suppress(ValueError, TypeError, AttributeError):  # none, or damaged
+            return {name: Probation(**fields) for name, fields in json.loads(self._probations.read()).items()}
+        return {}
+
+    def save_probations(self, records: Mapping[str, Probation]) -> None:
+        self._probations.write(json.dumps(records, default=asdict).encode() if records else b"")
+
     def due(self) -> Due:
         """What must still be done once the services run."""
         state = self._files.read(f"{self._path}/due")
@@ -164,6 +174,7 @@ class StateFolder:
             "attempts",
             "baseline",
             "hold",
+            "probations",
             "reloaded",
             "due",
             "acls",

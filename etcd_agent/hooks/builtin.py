@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 
 from etcd_agent.errors import ReloadError
 from etcd_agent.hooks.specs import hookimpl
 from etcd_agent.model.results import Applied, Event, Problem
-from etcd_agent.model.service import ServiceState
+from etcd_agent.model.service import Due, ServiceState, are_left_alone, due_after
 from etcd_agent.model.settings import Resource
 from etcd_agent.process import commands, workers
 from etcd_agent.systemd import units
@@ -49,7 +50,7 @@ class BuiltinPlugin:
 
     @hookimpl
     def agent_observe(self, resource: Resource) -> list[ServiceState]:
-        unit = _unit_of(resource)
+        unit = _unit_of(resource) or units.Unit.within(resource.reload.cmd, resource)
         return unit.observe() if unit else []
 
     @hookimpl(tryfirst=True)
@@ -66,11 +67,18 @@ class BuiltinPlugin:
         if unit := _unit_of(resource):
             return unit.reload(applied, *_systemctl_arguments(action), environment=variables)
         assert reload.cmd is not None
-        with commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command:
-            result = commands.run(command, timeout_s=reload.timeout_s, env=variables)
-        if not result.ok:
-            result = replace(result, output="") if resource.sensitive else result
-            raise ReloadError(f"reload: {result.reason(command, reload.timeout_s)}")
+        unit = units.Unit.within(reload.cmd, resource)
+        states = unit.observe() if unit and reload.observe else []
+        if due_after(states) is Due.RELOAD and are_left_alone(states, applied.was_running):
+            return f"{states[0].name} is starting, so the command is run later"
+        with (
+            commands.expanded(reload.cmd, {"dest": dest, "src": dest}) as command,
+            unit.around_command(applied) if unit else nullcontext(reload.timeout_s) as timeout_s,
+        ):
+            result = commands.run(command, timeout_s=timeout_s, env=variables)
+            if not result.ok:
+                result = replace(result, output="") if resource.sensitive else result
+                raise ReloadError(f"reload: {result.reason(command, timeout_s)}")
         return f"reloaded by {commands.shown(command)}"
 
     @hookimpl

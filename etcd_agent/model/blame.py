@@ -39,6 +39,18 @@ class FailedAttempts:
     hash: str
     error: str
     at: float
+    was_down: bool = False
+    """The service had no process afterwards, so any later start has read the files on disk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Probation:
+    """A failure of the service still counts against an applied content."""
+
+    generation: int
+    """The one that a rollback restores; 0 if there is none."""
+    until: float | None
+    """In seconds since the epoch. None: the time begins when the service runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +68,7 @@ class RollbackFacts:
     ignored_reload: bool = False
     """It has neither loaded the files nor refused them."""
     may_have_other_cause: bool = False
-    """Another resource's files failed at the same time, or the service crashed only after a while."""
+    """Another resource's files failed at the same time."""
     is_repeated: bool = False
     """An earlier attempt with the same content has failed too."""
 

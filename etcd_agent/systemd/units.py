@@ -14,7 +14,7 @@ import contextlib
 import os
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -30,6 +30,8 @@ _STARTING_VERBS = ("restart", "reload-or-restart")
 _VERBS = (RELOAD, RESTART, "reload", "condrestart", "force-reload", "reload-or-try-restart", *_STARTING_VERBS)
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.@-]*")
 _NAME = re.compile(r"[A-Za-z0-9:_.\\@][A-Za-z0-9:_.\\@-]*")
+# A call within quotes may be for another host.
+_MAY_HIDE_A_CALL = re.compile(r"""['"].*systemctl.*['"]|<<""", re.DOTALL)
 _UNIT_TYPE = re.compile(r"\.(service|socket|timer|path|mount|automount|swap|slice|scope|target|device)\Z")
 # systemctl's words for the start limit. The unit's result may name an earlier failure instead.
 _TOO_OFTEN = ("attempted too often", "repeated too quickly", "start-limit-hit")
@@ -60,6 +62,36 @@ class Unit:
                 if verb in _VERBS and _PLAIN_NAME.fullmatch(name):
                     return cls(name, resource, program, words)
         return None
+
+    @classmethod
+    def within(cls, command: Command | None, resource: Resource) -> Unit | None:
+        """The unit of a command, or of the last plain call of systemctl in a list such as ``A && B; C``."""
+        if not isinstance(command, str) or _MAY_HIDE_A_CALL.search(command):
+            return cls.of_command(command, resource)
+        parts = reversed(re.split(r"&&|;|\n", command))
+        return next(filter(None, (cls.of_command(part, resource) for part in parts)), None)
+
+    @contextlib.contextmanager
+    def around_command(self, applied: Applied) -> Iterator[float]:
+        """Keep the rules for units around a longer command of the administrator, which the caller runs.
+
+        Yields the time limit for it.
+        """
+        down, timeout_s = None, self.resource.reload.timeout_s
+        with contextlib.suppress(ReloadError):  # the command reports what is wrong
+            state, *_ = self.states() or [UnitState(self.name, {})]
+            timeout_s = self._timeout_s(state)
+            has_crashed = state.activity is Activity.FAILED and _is_broken_by_change(state, applied)
+            if has_crashed and not state.is_job and not self._is_started_by_command(state):
+                down = state
+            elif has_crashed or state.activity is Activity.RUNNING:
+                self._act(state, "reset-failed")
+        if down is None:
+            yield timeout_s
+            return
+        with contextlib.suppress(ReloadError):  # its reload of a failed unit cannot succeed
+            yield timeout_s
+        self._start_again(down)
 
     def states(self, more_properties: Sequence[str] = ()) -> list[UnitState]:
         """The state of the unit, or of each instance of a template. Raises ReloadError."""
@@ -143,15 +175,18 @@ class Unit:
 
     def _run(self, state: UnitState, command: Command, environment: Mapping[str, str] | None) -> None:
         """Run systemctl, and wait as long as systemd would. Raises BusyError at the start limit."""
-        settings = self.resource.reload
-        timeout_s = settings.timeout_s
-        if state.properties and not settings.has_own_timeout:
-            timeout_s = max(timeout_s, state.restart_timeout_s)
+        timeout_s = self._timeout_s(state)
         result = commands.run(command, timeout_s=timeout_s, env=environment)
         if not result.ok:
             failure = BusyError if any(text in result.output for text in _TOO_OFTEN) else ReloadError
             shown = replace(result, output="") if self.resource.sensitive else result
             raise failure(f"reload: {shown.reason(command, timeout_s)}")
+
+    def _timeout_s(self, state: UnitState) -> float:
+        settings = self.resource.reload
+        if settings.has_own_timeout or not state.properties:
+            return settings.timeout_s
+        return max(settings.timeout_s, state.restart_timeout_s)
 
     def _is_started_by_command(self, state: UnitState) -> bool:
         """Whether the administrator's command starts a stopped unit, and systemd is not about to do that."""

@@ -3,15 +3,18 @@
 The oracle sees the application's answers and starts, its file, and the status.
 """
 
+import math
 import os
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from etcd_agent.apply import health, observer, retries, service
 from etcd_agent.model.results import State
+from etcd_agent.model.settings import Health, Reload
 from etcd_agent.systemd import unit_state, units
-from tests.properties.unit_world import UnitWorld
+from tests.properties.unit_world import RESOURCE, UnitWorld
 
 ENOUGH_S = 500.0
 
@@ -77,7 +80,40 @@ def change_during_an_outage(world, application):
     assert (application.answer, world.status.state) == (world.value, State.APPLIED), world.status
 
 
+def bad_change_and_reboot(world, application):
+    world.agent_stops_at, world.reboots = world.now, True
+    bad_change(world, application)
+
+
+def two_bad_changes(world, application):
+    before = application.answer
+    for _ in range(2):
+        world.put("bad")
+        world.run(world.random.choice([1.0, application.start_s]))
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)
+
+
+def stop_during_a_change(world, application):
+    application.stops_at = world.now + 0.1
+    world.put("good")
+    world.run(ENOUGH_S)
+    assert (application.state, world.text) == ("inactive", world.value)
+    application.stops_at = math.inf
+    application.start()
+    world.run(ENOUGH_S)
+
+
+RESOURCES = (
+    RESOURCE,
+    replace(RESOURCE, health=Health(waits_for_start=True)),
+    replace(RESOURCE, reload=Reload(cmd="systemctl restart app")),
+    replace(RESOURCE, reload=Reload(cmd="true && systemctl try-restart app"), health=Health()),
+)
 STORIES = (
+    bad_change_and_reboot,
+    two_bad_changes,
+    stop_during_a_change,
     good_change,
     bad_change,
     change_and_restart_of_the_agent,
@@ -90,11 +126,22 @@ STORIES = (
 
 def simulate(seed, monkeypatch):
     monkeypatch.setattr("etcd_agent.hooks.loader._entry_points", list)
-    world = UnitWorld(seed)
+    world = UnitWorld(seed, RESOURCES[seed % len(RESOURCES)])
     application = world.application
     monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
     monkeypatch.setattr(units, "time", world)
-    for story in (change_while_stopped, *world.random.sample(STORIES, 4)):
+    stories = [change_while_stopped, *world.random.sample(STORIES, 4)]
+    if not world.resource.health.configured:
+        # Only a crash shows a bad value, and nothing tells it from an outage.
+        application.exits_on_trouble = True
+        stories = [story for story in stories if story is not change_during_an_outage]
+    if world.resource.reload.cmd == "systemctl restart app":  # it starts a stopped unit
+        stories = [story for story in stories if story is not change_while_stopped]
+        world.put("good")
+        world.run(ENOUGH_S)
+    if application.notifies:  # a stop fails the call of systemctl, which is rolled back
+        stories = [story for story in stories if story is not stop_during_a_change]
+    for story in stories:
         try:
             story(world, application)
             assert max(application.disturbances.values(), default=0) <= 4, application.disturbances

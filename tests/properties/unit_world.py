@@ -43,6 +43,7 @@ class Application:
         self.notifies = world.random.random() < 0.5
         self.exits_on_trouble = world.random.random() < 0.5
         self.is_stopped = True
+        self.stops_at = math.inf
         self.has_database = True
         self.pid, self.value, self.started_at, self.exits_at = 100, None, 0.0, math.inf
         self.recent_starts = []
@@ -51,7 +52,7 @@ class Application:
 
     @property
     def state(self):
-        if self.is_stopped:
+        if self.is_stopped or self.started_at < self.stops_at <= self.world.now:
             return "inactive"
         if self.world.now >= self.exits_at:
             return "failed"
@@ -83,6 +84,7 @@ class Application:
 
     def run(self, command, *, timeout_s, env=None):
         """Stands for `commands.run`."""
+        command = command.split() if isinstance(command, str) else command
         is_alive = self.state in ("active", "activating")
         if command == ("ask",):
             return Result(0 if self.answer else 1, "")
@@ -105,16 +107,18 @@ class Application:
 
 
 class UnitWorld:
-    """`agent_stops_at`: the agent is restarted in its first wait after this time."""
+    """`agent_stops_at`: the agent is restarted in its first wait after this time; `reboots`: the host."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, resource=RESOURCE):
+        self.resource = resource
+        self.reboots = False
         self.random = Random(seed)
         self.now = 1000.0
         self.agent_stops_at = math.inf
         self.value = ""
         self.files, self.store = MemoryFiles(), Cluster(7)
         self.application = Application(self)
-        self.config = replace(configuration(), resources=(RESOURCE,))
+        self.config = replace(configuration(), resources=(resource,))
         self.start_agent()
 
     def start_agent(self):
@@ -123,7 +127,7 @@ class UnitWorld:
         executor.service_watch = ServiceWatch(executor._observer, self._is_alive)
         self.applier = ResourceApplier(self.config, plugins, executor)
         self.scheduler = Scheduler(Retry(), 300.0, "retry", random=self.random.random, clock=self.time)
-        self.scheduler.set_resources([RESOURCE], self.now)
+        self.scheduler.set_resources([self.resource], self.now)
 
     def time(self):
         return self.now
@@ -142,7 +146,7 @@ class UnitWorld:
     def put(self, quality):
         self.value = f"{quality} {self.store.revision}"
         self.store.put("/p/value", self.value)
-        self.scheduler.changed(RESOURCE, self.now)
+        self.scheduler.changed(self.resource, self.now)
 
     def run(self, seconds):
         end = self.now + seconds
@@ -159,10 +163,14 @@ class UnitWorld:
 
     def _finish(self, done):
         assert "unexpected" not in str(done.result), done.result
-        self.scheduler.finished(RESOURCE, done.result, self.now, pending=done.pending)
+        self.scheduler.finished(self.resource, done.result, self.now, pending=done.pending)
         if self.now > self.agent_stops_at:
             self.agent_stops_at = math.inf
             self.start_agent()
+            if self.reboots:
+                self.reboots, self.application.is_stopped, self.application.recent_starts = False, True, []
+                self.run(1.0)
+                self.application.start()
 
     def _sleep(self, seconds):
         self.now += seconds

@@ -183,6 +183,16 @@ def test_a_restart_of_the_agent_while_applications_start(judge):
 
 
 @whole_table
+def test_a_reboot_during_a_bad_change(judge):
+    """The boot adds its own start to the agent's four."""
+    with judge.event("bad2", starts=5, state="ROLLED_BACK", boots=True):
+        judge.put("bad2")
+        judge.host.wait_for("grep -q bad2 /etc/judge/slow.env && sleep 2")
+        judge.shut_down()
+        judge.host.start()
+
+
+@whole_table
 def test_a_boot_after_a_change(judge):
     with judge.event("rotated", starts=1, boots=True):
         judge.shut_down()
