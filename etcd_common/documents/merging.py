@@ -13,6 +13,8 @@ Keys = Mapping[bytes, bytes]
 _Items = dict[int, set[bytes]]
 """The keys of each item of a list."""
 _ITEM = re.compile(rb"/(0|[1-9][0-9]{0,5})(?=/|\Z)|\[([0-9]{1,6})\]")
+# A dot before a digit is a part of an address or a version, and begins no item of a list.
+_SEPARATOR = re.compile(rb"[./]?\[|[.:](?![0-9])")
 
 
 def without_replaced_lists(
@@ -46,6 +48,27 @@ def merged(lower: Keys, upper: Keys, form: str) -> dict[bytes, bytes]:
         if key not in upper_folders and added.keys().isdisjoint(_folders([key]))
     }
     return kept | added
+
+
+def respelled(
+    lower: Keys, upper: Keys, without_lists: Callable[[Keys, Keys], Keys] = without_replaced_lists
+) -> set[bytes]:
+    """Return the keys of `lower` that `upper` overrides only for a reader such as Spring or .NET.
+
+    For those, `a.max-size` or `A:MaxSize` is `a/maxSize`. `without_lists` is the rule for lists.
+    """
+    names = {key: _relaxed(key) for key in lower}
+    relaxed_upper = {_relaxed(key): value for key, value in upper.items()}
+    kept = without_lists(dict.fromkeys(names.values(), b""), relaxed_upper)
+    # A document that has two spellings itself means two settings by them.
+    added = {_relaxed(key) for key in upper.keys() - lower.keys() if upper[key] != b"{}"}
+    overridden = added | _lists(relaxed_upper).keys()
+    remaining = without_lists(lower, upper).keys() - upper.keys() - set(_folders(upper))
+    return {key for key in remaining if names[key] in overridden or names[key] not in kept}
+
+
+def _relaxed(key: bytes) -> bytes:
+    return _SEPARATOR.sub(b"/", key).translate(None, b"]-_").lower()
 
 
 def _folders(keys: Iterable[bytes]) -> Iterator[bytes]:

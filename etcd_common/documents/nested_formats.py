@@ -65,10 +65,13 @@ def read(
     return combined(documents, profiles, form)
 
 
-def write(form: str, keys: Mapping[bytes, bytes], quotes: str | None = None) -> str:
+def write(
+    form: str, keys: Mapping[bytes, bytes], quotes: str | None = None, *, allows_dots: bool = False
+) -> str:
     """Write keys as a nested document.
 
-    keys: without their prefix. Raises TextError with the key that the format cannot hold.
+    keys: without their prefix. allows_dots: in names of .properties, which an import would split there.
+    Raises TextError with the key that the format cannot hold.
     """
     entries, syntax = list(nested.paths_of(keys)), _SYNTAXES.get(form)
     values, names = syntax.quotes(quotes) if syntax else _quotes(_is_never, _is_never, quotes)
@@ -77,7 +80,9 @@ def write(form: str, keys: Mapping[bytes, bytes], quotes: str | None = None) -> 
     if syntax:
         return syntax.write(nested.document_of(entries, values, names))
     entries = [Entry(tuple(map(names.written, path)), values.written(text), 0) for path, text, _ in entries]
-    nested.keys_of(entries)  # refuses two names that differed only by their quotes
+    if allows_dots:
+        entries = [entry._replace(path=tuple(".".join(entry.path).split("."))) for entry in entries]
+    nested.keys_of(entries)  # refuses two names that differed only by their quotes or dots
     return "".join(map(_property_line, entries))
 
 

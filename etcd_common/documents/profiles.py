@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from etcd_common.display import printable
-from etcd_common.documents.merging import Keys, merged, without_replaced_lists
+from etcd_common.documents.merging import Keys, merged, respelled, without_replaced_lists
 from etcd_common.textfiles import TextError
 
 _DEFAULT = "default"
@@ -38,7 +38,9 @@ def combined(documents: Sequence[Document], profiles: Collection[str], form: str
             continue
         condition = _setting(document.keys, _CONDITION)
         own = {key: value for key, value in document.keys.items() if key not in condition}
-        result = merged(without_replaced_lists(_without_respelled(keys, own), own), own, form)
+        result = merged(without_replaced_lists(keys, own), own, form)
+        for key in respelled(keys, own) & result.keys():
+            del result[key]
         if not profiles and (overridden := keys.items() - result.items()):
             raise TextError(
                 f"this document overrides {printable(min(overridden)[0])} of an earlier one; give "
@@ -85,20 +87,6 @@ def _applies(document: Document, active: Collection[str]) -> bool:
     return not expression or any(
         all(holds(term.strip()) for term in choice.split("&")) for choice in expression.split("|")
     )
-
-
-def _without_respelled(lower: Keys, upper: Keys) -> Keys:
-    """Drop the settings that `upper` spells in another way: for Spring, `a.b: 1` is `a: {b: 1}`."""
-
-    def setting_of(key: bytes) -> bytes:
-        return re.split(rb"/[0-9]+(?:/|\Z)|\[[0-9]", key)[0]
-
-    spellings = {_dotted(name): name for name in map(setting_of, upper)}
-    return {
-        key: value
-        for key, value in lower.items()
-        if spellings.get(_dotted(setting_of(key))) in (None, setting_of(key))
-    }
 
 
 def _setting(keys: Keys, name_pattern: str) -> Keys:

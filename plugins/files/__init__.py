@@ -39,6 +39,7 @@ class Settings:
     mapping: str = ""
     quotes: str = ""
     layer_lists: str = ""
+    layer_names: str = ""
 
 
 def settings_of(resource: Resource) -> Settings | None:
@@ -57,6 +58,7 @@ def settings_of(resource: Resource) -> Settings | None:
         mapping=table.take("mapping", tables.choice("nested", "json"), ""),
         quotes=table.take("quotes", tables.choice("drop", "keep"), ""),
         layer_lists=table.take("layer_lists", tables.choice("replace", "merge"), ""),
+        layer_names=table.take("layer_names", tables.choice("relaxed", "exact"), ""),
     )
     table.finish()
     return settings
@@ -91,7 +93,12 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
     def document(view: View, top: str | None, form: str) -> str:
         if is_nested or form == "properties":
             return documents.text(
-                view, start(top), form, quotes=settings.quotes, layer_lists=settings.layer_lists
+                view,
+                start(top),
+                form,
+                quotes=settings.quotes,
+                layer_lists=settings.layer_lists,
+                layer_names=settings.layer_names,
             )
         data = tree(view, top)
         if not settings.mapping and settings.types == "json":
@@ -105,7 +112,7 @@ def _functions(settings: Settings) -> Mapping[str, Callable[..., Any]]:
 
     def leaves(view: View, top: str | None = None) -> list[tuple[tuple[str, ...], str]]:
         if is_nested:
-            return documents.leaves(view, start(top), settings.layer_lists)
+            return documents.leaves(view, start(top), settings.layer_lists, settings.layer_names)
         return list(model.leaves(view, start(top)))
 
     def environment(view: View, top: str | None = None) -> str:
@@ -139,6 +146,10 @@ def agent_check_settings(resource: Resource) -> Problem | None:
     settings = settings_of(resource)
     if settings and settings.mapping == "nested" and settings.types == "text":
         return Problem('plugins.files.types = "text" needs mapping = "json"')
-    if settings and settings.mapping != "nested" and (settings.quotes or settings.layer_lists):
-        return Problem('plugins.files.quotes and layer_lists need mapping = "nested"')
+    if (
+        settings
+        and settings.mapping != "nested"
+        and (settings.quotes or settings.layer_lists or settings.layer_names)
+    ):
+        return Problem('plugins.files.quotes, layer_names and layer_lists need mapping = "nested"')
     return None

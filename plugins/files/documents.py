@@ -25,13 +25,13 @@ _LOADERS: Mapping[str, Callable[[str], Any]] = {
 _NAMED = 10
 
 
-def text(view: View, top: str, form: str, *, quotes: str, layer_lists: str) -> str:
+def text(view: View, top: str, form: str, *, quotes: str, layer_lists: str, layer_names: str) -> str:
     """Return the file in the format ``form``. The last arguments are settings. Raises RenderError."""
-    keys = _keys(view, top, form, layer_lists)
+    keys = _keys(view, top, form, layer_lists, layer_names)
     if form != "properties" and (folders := nested.lists_with_gaps(keys)):
         warn(f"{printable(folders[0])} is written as a map, because its numbers have a gap")
     try:
-        return nested_formats.write(form, keys, quotes or None)
+        return nested_formats.write(form, keys, quotes or None, allows_dots=True)
     except nested.ForeignQuotesError as error:
         raise RenderError(
             f'{error.key} has quotes that {form} does not need; set plugins.files.quotes = "drop" if the '
@@ -41,10 +41,10 @@ def text(view: View, top: str, form: str, *, quotes: str, layer_lists: str) -> s
         raise _refusal(view, top, error) from None
 
 
-def leaves(view: View, top: str, layer_lists: str) -> list[tuple[tuple[str, ...], str]]:
+def leaves(view: View, top: str, layer_lists: str, layer_names: str) -> list[tuple[tuple[str, ...], str]]:
     """Return the path and the value of each key, for a format without levels. Raises RenderError."""
     try:
-        entries = nested.paths_of(_keys(view, top, "properties", layer_lists))
+        entries = nested.paths_of(_keys(view, top, "properties", layer_lists, layer_names))
         return [(entry.path, entry.value) for entry in entries]
     except TextError as error:
         raise _refusal(view, top, error) from None
@@ -53,7 +53,7 @@ def leaves(view: View, top: str, layer_lists: str) -> list[tuple[tuple[str, ...]
 def warn_of_differences(view: View, top: str, form: str, written: Mapping[str, Any]) -> None:
     """Warn if the data ``written`` by the mapping "json" is not that of the file which the keys stand for."""
     try:
-        imported = _LOADERS[form](nested_formats.write(form, _keys(view, top, form, "replace"), "keep"))
+        imported = _LOADERS[form](nested_formats.write(form, _keys(view, top, form, "replace", ""), "keep"))
     except (ValueError, yaml.YAMLError):  # no valid file gives these keys
         return
     if paths := list(_differences(written, imported, top.rstrip("/"))):
@@ -77,7 +77,7 @@ def _differences(written: Any, imported: Any, path: str) -> Iterator[str]:
         yield path
 
 
-def _keys(view: View, top: str, form: str, layer_lists: str) -> dict[bytes, bytes]:
+def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -> dict[bytes, bytes]:
     """Return the keys below ``top`` of all layers, sorted."""
 
     def keeps_list(name: bytes) -> bool:
@@ -88,6 +88,11 @@ def _keys(view: View, top: str, form: str, layer_lists: str) -> dict[bytes, byte
             )
         return not layer_lists
 
+    def without_lists(lower: merging.Keys, upper: merging.Keys) -> merging.Keys:
+        if layer_lists == "merge":
+            return lower
+        return merging.without_replaced_lists(lower, upper, lambda name: not layer_lists)
+
     start = top.rstrip("/") + "/"
     keys: dict[bytes, bytes] = {}
     for layer in view.layers():
@@ -95,9 +100,18 @@ def _keys(view: View, top: str, form: str, layer_lists: str) -> dict[bytes, byte
             key.removeprefix(start).encode(errors="surrogateescape"): value
             for key, value in layer.stored_values(start).items()
         }
+        respelled = merging.respelled(keys, own, without_lists) if keys else set()
         if layer_lists != "merge":
             keys = merging.without_replaced_lists(keys, own, keeps_list)
         keys = merging.merged(keys, own, form)
+        if layer_names == "relaxed":
+            keys = {key: value for key, value in keys.items() if key not in respelled}
+        elif not layer_names and (doubled := sorted(respelled & keys.keys())):
+            warn(
+                f"a later layer spells {', '.join(map(printable, doubled[:_NAMED]))} in another way, so the "
+                'file has both values; set plugins.files.layer_names to "relaxed" to keep only the later one '
+                '(for Spring and .NET), or to "exact" if they are different settings'
+            )
     return dict(sorted(keys.items()))
 
 

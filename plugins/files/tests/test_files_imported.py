@@ -8,6 +8,7 @@ from random import Random
 import javaproperties
 import pytest
 
+from etcd_agent import RenderError
 from etcd_agent.model import omissions
 from etcd_common.documents.nested_formats import read
 from tests.plugin_support import functions_of, resource_of, view_of
@@ -92,3 +93,48 @@ def test_a_resource_without_a_mapping_keeps_its_output_and_warns():
     text, (warning,) = on_host("yaml", *layers, lists=True)
     assert text == "a%2Fb: 1\nc: '0.50'\nd:\n- 9\n- 2\ne: 1\n" and " in /a%2Fb, /c, /d; " in warning
     assert on_host("yaml", *layers, lists=True, mapping="json") == (text, [])
+
+
+@pytest.mark.parametrize(
+    ("lower", "upper"),
+    [
+        ("a.b.c: 1", "a: {b: {c: 9}}"),
+        ("a: {b: {c: 1}}", "a: {b.c: 9}"),
+        ("Logging: {Level: 1}", "logging: {level: 9}"),
+        ("Logging: {Level: 1}", "'Logging:Level': 9"),
+        ("max-size: 1", "maxSize: 9"),
+        ("max_size: 1", "max-size: 9"),
+        ("a: {'[b.c]': 1}", "a.b.c: 9"),
+        ("a.b: [1, 2]", "a: {b: [9]}"),
+        ("a.b: [1, 2]", "a: {b: []}"),
+        ("a.b: x,y", "a: {b: [9]}"),
+        ("a: [1, 2]", "A[0]: 9"),
+    ],
+)
+def test_a_layer_spells_a_name_in_another_way(lower, upper):
+    layers = imported("yaml", f"{lower}\nz: 1"), imported("yaml", upper)
+    both, (warning,) = on_host("yaml", *layers, mapping="nested")
+    assert next(iter(layers[0])) in warning and "layer_names" in warning
+    assert imported("yaml", both) == layers[0] | layers[1]
+    assert on_host("yaml", *layers, mapping="nested", layer_names="exact") == (both, [])
+    text, warnings = on_host("yaml", *layers, mapping="nested", layer_names="relaxed")
+    assert (imported("yaml", text), warnings) == (layers[1] | {"z": "1"}, [])
+
+
+@pytest.mark.parametrize(
+    ("lower", "upper"),
+    [
+        ({"level/org.web": "1"}, {"level/org": "9"}),
+        ({"hosts/10.0.0.1": "1"}, {"hosts/10.0.0.2": "9"}),
+        ({"http_proxy": "1", "HTTP_PROXY": "1"}, {"http_proxy": "9"}),
+    ],
+)
+def test_similar_names_are_different_settings(lower, upper):
+    text, warnings = on_host("json", lower, upper, mapping="nested", layer_names="relaxed")
+    assert (imported("json", text), warnings) == (lower | upper, [])
+
+
+def test_properties_take_names_with_dots():
+    assert on_host("properties", {"level/org.web": "1"}) == ("level.org.web=1\n", [])
+    with pytest.raises(RenderError, match="a/b is there twice"):
+        on_host("properties", {"a.b": "1", "a/b": "2"})
