@@ -111,6 +111,10 @@ class Sample:
         old_folder = os.path.dirname(self.target)
         if old_folder.endswith(".service.d") and folder.endswith(".d"):  # the unit of a drop-in
             moved[Path(old_folder).stem] = Path(folder).stem
+        if self.target.endswith(".cfg"):
+            # HAProxy loads a folder's *.cfg. In the folder of its main file it would load that one twice.
+            loads_folder = target.endswith(".cfg") and folder != os.path.dirname(old_folder)
+            moved[old_folder] = folder if loads_folder else target
         if kind := _FORMATS.get(Path(target).suffix):
             moved["files:json.j2"] = f"files:{kind}.j2"
         _replace_values(document, moved)

@@ -83,9 +83,10 @@ def with_staged_data(found: Mapping[str, str], staged: Staged, directory: str) -
 
 def expanded(entry: str, staged: Collection[str]) -> list[str]:
     """A file, or the future ``*.cfg`` of a folder."""
-    if not os.path.isdir(entry):
-        return [entry]
     real = os.path.realpath(entry)
-    names = {name for name in os.listdir(entry) if name.endswith(".cfg") and not name.startswith(".")}
-    names |= {os.path.basename(path) for path in staged if os.path.dirname(path) == real}
+    names = {os.path.basename(path) for path in staged if os.path.dirname(path) == real}
+    if os.path.isdir(entry):
+        names |= {name for name in os.listdir(entry) if not name.startswith(".")}
+    elif not names:
+        return [entry]
     return [os.path.join(entry, name) for name in sorted(names) if name.endswith(".cfg")]

@@ -22,3 +22,8 @@ def test_timeouts(tmp_path, main, expected):
     files |= plugin_module("haproxy").agent_adapt(resource, files, {}, snapshot_of(keys)).files
     lines = files[dest].decode().splitlines()
     assert [line.removeprefix("    timeout ") for line in lines if "timeout" in line] == expected
+
+
+def test_a_folder_that_does_not_exist_yet_has_its_staged_files(tmp_path):
+    staged = [f"{tmp_path}/conf.d/a.cfg"]
+    assert plugin_module("haproxy.check").expanded(f"{tmp_path}/conf.d", staged) == staged

@@ -191,3 +191,17 @@ def test_the_commands_that_prepare_a_service_are_printed_only_for_their_folder()
     sample = samples()["haproxy"]
     assert "-f /etc/haproxy/conf.d" in "\n".join(sample.preparation(sample.target))
     assert [line[0] for line in sample.preparation("/srv/a.cfg")] == ["#"]
+
+
+@pytest.mark.parametrize(
+    ("target", "checked"),
+    [
+        ("/etc/haproxy/conf.d/etcd-py-agent.cfg", "/etc/haproxy/conf.d"),
+        ("/srv/haproxy.d/a.cfg", "/srv/haproxy.d"),
+        ("/srv/haproxy.d/a.conf", "/srv/haproxy.d/a.conf"),
+        ("/etc/haproxy/a.cfg", "/etc/haproxy/a.cfg"),
+    ],
+)
+def test_haproxy_is_checked_with_the_folder_that_it_loads(target: str, checked: str) -> None:
+    resource = tomllib.loads(samples()["haproxy"].adapted("/haproxy", target).text)
+    assert resource["plugins"]["haproxy"]["conf"] == ["/etc/haproxy/haproxy.cfg", checked]
