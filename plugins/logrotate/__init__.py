@@ -10,6 +10,7 @@ import re
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
 from etcd_agent import Problem, Resource, Staged, Table, hookimpl, syntax, tables, templates_beside
 
@@ -23,6 +24,8 @@ SYNTAX = syntax.Syntax(
 )
 _LEVELS = ("/", "/logs/*")
 _CONF = "/etc/logrotate.conf"
+_COMPLAINT = "^error: |^warning: .*:[0-9]+ "
+_DUPLICATE = "duplicate log entry"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,12 +69,39 @@ def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
         defaults.write(main_file.global_directives(settings.conf, files[0].dest))
         defaults.flush()
         problem = _check(settings, resource, staged, [defaults.name, *paths])
+        duplicate = _check_duplicates(settings, resource, staged, defaults.name)
     # The agent's unit may not permit the host's `su`. Most entries can be checked without it.
     if problem and "error switching e" in problem.message and not _check(settings, resource, staged, paths):
+        return duplicate
+    return problem or duplicate
+
+
+def _check_duplicates(
+    settings: Settings, resource: Resource, staged: Staged, defaults: str
+) -> Problem | None:
+    """Refuse a log that another included file names. Other errors of those files are ignored."""
+    files = service.files_of(resource, staged, f"{NAME}:logrotate.conf.j2")
+    paths = [file.path for file in files]
+    replaced = {
+        Path(path).resolve() for path in (*paths, *staged.removed, *(file.dest for file in staged.files))
+    }
+    included = main_file.included_beside(settings.conf, files[0].dest)
+    others = [path for path in included if path.resolve() not in replaced]
+    if not others or any(b"ignoreduplicates" in Path(path).read_bytes() for path in paths):
         return None
-    return problem
+    # In a folder logrotate skips names such as *.rpmsave. It reports a duplicate at the later entry.
+    with tempfile.TemporaryDirectory(prefix="logrotate.d-") as folder:
+        for other in others:
+            Path(folder, other.name).symlink_to(other)
+        own = "|".join(re.sub(r"[^\w/]", ".", path) for path in paths)
+        problem = _check(
+            settings, resource, staged, [defaults, folder, *paths], f"^error: ({own}):[0-9]+ {_DUPLICATE}"
+        )
+    return problem if problem and _DUPLICATE in problem.message else None
 
 
-def _check(settings: Settings, resource: Resource, staged: Staged, paths: list[str]) -> Problem | None:
+def _check(
+    settings: Settings, resource: Resource, staged: Staged, paths: list[str], complaint: str = _COMPLAINT
+) -> Problem | None:
     command = (settings.program, "--debug", "--state", "/dev/null", *paths)
-    return service.check(resource, staged, command, "^error: |^warning: .*:[0-9]+ ")
+    return service.check(resource, staged, command, complaint)

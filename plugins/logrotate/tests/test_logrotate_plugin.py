@@ -162,3 +162,16 @@ def test_the_directives_that_an_included_file_inherits(tmp_path: Path) -> None:
     read = plugin_module("logrotate.main_file").global_directives
     assert read(f"{tmp_path}/conf", "/own/file").split() == ["su", "root", "adm"]
     assert read(f"{tmp_path}/conf", "/elsewhere/file") == ""
+
+
+def test_a_log_that_another_file_rotates_is_refused(tmp_path: Path) -> None:
+    folder, main = tmp_path / "logrotate.d", tmp_path / "main"
+    main.write_text(f"include {folder}\n")
+    write(folder, {"/logs/app/paths": "own"}, conf=str(main))
+    for name, log in {"rsyslog": "syslog", "twice": "syslog", "conf.rpmsave": "own"}.items():
+        (folder / "logs" / log).touch()
+        (folder / name).write_text(f"{folder}/logs/{log} {{\n}}\n")
+        (folder / name).chmod(0o644)
+    assert "/ow?\n" in write(folder, {"/logs/app/paths": "ow?"}, conf=str(main)).read_text()
+    with pytest.raises(CheckError, match=f"duplicate log entry for {folder}/logs/syslog"):
+        write(folder, {"/logs/app/paths": "sys*"}, conf=str(main))
