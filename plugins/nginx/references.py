@@ -22,9 +22,10 @@ from . import blocks, fields, grammar, names
 from .configuration import Configuration, Directive, File
 
 PASSES = ("proxy_pass", "fastcgi_pass", "uwsgi_pass", "scgi_pass", "grpc_pass", "memcached_pass")
-# Marks a name that never had keys. It may be a host after all, so it is looked up again in each pass.
+# These mark a name that never had keys. It may be a host after all, so it is looked up again in each pass.
 _NO_HOST = " # neither keys nor a host"
-_UPSTREAM = re.compile(rf"^upstream (\S+) {{({_NO_HOST})?\n(?: .*\n|\n)*?}}\n", re.MULTILINE)
+_UNRESOLVED = " # registered instances; the DNS lookup of this name failed"
+_UPSTREAM = re.compile(rf"^upstream (\S+) {{({_NO_HOST}|{_UNRESOLVED})?\n(?: .*\n|\n)*?}}\n", re.MULTILINE)
 _VARIABLE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
 _PATH_VARIABLES = ("uri", "request_uri", "document_uri")
 _TABLES = ("map", "geo", "split_clients")
@@ -118,7 +119,7 @@ def _missing(
             found[name.lower()] = (name, "")
         # While DNS fails, nginx still serves with the address that it has for a real host.
         elif answers[name].is_unknown or (answers[name].problem and (name in known or is_registered)):
-            found[name.lower()] = (name, _NO_HOST)
+            found[name.lower()] = (name, _UNRESOLVED if is_registered else _NO_HOST)
         elif is_registered:  # whoever may register a service must not get the traffic of a real host
             warn(
                 f"{name} is a host in DNS, so the instances of the service {name} are not used; "
