@@ -92,6 +92,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
     It continues to follow in a forked child, and a `with` block starts it again after `close`.
     """
 
+    _kind = "live configuration"  # for the log
+    _follow_class: type[BaseFollow] = BaseFollow
+
     def __init__(
         self,
         client: BaseClient[Any],
@@ -110,7 +113,9 @@ class BaseLiveConfig(Scope, VersionedMapping):
         if not layers:
             check(prefix=prefix)
             self._name = self._prefix = to_bytes(prefix or b"")
-            self._new_follow = partial(BaseFollow, client, self._prefix, idle_timeout_s=idle_timeout_s)
+            self._new_follow = partial(
+                self._follow_class, client, self._prefix, idle_timeout_s=idle_timeout_s
+            )
         elif prefix is not None or isinstance(layers, str):
             raise TypeError("layers: expected a list of str, and no prefix")
         else:
@@ -159,7 +164,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
             copied = await self._runtime.offload(self._copy.load) if self._copy else None
             if copied is None:
                 raise
-            logger.warning("live configuration %r: %s; using the stale local copy", self._name, error)
+            logger.warning("%s %r: %s; using the stale local copy", self._kind, _text(self._name), error)
             self._replacements = _NOT_LOADED
             if self._reported is None:  # Values from before a `close` are at least as new as the copy.
                 revision, values = copied
@@ -279,7 +284,7 @@ class BaseLiveConfig(Scope, VersionedMapping):
             except Closed:
                 return
             except EtcdError as error:
-                logger.warning("live configuration %r: %s; keeping the last values", self._name, error)
+                logger.warning("%s %r: %s; keeping the last values", self._kind, _text(self._name), error)
                 await self._runtime.wait(stopping, backoff.next_s())
                 continue
             if item is None:

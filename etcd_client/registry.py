@@ -27,6 +27,7 @@ from typing import Any
 
 from etcd_client._background import Background
 from etcd_client._discovery import drain, formats
+from etcd_client._discovery.follow import ServiceFollow
 from etcd_client._fork import ProcessLock
 from etcd_client._registered_key import RegisteredKey
 from etcd_client.arguments import check, check_given
@@ -205,6 +206,13 @@ class _Parsed:
     serving: tuple[Endpoint, ...]
 
 
+class _LiveRegistrations(BaseLiveConfig):
+    """The keys of a service."""
+
+    _kind = "service"
+    _follow_class = ServiceFollow
+
+
 class BaseService(Scope):
     """The endpoints below `prefix` (end it with "/"), kept current by a thread or task until `close`.
 
@@ -232,7 +240,7 @@ class BaseService(Scope):
         self._next = client.random.randrange(1 << 16)
         self._parsed = _Parsed({}, (), ())
         self._reported: tuple[Endpoint, ...] | None = None  # the last argument of `on_change`
-        self._live = BaseLiveConfig(
+        self._live = _LiveRegistrations(
             client, prefix, self._changed, idle_timeout_s=idle_timeout_s, cache_file=cache_file
         )
         self._constructed()

@@ -44,6 +44,7 @@ from etcd_client import (
     WatchBatch,
     ops,
 )
+from etcd_client._discovery.grace import PROBE_INTERVAL_S, RELIST_INTERVAL_S, WAITING, Grace
 from etcd_client._tools.secrets import Secrets, read_secrets
 from etcd_client.connection.transport import Transport
 from etcd_client.errors import BadAnswer
@@ -356,38 +357,6 @@ def changes(batch: WatchBatch) -> Iterator[tuple[str, Entry | None]]:
         yield key_text(kv.key), entry
 
 
-class _ExpiryCheck:
-    """Has the store confirm that keys with a lease are gone, for one watch after the list ``listed``.
-
-    A host whose packets get lost still hears that its registrations expire. Its watch then stalls until well
-    after they are back, so the agent would drop instances that are healthy.
-    """
-
-    def __init__(self, store: Store, tops: Sequence[str], listed: Snapshot) -> None:
-        self._store = store
-        self._tops = tops
-        self._leased = {key for key, entry in listed.entries.items() if entry.leased}
-        self._confirmed_revision = listed.revision
-
-    def is_outdated(self, batch: WatchBatch) -> bool:
-        """Whether a new list must replace this batch and its watch. Raises StoreError."""
-        gone = []
-        for key, entry in dict(changes(batch)).items():
-            if entry is None and key in self._leased:
-                gone.append(key)
-            self._leased.discard(key)
-            if entry is not None and entry.leased and any(in_subtree(key, top) for top in self._tops):
-                self._leased.add(key)
-        if not gone or batch.revision <= self._confirmed_revision:  # One read serves a burst of deletions.
-            return False
-        asked_s = time.monotonic()
-        present = self._store.read(gone[:_MOST_RANGES])
-        self._confirmed_revision = present.revision
-        may_have_stalled = time.monotonic() - asked_s > _PATIENCE_S
-        is_back = any(entry.mod_revision > batch.revision for entry in present.entries.values())
-        return is_back or may_have_stalled
-
-
 class Follower(threading.Thread):
     """Follows the subtrees ``tops``, all of them below ``above``, and reports from its own thread.
 
@@ -395,6 +364,7 @@ class Follower(threading.Thread):
     ``on_trouble()`` when the store becomes unreachable. In this order they give the keys at each revision.
     ``denied``: the store's user may not read everything below ``above``. ``rejected``: the last attempt
     failed because the API is not served, or not to this user. ``quiet``: the caller logs the trouble.
+    ``grace`` holds reports back after an outage, while expired registrations may still return.
     """
 
     def __init__(
@@ -409,6 +379,7 @@ class Follower(threading.Thread):
         on_batch: Callable[[WatchBatch], None],
         on_trouble: Callable[[], None],
         quiet: bool = False,
+        grace: Grace[str] | None = None,
     ) -> None:
         super().__init__(name=f"follow {above or '/'}", daemon=True)
         self.above = above
@@ -426,6 +397,8 @@ class Follower(threading.Thread):
         self._list_error: StoreError | None = None
         self._lost_at_s: float | None = None
         self._quiet = quiet
+        self._grace: Grace[str] = grace or Grace()
+        self._is_probing = False
         self.denied = False
         self.rejected = False
 
@@ -436,6 +409,8 @@ class Follower(threading.Thread):
         """
         if self._list_error is not None:
             return str(self._list_error)
+        if self._grace.is_waiting:
+            return f"store: {WAITING}"
         watch = self._watch
         lost = watch.last_error if watch is not None else None
         if lost is None:
@@ -483,10 +458,15 @@ class Follower(threading.Thread):
             snapshot = self._store.read(self.tops, self.above)
         except StoreError as error:
             self._note_denied(error.__cause__)
+            self._grace.note_failed_listing()
             raise
         if self._list_error is not None:
             logger.info("store: answers again at revision %d", snapshot.revision)
         self._list_error, self.rejected = None, False
+        has_lease = {key: self._is_leased(key, entry) for key, entry in snapshot.entries.items()}
+        if not self._grace.accept_listing(has_lease, time.monotonic()):
+            self._stopping.wait(RELIST_INTERVAL_S)
+            return
         self._on_list(snapshot)
         if self._watching:
             self._follow(snapshot, replacements)
@@ -498,15 +478,18 @@ class Follower(threading.Thread):
 
         ``replacements`` is the value before the list: list and watch must be of the same store.
         """
-        expiry_check = _ExpiryCheck(self._store, self.tops, listed)
+        self._start_probing()
         with self._lock:
             if self._wake.is_set():
                 return
             watch = self._watch = self._store.watch(self.above, self.tops, listed.revision + 1)
         try:
             for batch in watch if self._store.replacements == replacements else ():
-                if expiry_check.is_outdated(batch):
+                if self._grace.is_cut_off(time.monotonic()):
                     return
+                has_lease = {key: self._is_leased(key, entry) for key, entry in changes(batch)}
+                self._grace.note_changes(has_lease, time.monotonic())
+                self._start_probing()
                 self._on_batch(batch)
         except (Compacted, Lagging) as error:
             # A compaction is usual for keys that rarely change. A lag has been logged.
@@ -518,6 +501,25 @@ class Follower(threading.Thread):
             with self._lock:
                 self._watch = None
             watch.cancel()
+
+    def _is_leased(self, key: str, entry: Entry | None) -> bool:
+        """Whether the key has a lease and is followed; the watch also reports its neighbours."""
+        return entry is not None and entry.leased and any(in_subtree(key, top) for top in self.tops)
+
+    def _start_probing(self) -> None:
+        if self._grace.leased and not self._is_probing:
+            self._is_probing = True
+            threading.Thread(target=self._probe, name=f"probe {self.above or '/'}", daemon=True).start()
+
+    def _probe(self) -> None:
+        """Read one registration at intervals, and list again when the store answers after a silence."""
+        while not self._stopping.wait(PROBE_INTERVAL_S):
+            if leased := self._grace.leased:
+                with suppress(StoreError):  # The watch reports a store that is away.
+                    self._store.read([min(leased)])
+                    self._grace.note_answer(time.monotonic())
+                    if self._grace.is_cut_off(time.monotonic()):
+                        self.relist()
 
     def _note_denied(self, error: BaseException | None) -> None:
         if isinstance(error, PermissionDenied) and self.above not in self.tops:

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import enum
 import logging
+import math
+import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -21,6 +23,7 @@ from etcd_agent.store.history import replaced
 from etcd_agent.store.keyspace import Mirror, in_subtree, watch_groups
 from etcd_agent.store.schema import schemas_of
 from etcd_client import WatchBatch
+from etcd_client._discovery.grace import Grace
 
 logger = logging.getLogger(__name__)
 
@@ -39,7 +42,7 @@ class Group:
     """The subtrees ``tops`` below ``above``: one watch, one mirror.
 
     ``refused`` is why the last list, from the cluster ``offered``, was refused; the batches after such a
-    list are ignored. ``rejected``: as of the follower.
+    list are ignored. ``rejected`` and ``grace``: as of the follower.
     """
 
     above: str
@@ -52,6 +55,7 @@ class Group:
     offered: int = 0
     accepts_any: bool = False
     rejected: bool = False
+    grace: Grace[str] = field(default_factory=Grace)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,11 +151,14 @@ class WatchGroups:
             self._start(group, config, store)
 
     def _start(self, group: Group, config: AgentConfig, store: Store) -> None:
+        if not config.watch:  # Silence between two lists is no outage.
+            group.grace = Grace(max_silence_s=math.inf)
         group.follower = Follower(
             store,
             group.above,
             minimal_ranges(group.tops),
             watch=config.watch,
+            grace=group.grace,
             quiet=config.backend.type == "etcd",
             retry=replace(config.backend.retry, attempts=0),
             on_list=lambda snapshot: self.put(GroupListed(group, snapshot)),
@@ -253,7 +260,7 @@ class WatchGroups:
         """A function that gives a pass the resource's keys at one revision; None until they have been listed.
 
         If one mirror holds all of them, these are its present keys. Otherwise the pass reads them
-        from the store.
+        from the store, and gets None while a follower waits for registrations that are missing there.
         """
         if not resource.ranges:
             return lambda: NO_KEYS
@@ -268,11 +275,19 @@ class WatchGroups:
             return lambda: snapshot
         floor = max(group.mirror.revision for group in groups.values())
 
-        def read() -> Snapshot:
+        def awaited_keys() -> set[str]:
+            cut_off = (group for group in groups.values() if group.grace.is_cut_off(time.monotonic()))
+            leased = (key for group in cut_off for key in group.grace.leased)
+            return {key for key in leased if any(in_subtree(key, top) for top in resource.ranges)}
+
+        def read() -> Snapshot | None:
+            awaited_before = awaited_keys()
             found = store.read(resource.ranges)
             if found.revision < floor and not self._accepts_any:
                 # The groups are listed again, which logs it.
                 raise ReplacedStoreError(replaced(found, floor))
+            if any(key not in found.entries for key in awaited_before | awaited_keys()):
+                return None  # The list that ends the wait starts another pass.
             return replace(found, schemas=schemas)
 
         return read
