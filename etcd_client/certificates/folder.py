@@ -28,6 +28,7 @@ from etcd_client.certificates.pem import (
     read_key,
     read_revocation_list,
     replace_file,
+    text_of,
     write_key,
 )
 
@@ -137,7 +138,8 @@ class Folder:
             raise CertificateError(
                 f"{key_path} does not exist: expected a CA, as created by `etcd-pyctl cert init-ca`"
             )
-        authority = Authority(read_certificates(self._file(name, "crt"))[0], read_key(key_path))
+        certificate, *above = read_certificates(self._file(name, "crt"))
+        authority = Authority(certificate, read_key(key_path), tuple(above))
         if authority.certificate.public_key() != authority.key.public_key():
             raise CertificateError(f"{key_path}: the key does not belong to {self._file(name, 'crt')}")
         return authority
@@ -165,7 +167,7 @@ class Folder:
         content = certificate.public_bytes(_PEM)
         record = self._file(name, "issued")
         replace_file(record, (content_of(record) if record.exists() else b"") + content)
-        replace_file(path, content)
+        replace_file(path, content + text_of(self._authority(name).chain).encode())
 
     def _publish(self, name: str, ending: str, content: bytes, what: str) -> Iterator[Written]:
         """Writes a CA's public file and its copies in the folders below."""

@@ -48,10 +48,20 @@ class Use(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A CA that can issue: its certificate and its key."""
+    """A CA that can issue: its certificate, its key, and the CAs above it as far as they are known."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
+    above: tuple[x509.Certificate, ...] = ()
+
+    @property
+    def is_intermediate(self) -> bool:
+        return self.certificate.issuer != self.certificate.subject
+
+    @property
+    def chain(self) -> tuple[x509.Certificate, ...]:
+        """What must follow an issued certificate, for those who trust only the root."""
+        return (self.certificate, *self.above) if self.is_intermediate else ()
 
     @property
     def name(self) -> str:
@@ -79,8 +89,17 @@ def new_authority(name: str, now: datetime.datetime, days: int) -> Authority:
 
 
 def renewed_authority(authority: Authority, now: datetime.datetime, days: int) -> Authority:
-    """The same name and key, valid from now on. The certificates that it has issued stay valid."""
-    certificate = _authority_certificate(authority.certificate.subject, authority.key, now, days)
+    """The same name and key, valid from now on. The certificates that it has issued stay valid.
+
+    Raises CertificateError for an intermediate CA.
+    """
+    if authority.is_intermediate:
+        raise CertificateError(
+            f"only {name_of(authority.certificate.issuer)!r} can renew the intermediate CA "
+            f"{authority.name!r}: have it reissued there, and replace its file"
+        )
+    identifier = extension(authority.certificate, x509.SubjectKeyIdentifier)
+    certificate = _authority_certificate(authority.certificate.subject, authority.key, now, days, identifier)
     return Authority(certificate, authority.key)
 
 
@@ -168,9 +187,13 @@ def name_of(subject: x509.Name) -> str:
 
 
 def _authority_certificate(
-    subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: datetime.datetime, days: int
+    subject: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    now: datetime.datetime,
+    days: int,
+    identifier: x509.SubjectKeyIdentifier | None = None,
 ) -> x509.Certificate:
-    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    identifier = identifier or x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     return (
         _builder(subject, subject, key.public_key(), now, _end(now, days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -248,6 +271,9 @@ def _key_usage(*, authority: bool) -> x509.KeyUsage:
 
 
 def _authority_identifier(authority: Authority) -> x509.AuthorityKeyIdentifier:
+    # Other programs derive the identifier from the key in other ways.
+    if identifier := extension(authority.certificate, x509.SubjectKeyIdentifier):
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier)
     return x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
 from cryptography import x509
@@ -55,6 +56,11 @@ def content_of(path: Path) -> bytes:
     except TextError as error:
         raise CertificateError(f"{path}: {error}") from None
     return content
+
+
+def text_of(certificates: Iterable[x509.Certificate]) -> str:
+    """Return the certificates in PEM."""
+    return b"".join(found.public_bytes(serialization.Encoding.PEM) for found in certificates).decode()
 
 
 def write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:

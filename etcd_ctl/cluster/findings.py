@@ -28,6 +28,7 @@ _RETENTION = "etcdpy_auto_compaction_retention"
 _EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
+_SETUP_CERTIFICATE = 'etcdpy_tls_certificate_days_left{file="/etc/etcd-py/certificates/server.crt"}'
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -321,12 +322,22 @@ def _clocks(cluster: Cluster) -> Iterator[Finding]:
             yield Finding(WARNING, "clock", text, f"timedatectl set-ntp true  # on {name}")
 
 
+def _is_from_setup(cluster: Cluster) -> bool:
+    """Whether the members renew their own certificates, as after `etcd-py setup`."""
+    return any(_SETUP_CERTIFICATE in member.metrics for member in cluster.members)
+
+
 def certificates(cluster: Cluster) -> Iterator[Finding]:
     for each in cluster.members:
         fix = (
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
             f"  # in the folder of the CA; then copy the changed files to {each.name}"
         )
+        if _is_from_setup(cluster):
+            fix = (
+                f"etcd-py renew  # on {each.name}; "
+                "if the CA expires, first have /etc/etcd-py/ca/ca.crt reissued"
+            )
         if each.status is None and each.fault == Fault.EXPIRED:
             yield Finding(CRITICAL, "certificate", f"{each.name}: {each.error}", fix)
         for name, days in each.metrics.items():
@@ -417,6 +428,11 @@ def _agent_certificates(cluster: Cluster) -> Iterator[Finding]:
             f"etcd-pyctl cert renew --within {_CERTIFICATE_DAYS} *.crt */*.crt"
             "  # in the folder of the CA; then copy the changed files to these hosts"
         )
+        if _is_from_setup(cluster):
+            fix = (
+                "cat /etc/etcd-py/certificates/ca.crt  # on a member, once the CA is reissued; "
+                "save it as /etc/etcd-py-agent/agent.login/ca.crt on these hosts"
+            )
         yield Finding(level, "certificate", text, fix)
 
 

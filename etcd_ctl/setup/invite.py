@@ -13,7 +13,6 @@ from pathlib import Path
 
 import click
 from cryptography.fernet import Fernet
-from cryptography.hazmat.primitives.serialization import Encoding
 
 from etcd_client._fleet.protocol.paths import host_key
 from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role
@@ -23,7 +22,7 @@ from etcd_client.admin.gateway import call
 from etcd_client.admin.permissions import ROOT, Permission
 from etcd_client.admin.users import Users
 from etcd_client.certificates.cluster import PEER_PORT, member_from
-from etcd_client.certificates.pem import read_certificates
+from etcd_client.certificates.pem import read_certificates, text_of
 from etcd_client.client import Client
 from etcd_common.display.streams import echo
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
@@ -67,8 +66,11 @@ def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
     files = {name: (CA_FOLDER / name).read_text() for name in CA_FILES}
     with settings.client(lasting=True) as client:
         invitation = _draft(settings, client, Kind.MEMBER, new.name)
-        if invitation.ca != _certificates_in(CA_FOLDER / "ca.crt"):
-            raise Failure("this host is a member of another cluster: use --profile member")
+        if invitation.ca not in _certificates_in(CA_FOLDER / "ca.crt"):
+            raise Failure(
+                "this host is a member of another cluster: use --profile member; "
+                "if you have just replaced its CA, run `etcd-py renew`"
+            )
         for known in client.member_list():
             # Both are equal if a join was interrupted.
             if known.name and (known.name == new.name) != (new.url(PEER_PORT) in known.peer_urls):
@@ -242,7 +244,7 @@ def _draft(settings: Settings, client: Client, kind: Kind, name: str) -> Invitat
 
 def _certificates_in(path: Path) -> str:
     """Return only the certificates of a PEM file, which may also hold a key."""
-    return "".join(found.public_bytes(Encoding.PEM).decode() for found in read_certificates(path))
+    return text_of(read_certificates(path))
 
 
 def _issue(

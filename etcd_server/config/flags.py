@@ -437,7 +437,7 @@ GROUPS: Final[dict[str, tuple[Flag, ...]]] = {
             "audit-log",
             "",
             "File for the audit log, one JSON line for each request, or journal for that of systemd; empty: "
-            "refused logins and permissions go to the server's log.",
+            "refused logins and permissions go to the server's log. etcd-py setup and join set a file.",
         ),
         _text(
             "audit-level",

@@ -71,18 +71,23 @@ def setup(
     if is_secured:
         echo(f"{name} is set up already.")
     else:
+        certificates.check(own.member, datetime.now(UTC))
         echo("The plan:", *(f"  {step}" for step in first_member.plan(own)))
+        if certificates.lacks_root():
+            echo(f"Append the root to {CA_FOLDER}/ca.crt, or all clients will need each renewal of this CA.")
     if dry_run:
         return
     if not is_secured:
         if not (yes or is_confirmed("Set up this member?")):
             raise SetupError("nothing was changed")
-        had_data, had_cas = own.has_data, (CA_FOLDER / "ca.crt").exists()
+        is_tried_alone = own.is_running and not unit.SETTINGS.exists()
+        may_be_restored = own.has_data and not is_tried_alone
+        had_cas = len(certificates.existing_cas()) > 1
         first_member.secure(own)
         if had_cas:
             echo(f'The CAs in {CA_FOLDER} were kept. For new ones, see "Replacing the CAs" in docs/setup.md.')
-        if had_data:
-            echo("After a restore, agents report failures until you run `etcd-py-agent accept-cluster`.")
+        if may_be_restored:
+            echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
     first_member.finish(own)
     echo(
         f"Keep a copy of {CA_FOLDER} in a safe place. To add hosts:",
@@ -129,8 +134,16 @@ def renew() -> None:
 
     etcd-py-renew.timer runs this on each member of `setup` and `join`.
     """
-    for path in certificates.renew(datetime.now(UTC)):
-        echo(f"renewed {path}")
+    try:
+        for path in certificates.renew(datetime.now(UTC)):
+            echo(f"renewed {path}")
+            if path.name == "ca.crt":
+                echo('Agents and people need a copy of it: see "Your company\'s CA" in docs/setup.md.')
+    finally:
+        _end_invitations()
+
+
+def _end_invitations() -> None:
     profile = profiles.load(MEMBER_PROFILE)
     try:
         with profile.client() as client:

@@ -65,7 +65,13 @@ def is_secured(unit: Unit) -> bool:
 
 def plan(unit: Unit) -> list[str]:
     """Return the steps, for a person to confirm."""
-    cas = "keep the existing CAs" if (CA_FOLDER / "ca.crt").exists() else "create two CAs"
+    match certificates.existing_cas():
+        case []:
+            cas = "create two CAs"
+        case [name]:
+            cas = f"keep {name}.crt, create the other CA"
+        case _:
+            cas = "keep the existing CAs"
     steps = [
         f"{cas} in {CA_FOLDER}, and issue certificates that a timer renews",
         f"turn on authentication, and save a login for this host's root in {MEMBER_PROFILE}",
@@ -96,7 +102,7 @@ def secure(unit: Unit) -> None:
         "listen-client-urls": f"{_LOOPBACK}:{CLIENT_PORT}",
         "listen-peer-urls": f"{_LOOPBACK}:{PEER_PORT}",
         "client-cert-auth": "true",
-        "trusted-ca-file": ca_file,
+        "trusted-ca-file": str(folder / certificates.ISSUER_FILES["server"]),
         "initial-cluster-state": "new",
     }
     unit.configure(flags | private)

@@ -115,6 +115,7 @@ def _add_learner(unit: Unit, client: Client) -> Member:
 def _install(unit: Unit, login: Login) -> None:
     for name in CA_FILES if login.files else ():
         files.write(CA_FOLDER / name, login.files[name])
+    certificates.check(unit.member, datetime.now(UTC))
     certificates.install(unit.member, USER, datetime.now(UTC))
     endpoints = tuple(dict.fromkeys((*login.profile.endpoints, unit.client_url)))
     replace(login.profile, endpoints=endpoints, ca_file=f"{certificates.FOLDER}/ca.crt").save(MEMBER_PROFILE)

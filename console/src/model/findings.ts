@@ -333,11 +333,18 @@ function* clocks({ members }: Facts): Findings {
   }
 }
 
+const SETUP_CERTIFICATE = 'etcdpy_tls_certificate_days_left{file="/etc/etcd-py/certificates/server.crt"}';
+
+/** Whether the members renew their own certificates, as after `etcd-py setup`. */
+const isFromSetup = (members: Facts["members"]) =>
+  members.some(({ metrics }) => SETUP_CERTIFICATE in metrics);
+
 function* certificates({ members }: Facts): Findings {
   for (const { name, metrics, status, error, fault } of members) {
-    const fix =
-      `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
-      `  # in the folder of the CA; then copy the changed files to ${name}`;
+    const fix = isFromSetup(members)
+      ? `etcd-py renew  # on ${name}; if the CA expires, first have /etc/etcd-py/ca/ca.crt reissued`
+      : `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
+        `  # in the folder of the CA; then copy the changed files to ${name}`;
     if (!status && fault === "expired") yield critical("certificate", `${name}: ${error}`, fix);
     for (const [series, days] of Object.entries(metrics)) {
       const file = /^etcdpy_tls_certificate_days_left\{file="(.*)"\}$/s.exec(series)?.[1];
@@ -352,7 +359,7 @@ function* certificates({ members }: Facts): Findings {
   }
 }
 
-function* agentCertificates({ agents, nowS }: Facts): Findings {
+function* agentCertificates({ agents, members, nowS }: Facts): Findings {
   const within = (days: number) =>
     Object.entries(agents)
       .filter(([, { certificate_expires: expires }]) => expires && expires - nowS < days * DAY_S)
@@ -365,8 +372,11 @@ function* agentCertificates({ agents, nowS }: Facts): Findings {
       n: CERTIFICATE_DAYS,
       names: listed(hosts),
     }),
-    `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
-      "  # in the folder of the CA; then copy the changed files to these hosts",
+    isFromSetup(members)
+      ? "cat /etc/etcd-py/certificates/ca.crt  # on a member, once the CA is reissued; " +
+          "save it as /etc/etcd-py-agent/agent.login/ca.crt on these hosts"
+      : `etcd-pyctl cert renew --within ${CERTIFICATE_DAYS} *.crt */*.crt` +
+          "  # in the folder of the CA; then copy the changed files to these hosts",
   );
 }
 
