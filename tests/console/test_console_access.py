@@ -124,7 +124,7 @@ def test_a_user_who_reads_one_prefix_receives_nothing_else(site: Site) -> None:
     site.put("/team/a/key", "changed")
     expect(row(page, "changed")).to_be_visible()
     for view, text in {
-        "Cluster": "reachable: 1", "Fleet": "No host has reported", "Access": "/team/a/…",
+        "Cluster": "reachable: 1", "Fleet": "permission to read /_agents/status/", "Access": "/team/a/…",
         "Leases": "permission denied", "Audit": "m1: permission denied",
     }.items():  # fmt: skip
         page.get_by_role("link", name=view).click()
