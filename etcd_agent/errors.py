@@ -47,6 +47,13 @@ class Interrupted(KeyboardInterrupt):
     """Ctrl-C was pressed. Unlike a KeyboardInterrupt raised by a plugin, it must not be handled."""
 
 
+class StoppedError(AgentError):
+    """The agent stops; unfinished work stays in the manifest."""
+
+    def __init__(self, message: str = "stopping; to be resumed at the next start") -> None:
+        super().__init__(message)
+
+
 class ConfigError(AgentError):
     """A configuration file is wrong. ``str(error)`` starts with ``FILE:LINE:COLUMN:`` where that is known."""
 

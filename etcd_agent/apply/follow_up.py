@@ -37,7 +37,8 @@ def follow_up(installer: Installer, outcome: PassOutcome) -> PassOutcome:
         outcome = _combined(outcome, installer.reload_current(manifest))
     elif manifest.changed:
         return outcome  # restored with `rollback.reload = false`
-    installer.probations.end_if_passed(manifest.current)
+    installer.end_probation_if_passed(manifest.current)
+    installer.memory.has_watched = True
     for reloads in itertools.count():
         manifest = state.manifest()
         states = _look(installer, manifest)
@@ -154,6 +155,10 @@ def _with_health(
         installer.service_watch.note, installer.resource, service.at_rest(manifest.current), states
     )
     watch()
+    if looping := [unit for unit in states if unit.is_running and unit.is_crashing and unit.restarts > 1]:
+        calm_at = installer.clock() + looping[0].start_timeout_s
+        watch(needs_pass=lambda: installer.clock() >= calm_at)
+        return outcome.with_findings(service=f"{looping[0].name} keeps crashing")
     if state.due() is Due.NOTHING or due_after(states) is Due.RELOAD:
         return outcome
     state.note_due(Due.HEALTH_TEST)

@@ -15,6 +15,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 from etcd_agent.apply.checks import Checker
 from etcd_agent.apply.memory import Memory
@@ -91,7 +92,7 @@ class Installer:
     def apply(self, plan: Plan, snapshot: Snapshot, timing: Timing, override: Override) -> PassOutcome:
         """Apply a plan made from the present manifest. After an AgentError, nothing has changed."""
         manifest, revision = self.state.manifest(), plan.target.revision
-        self.probations.end_if_passed(manifest.current)
+        self.end_probation_if_passed(manifest.current)
         if not override.is_forced:
             if not plan.actions:
                 return self._keep(manifest, plan, snapshot, timing)
@@ -155,6 +156,12 @@ class Installer:
             self.state.save_leased(self.state.leased() | gone)
         return self.bring_into_force(self._replace_files(plan, held, then=Phase.RELOADING), APPLIED)
 
+    def end_probation_if_passed(self, content: Content) -> None:
+        """End a probation whose time is over, unless the service has crashed while no agent was watching."""
+        is_unwatched = not self.memory.has_watched and self.probations.of(content) is not None
+        if not (is_unwatched and self.service.is_crashing(content)):
+            self.probations.end_if_passed(content)
+
     # Before and during the swap.
 
     def _admit(self, plan: Plan, snapshot: Snapshot) -> None:
@@ -193,10 +200,24 @@ class Installer:
         """Reload files that are in place, with the fleet's permission as for the first attempt."""
         assert manifest.target is not None
         if refusal := self._ask_gate(manifest.target.revision):
-            return refusal
+            return self._roll_back_if_broken(manifest, manifest.target) or refusal
         if manifest.phase is not Phase.RELOADING:
             manifest = self.state.save(replace(manifest, phase=Phase.RELOADING))
         return self.bring_into_force(manifest, kind)
+
+    def _roll_back_if_broken(self, manifest: Manifest, target: Content) -> PassOutcome | None:
+        """Watch the service while an interrupted apply waits for its group. A rollback needs no slot."""
+        if not self.resource.rollback.enabled:
+            return None
+        is_broken = partial(self.service.is_broken_by, target)
+        if is_broken():
+            self.state.reloaded.write(b"")
+            error = ReloadError("the service has failed with the files of an interrupted apply")
+            return self.roll_back_failed(manifest, error, is_late=True)
+        with contextlib.suppress(ReloadError, CheckError):  # the reload reports it
+            if states := self.service.look(target):
+                self.service_watch.note(self.resource, self.service.at_rest(target), states, is_broken)
+        return None
 
     def bring_into_force(self, manifest: Manifest, kind: OutcomeKind) -> PassOutcome:
         """Reload and check the manifest's target, and acknowledge it or roll it back."""
@@ -313,8 +334,9 @@ class Installer:
             verdict = Verdict.CONTENT  # an operator's rollback is not repeated, and what it holds stays held
         elif verdict is Verdict.CONTENT:
             held = HeldContent(target.data_revision, target.hash, masked(cause))
-            # A hold that is there after a late failure is of the newer files that were rolled back to these.
-            self.state.save(replace(manifest, bad=(manifest.bad or held) if is_late else held))
+            # Newer files may have been rolled back to these, which then failed too.
+            is_newer_held = is_late and manifest.bad and manifest.bad.data_revision > held.data_revision
+            self.state.save(manifest if is_newer_held else replace(manifest, bad=held))
         else:
             # Each attempt saves the same old files again, which would push out the earlier generations.
             self.state.save(replace(manifest, generation=manifest.generation - 1))

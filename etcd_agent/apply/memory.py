@@ -13,6 +13,8 @@ class Memory:
 
     is_retry_requested: bool = True
     """Someone has run ``once`` or ``apply``, or has started or reloaded the agent, since the last failure."""
+    has_watched: bool = False
+    """This process has seen the services, and so notices a crash at once."""
     failures_of_others: int = 0
     """What ``Reloads.failures_of_others`` returned before the last change."""
     started_pids: frozenset[int] = frozenset()

@@ -20,12 +20,12 @@ from etcd_agent.apply.startup import Startup
 from etcd_agent.apply.swap import templates_of
 from etcd_agent.disk.manifest import Content, Manifest, changed_keys
 from etcd_agent.disk.state_folder import StateFolder
-from etcd_agent.errors import AgentError, ReloadError, described
+from etcd_agent.errors import AgentError, ReloadError, StoppedError, described
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.blame import Baseline
 from etcd_agent.model.gate import Gate
 from etcd_agent.model.results import Applied
-from etcd_agent.model.service import Activity, Due, are_left_alone, is_left_alone
+from etcd_agent.model.service import Activity, Due, ServiceState, are_left_alone, is_left_alone
 from etcd_agent.model.settings import Resource
 from etcd_agent.systemd.units import Unit
 
@@ -76,7 +76,7 @@ class ServiceControl:
         # The last answers of this pass, which also serve its end.
         self._last_look: tuple[Applied, States] | None = None
         self._last_failing: Failing = {}
-        self._is_loading = False
+        self._is_loading = self._is_resumed = False
         self.reloading: Reloading | None = None
 
     # Questions, which disturb no service.
@@ -113,6 +113,22 @@ class ServiceControl:
         was_running = self._state.baseline().running
         states = self._states(content)
         return any(state.activity is Activity.FAILED and state.name in was_running for state in states)
+
+    def is_crashing(self, content: Content) -> bool:
+        """Whether a service that ran before the last change has failed, or is in a loop of restarts."""
+        was_running = self._state.baseline().running
+        return any(state.is_crashing and state.name in was_running for state in self._states(content))
+
+    def is_broken_by(self, content: Content) -> bool:
+        """Whether the service fails with the files of an interrupted apply. Safe from any thread."""
+        if self.is_crashing(content):
+            return True
+        states = self._states(content)
+        has_started = bool(states) and all(state.is_running and not state.is_young for state in states)
+        if not has_started or not self._state.reloaded.read():
+            return False
+        failing = self._checks.failing(self._as_reloaded(content))
+        return bool(new_failures(failing, self._state.baseline().failing_checks))
 
     def works(self, content: Content) -> bool:
         """Whether the service runs and is healthy, as far as the agent can tell."""
@@ -152,6 +168,8 @@ class ServiceControl:
         reloading = self.reloading
         if reloading is None or self._resource.health.configured or reloading.is_skipped:
             return 0.0
+        if self._is_resumed:
+            return max((state.start_timeout_s for state in reloading.before if state.is_young), default=0.0)
         old_pids = {state.pid for state in reloading.before}
         restarted = [
             state for state in reloading.after or () if state.pid not in old_pids and not state.restarts
@@ -268,7 +286,8 @@ class ServiceControl:
     def _load(self, applied: Applied, content: Content, gate: Gate | None) -> str:
         self._last_look, self._last_failing = None, {}
         reloading = self.reloading = Reloading(self._observer, self._resource, applied)
-        if self._state.reloaded.read():
+        self._is_resumed = bool(self._state.reloaded.read())
+        if self._is_resumed:
             detail = "the service has loaded the files before"
             reloading.look_before()
             reloading.after = reloading.before
@@ -334,6 +353,11 @@ class ServiceControl:
         applied = replace(applied, was_stopped=tuple(dict.fromkeys((*applied.was_stopped, *left_alone))))
         try:
             done: str | None = self._plugins.provide("agent_reload", resource=self._resource, applied=applied)
+        except StoppedError:
+            old_pids = {state.pid for state in reloading.before} - {0}
+            if (states := reloading.look_now()) and all(_has_new_start(state, old_pids) for state in states):
+                self._state.reloaded.write(b"yes")  # systemd completes the restart
+            raise
         except ReloadError as error:
             if not reloading.is_skipped:
                 raise reloading.explained(with_remedy(error)) from error
@@ -397,6 +421,11 @@ class ServiceControl:
             self._state.reloaded.write(b"yes")  # an agent that is restarted now need not reload again
         self._startup.wait(self._resource.name)
         self._sleep(seconds)
+
+
+def _has_new_start(state: ServiceState, old_pids: set[int]) -> bool:
+    """Whether the unit's old process is gone, and a new one runs or is queued."""
+    return state.pid not in old_pids and (state.pid != 0 or state.is_in_transition)
 
 
 def _action(resource: Resource, manifest: Manifest) -> str | None:

@@ -38,7 +38,7 @@ from etcd_agent.daemon.status import AgentStatus, StatusFile, summary
 from etcd_agent.daemon.systemd import Notifier
 from etcd_agent.disk import paths
 from etcd_agent.disk.locks import DestinationLocks, StateLock, state_lock
-from etcd_agent.errors import AgentError, ConfigError, GuardError
+from etcd_agent.errors import AgentError, ConfigError, GuardError, StoppedError
 from etcd_agent.fleet.plans import PlanResponder
 from etcd_agent.fleet.sharing import Services
 from etcd_agent.hooks.loader import PluginSet
@@ -65,10 +65,6 @@ _STUCK_AFTER_S = 60.0
 _LONGEST_START_S = 120.0
 # As a rule, a rollout group ends these waits within a moment.
 _SHORT_WAITS = (WaitReason.NO_ANSWER, WaitReason.KEYS, WaitReason.SLOT)
-
-
-class StoppedError(AgentError):
-    """The agent stops; unfinished work stays in the manifest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +138,7 @@ class Agent:
         from etcd_agent.daemon.metrics import Metrics  # slow to import, and only needed here
 
         self._metrics = Metrics(lambda: self._services.rollouts, lambda: expiries(self._config.credentials))
-        self._workers = Workers()
+        self._workers = Workers(stopping=self._stopping)
         self._locks = DestinationLocks(f"{config.runtime_dir}/destinations.lock")
         self._reloads = Reloads()
         self._store = Store(config)
@@ -182,7 +178,7 @@ class Agent:
 
     def _sleep(self, seconds: float) -> None:
         if self._stopping.wait(seconds):
-            raise StoppedError("stopping; to be resumed at the next start")
+            raise StoppedError
 
     def run(self) -> int:
         """Returns the exit status: 0 after a signal, that of the error with ``on_error = "exit"``.

@@ -60,6 +60,16 @@ class ServiceState:
         return self.start_timeout_s > 0
 
     @property
+    def is_young(self) -> bool:
+        """Whether the unit is within its time to start."""
+        return self.age_s is not None and self.age_s < self.start_timeout_s
+
+    @property
+    def is_crashing(self) -> bool:
+        """Whether it has failed, or systemd has restarted it a moment ago."""
+        return self.activity is Activity.FAILED or (self.restarts > 0 and self.is_young)
+
+    @property
     def is_running(self) -> bool:
         return self.activity is Activity.RUNNING
 

@@ -42,6 +42,7 @@ _NOT_INHERITED = (
     "LISTEN_FDNAMES",
 )
 _KILL_GRACE_S = 2.0
+_STOP_GRACE_S = 1.0
 _KEPT_END_BYTES = 16 * 1024
 _SHOWN_CHARACTERS = 2000
 _SHOWN_LINE_CHARACTERS = 600
@@ -183,9 +184,11 @@ def shown(command: Command) -> str:
     return text if len(text) <= 80 else text[:77] + "..."
 
 
-def run(command: Command, *, timeout_s: float, env: Mapping[str, str] | None = None) -> Result:
+def run(
+    command: Command, *, timeout_s: float, env: Mapping[str, str] | None = None, ends_at_stop: bool = False
+) -> Result:
     """Run until the command ends or reaches the limit. Never raises; status 127 means that it could
-    not be started.
+    not be started. ``ends_at_stop``: the agent's stop counts as the limit too.
     """
     argv = ["/bin/sh", "-c", command] if isinstance(command, str) else list(command)
     inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
@@ -204,9 +207,20 @@ def run(command: Command, *, timeout_s: float, env: Mapping[str, str] | None = N
             return Result(127, f"cannot be started: {error}")
         with workers.idle():
             ended = _end_of(process)
-            timed_out = not ended.wait(timeout_s)
+            timed_out = not (
+                _wait_unless_stopping(ended, timeout_s) if ends_at_stop else ended.wait(timeout_s)
+            )
             status = _kill(process, ended) if timed_out else process.wait()
         return Result(status, read_output(output), timed_out)
+
+
+def _wait_unless_stopping(ended: threading.Event, timeout_s: float) -> bool:
+    """Wait in steps, so that a quick command can end although the agent stops. Returns whether it has."""
+    while not ended.wait(min(timeout_s, _STOP_GRACE_S)):
+        timeout_s -= _STOP_GRACE_S
+        if timeout_s <= 0 or workers.is_stopping():
+            return False
+    return True
 
 
 def _kill(process: subprocess.Popen[bytes], ended: threading.Event) -> int:

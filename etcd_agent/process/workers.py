@@ -24,7 +24,8 @@ class Workers:
     those that wait.
     """
 
-    def __init__(self, *, working: int = 4, most: int = 200) -> None:
+    def __init__(self, *, working: int = 4, most: int = 200, stopping: threading.Event | None = None) -> None:
+        self._stopping = stopping
         self.most = most
         self._places = threading.Semaphore(working)
         self._lock = threading.Lock()
@@ -43,7 +44,7 @@ class Workers:
         self._jobs.put(job)
 
     def _run(self) -> None:
-        _here.places = self._places
+        _here.places, _here.stopping = self._places, self._stopping
         while True:
             try:
                 job = self._jobs.get(timeout=_LINGER_S)
@@ -58,6 +59,12 @@ class Workers:
                 job()
             with self._lock:
                 self._free += 1
+
+
+def is_stopping() -> bool:
+    """Whether the agent stops for which this thread works."""
+    stopping: threading.Event | None = getattr(_here, "stopping", None)
+    return stopping is not None and stopping.is_set()
 
 
 @contextlib.contextmanager

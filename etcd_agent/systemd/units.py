@@ -18,11 +18,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from etcd_agent.errors import BusyError, ReloadError
+from etcd_agent.errors import BusyError, ReloadError, StoppedError
 from etcd_agent.model.results import Applied
 from etcd_agent.model.service import Activity, ServiceState
 from etcd_agent.model.settings import Command, Resource
-from etcd_agent.process import commands
+from etcd_agent.process import commands, workers
 from etcd_agent.systemd.unit_state import PROPERTIES, UnitState
 
 RELOAD, RESTART = "try-reload-or-restart", "try-restart"
@@ -176,7 +176,10 @@ class Unit:
     def _run(self, state: UnitState, command: Command, environment: Mapping[str, str] | None) -> None:
         """Run systemctl, and wait as long as systemd would. Raises BusyError at the start limit."""
         timeout_s = self._timeout_s(state)
-        result = commands.run(command, timeout_s=timeout_s, env=environment)
+        # systemd holds the start of a unit while the agent stops. Its job goes on without systemctl.
+        result = commands.run(command, timeout_s=timeout_s, env=environment, ends_at_stop=True)
+        if result.timed_out and workers.is_stopping():
+            raise StoppedError
         if not result.ok:
             failure = BusyError if any(text in result.output for text in _TOO_OFTEN) else ReloadError
             shown = replace(result, output="") if self.resource.sensitive else result

@@ -85,6 +85,19 @@ def bad_change_and_reboot(world, application):
     bad_change(world, application)
 
 
+def bad_change_and_pause_of_the_agent(world, application):
+    before = application.answer
+    world.agent_stops_at = world.now + world.random.choice([0.0, 5.0])
+    world.agent_pause_s = world.random.choice([0.0, 200.0])
+    world.put("bad")
+    world.run(3.0)
+    world.now += world.random.choice([0.0, 200.0])
+    world.agent_stops_at, world.agent_pause_s = math.inf, 0.0
+    world.start_agent()
+    world.run(2 * ENOUGH_S)
+    assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)
+
+
 def two_bad_changes(world, application):
     before = application.answer
     for _ in range(2):
@@ -112,6 +125,7 @@ RESOURCES = (
 )
 STORIES = (
     bad_change_and_reboot,
+    bad_change_and_pause_of_the_agent,
     two_bad_changes,
     stop_during_a_change,
     good_change,
@@ -130,7 +144,7 @@ def simulate(seed, monkeypatch):
     application = world.application
     monkeypatch.setattr("etcd_agent.process.commands.run", application.run)
     monkeypatch.setattr(units, "time", world)
-    stories = [change_while_stopped, *world.random.sample(STORIES, 4)]
+    stories = [change_while_stopped, *world.random.sample(STORIES, 6)]
     if not world.resource.health.configured:
         # Only a crash shows a bad value, and nothing tells it from an outage.
         application.exits_on_trouble = True
@@ -161,6 +175,11 @@ PLANTED = {
     "a stopped service is tested": (observer, "are_left_alone", lambda states, was_running: False),
     "a failed unit stays down": (units, "_is_broken_by_change", lambda state, applied: False),
     "an old failure counts": (service, "new_failures", lambda failing, failed_before: failing),
+    "a crash without an agent is missed": (
+        service.ServiceControl,
+        "is_crashing",
+        lambda self, content: False,
+    ),
     "retries do not wait": (retries.Retries, "refusal", lambda self, target, current: None),
 }
 

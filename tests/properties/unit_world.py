@@ -13,8 +13,8 @@ from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.context import ApplyContext
 from etcd_agent.apply.service_watch import ServiceWatch
 from etcd_agent.daemon import passes
-from etcd_agent.daemon.agent import StoppedError
 from etcd_agent.daemon.scheduler import Scheduler
+from etcd_agent.errors import StoppedError
 from etcd_agent.hooks.builtin import BuiltinPlugin
 from etcd_agent.hooks.loader import PluginSet
 from etcd_agent.model.settings import Health, Reload, Resource, Retry, Template
@@ -82,7 +82,7 @@ class Application:
             return False
         return True
 
-    def run(self, command, *, timeout_s, env=None):
+    def run(self, command, *, timeout_s, env=None, ends_at_stop=False):
         """Stands for `commands.run`."""
         command = command.split() if isinstance(command, str) else command
         is_alive = self.state in ("active", "activating")
@@ -112,6 +112,7 @@ class UnitWorld:
     def __init__(self, seed, resource=RESOURCE):
         self.resource = resource
         self.reboots = False
+        self.agent_pause_s = 0.0
         self.random = Random(seed)
         self.now = 1000.0
         self.agent_stops_at = math.inf
@@ -166,6 +167,7 @@ class UnitWorld:
         self.scheduler.finished(self.resource, done.result, self.now, pending=done.pending)
         if self.now > self.agent_stops_at:
             self.agent_stops_at = math.inf
+            self.now, self.agent_pause_s = self.now + self.agent_pause_s, 0.0
             self.start_agent()
             if self.reboots:
                 self.reboots, self.application.is_stopped, self.application.recent_starts = False, True, []

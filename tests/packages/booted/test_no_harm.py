@@ -183,6 +183,15 @@ def test_a_restart_of_the_agent_while_applications_start(judge):
 
 
 @whole_table
+def test_a_restart_of_the_agent_during_a_bad_change(judge):
+    with judge.event("bad1", starts=4, state="ROLLED_BACK"):
+        judge.put("bad1")
+        judge.host.wait_for("grep -q bad1 /etc/judge/notifying.env && sleep 2")
+        judge.host.shell("systemctl restart etcd-py-agent")
+    assert "not finished" not in judge.host.shell("journalctl -u etcd-py-agent")
+
+
+@whole_table
 def test_a_reboot_during_a_bad_change(judge):
     """The boot adds its own start to the agent's four."""
     with judge.event("bad2", starts=5, state="ROLLED_BACK", boots=True):

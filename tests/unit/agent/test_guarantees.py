@@ -9,8 +9,9 @@ from etcd_agent import Activity, AgentError, Applied, ReloadError, ServiceState,
 from etcd_agent.apply.applier import exit_status
 from etcd_agent.apply.startup import Startup
 from etcd_agent.errors import GuardError, StoreError
-from etcd_agent.model.results import APPLIED, ROLLED_BACK
+from etcd_agent.model.results import APPLIED, ROLLED_BACK, WAITING
 from etcd_client import PermissionDenied
+from etcd_client._fleet.protocol.codes import WaitNotice, WaitReason
 from tests.unit.agent.live import MemoryStore, running
 from tests.unit.agent.support import KEY, Host, configure, make_applier, snapshot, with_resource, write_tree
 from tests.waiting import wait_until
@@ -138,3 +139,38 @@ def test_no_plugin_is_called_under_the_lock_of_the_gate(tmp_path):
     applier._gate, context._startup = Gate(), Startup(print)
     applier.run(config.resources[0], snapshot({KEY: "new"}))
     assert calls == ["plugin", "lock", True]
+
+
+class Unit:
+    """A unit whose state the test sets."""
+
+    state = ServiceState("app.service", Activity.RUNNING, pid=7, start_timeout_s=90.0, age_s=1000.0)
+
+    @hookimpl
+    def agent_observe(self):
+        return self.state
+
+
+def test_a_crash_loop_is_not_a_running_service(tmp_path):
+    host, unit = Host(tmp_path, configure(tmp_path)), Unit()
+    host.applier, _ = make_applier(host.config, unit)
+    unit.state = replace(unit.state, restarts=9)
+    assert not attempt(host, "new").findings.service
+    unit.state = replace(unit.state, age_s=1.0)
+    assert "keeps crashing" in attempt(host, "new").findings.service
+
+
+def test_an_interrupted_change_is_rolled_back_without_a_slot(tmp_path):
+    class FullGroup:
+        def acquire(self, resource, revision):
+            return WaitNotice(WaitReason.SLOT, "slot: 1 of 1 taken")
+
+    host, unit = Host(tmp_path, configure(tmp_path)), Unit()
+    host.applier, context = make_applier(host.config, unit)
+    host.apply("old")
+    host.applier.run(host.resource, snapshot({KEY: "new"}, 50), defer=True)
+    installer = replace(context.begin(host.resource), gate=FullGroup())
+    assert (installer.settle().kind, host.text) == (WAITING, "new\n")
+    unit.state = replace(unit.state, activity=Activity.FAILED)
+    assert host.resource in [resource for _ in range(2) for resource in host.applier.changed_services()]
+    assert (installer.settle().kind, host.text) == (ROLLED_BACK, "old\n")
