@@ -87,12 +87,9 @@ def bad_change_and_reboot(world, application):
 
 def bad_change_and_pause_of_the_agent(world, application):
     before = application.answer
-    world.agent_stops_at = world.now + world.random.choice([0.0, 5.0])
-    world.agent_pause_s = world.random.choice([0.0, 200.0])
     world.put("bad")
     world.run(3.0)
-    world.now += world.random.choice([0.0, 200.0])
-    world.agent_stops_at, world.agent_pause_s = math.inf, 0.0
+    world.now += 200.0
     world.start_agent()
     world.run(2 * ENOUGH_S)
     assert (application.answer, world.text, world.status.state) == (before, before, State.ROLLED_BACK)

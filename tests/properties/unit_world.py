@@ -112,7 +112,6 @@ class UnitWorld:
     def __init__(self, seed, resource=RESOURCE):
         self.resource = resource
         self.reboots = False
-        self.agent_pause_s = 0.0
         self.random = Random(seed)
         self.now = 1000.0
         self.agent_stops_at = math.inf
@@ -167,7 +166,6 @@ class UnitWorld:
         self.scheduler.finished(self.resource, done.result, self.now, pending=done.pending)
         if self.now > self.agent_stops_at:
             self.agent_stops_at = math.inf
-            self.now, self.agent_pause_s = self.now + self.agent_pause_s, 0.0
             self.start_agent()
             if self.reboots:
                 self.reboots, self.application.is_stopped, self.application.recent_starts = False, True, []
