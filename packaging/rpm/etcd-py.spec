@@ -222,7 +222,7 @@ install -d %{buildroot}%{_datadir}/etcd-py/monitoring %{buildroot}%{_datadir}/an
 cp -r packaging/monitoring/*.yml packaging/monitoring/rules packaging/monitoring/dashboards \
     %{buildroot}%{_datadir}/etcd-py/monitoring
 cp -r packaging/ansible/etcd_py %{buildroot}%{_datadir}/ansible/roles
-install -d %{buildroot}/var/lib/etcd-py %{buildroot}/var/lib/etcd-py-agent
+install -d %{buildroot}/var/lib/etcd-py %{buildroot}/var/lib/etcd-py-agent %{buildroot}/var/log/etcd-py
 
 # The scriptlets are plain shell that does what systemd's macros do, so that the packages can be built anywhere.
 %pre
@@ -333,6 +333,7 @@ fi
 %config(noreplace) %attr(0640,root,etcd-py) %{_sysconfdir}/etcd-py/etcd-py.toml
 %config(noreplace) %{_sysconfdir}/logrotate.d/etcd-py
 %dir %attr(0700,etcd-py,etcd-py) /var/lib/etcd-py
+%dir %attr(0700,etcd-py,etcd-py) /var/log/etcd-py
 
 %files libs -f lists/files-libs
 %license LICENSE notices/libs/NOTICE-python.txt
