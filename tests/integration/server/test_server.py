@@ -368,7 +368,7 @@ RaftLog.append = failing
 WRITER_HAS_A_BUG = SYNC_FAILS.replace("raise SyncFailed(", "raise ZeroDivisionError(")
 MAINTENANCE_HAS_A_BUG = """
 from etcd_server.storage.maintenance import StateMaintenance
-def failing(self):
+def failing(self, **_):
     raise ZeroDivisionError("a mistake")
 StateMaintenance.checkpoint = failing
 import etcd_server.runtime.disk_maintenance
