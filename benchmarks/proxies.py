@@ -2,7 +2,7 @@
 
 Each agent is a connection with a watch of one prefix over the JSON gateway, as etcd-py-agent opens it. They
 connect to the member, to gateways, and to gRPC proxies. Then a key changes again and again, each time after
-the last agent has the former event. docs/comparison.md has the table that this prints.
+the last agent has the former event. docs/reference/comparison.md has the table that this prints.
 """
 
 from __future__ import annotations

@@ -22,6 +22,12 @@ def read(path: str) -> str:
     return (ROOT / path).read_text()
 
 
+def page(name: str) -> Path:
+    """The page of the manual with this name, in whichever folder it is."""
+    (path,) = (ROOT / "docs").rglob(f"{name}.md")
+    return path
+
+
 def section(text: str, heading: str) -> str:
     """The text below a heading, up to the next one of the same or a higher level."""
     found = re.search(rf"^(#+) {re.escape(heading)}$\n", text, re.MULTILINE)

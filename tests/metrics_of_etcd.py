@@ -33,8 +33,8 @@ def _is_missing(name: str) -> bool:
     return any(fnmatch(name, pattern) for pattern in MISSING)
 
 
-MISSING = code(read("docs/metrics.md").rpartition("\n## ")[2])
-"""Names of etcd for which docs/metrics.md explains why they are not shown; "*" stands for any end."""
+MISSING = code(read("docs/reference/metrics.md").rpartition("\n## ")[2])
+"""Names of etcd whose absence docs/reference/metrics.md explains; "*" stands for any end."""
 EVERY_NAME = frozenset(metric.name for metric, _ in _recorded())
 METRICS = {metric.name: metric for metric, _ in _recorded() if not _is_missing(metric.name)}
 """The metrics that etcd-py shows, too."""

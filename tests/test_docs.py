@@ -44,7 +44,7 @@ from tests import markdown, servers
 from tests.markdown import ROOT, code, read, rows, section
 from tests.waiting import SCENARIO_S, WAIT_S
 
-API = read("docs/api.md")
+API = read("docs/reference/api.md")
 DOCUMENTS = tuple(
     str(path.relative_to(ROOT))
     for pattern in (
@@ -71,7 +71,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield member.url
 
 
-# --- docs/api.md: RPCs and the JSON gateway ---------------------------------------------------------------
+# --- docs/reference/api.md: RPCs and the JSON gateway -------------------------------------------------------
 
 
 def served_table() -> dict[str, list[str]]:
@@ -88,7 +88,7 @@ def test_all_rpcs_are_served_and_documented() -> None:
 
 
 def test_what_each_rpc_requires() -> None:
-    table = rows(section(read("docs/security.md"), "Users and roles"))
+    table = rows(section(read("docs/reference/security.md"), "Users and roles"))
     documented = {rpc: cells[0] for cells in table if len(cells) == 2 for rpc in code(cells[1]) if "/" in rpc}
     assert documented == {
         path.removeprefix("/").removeprefix("etcdserverpb."): REQUIREMENTS[path].needs for path in SERVED
@@ -119,7 +119,7 @@ def test_the_example_of_the_gateway(url: str) -> None:
     assert_like(requests.post(url + target, body, timeout=WAIT_S).text, expected.rstrip("\n"), command)
 
 
-# --- docs/api.md: errors, endpoints, limits, metrics ------------------------------------------------------
+# --- docs/reference/api.md: errors, endpoints, limits, metrics ----------------------------------------------
 
 
 def test_every_error() -> None:
@@ -164,7 +164,7 @@ def test_the_limits_that_are_flags() -> None:
 
 
 def test_every_metric(url: str) -> None:
-    described, missing = read("docs/metrics.md").split("\n## Metrics of etcd that are missing\n")
+    described, missing = read("docs/reference/metrics.md").split("\n## Metrics of etcd that are missing\n")
     measured = {(code(cells[0])[0], cells[1]) for cells in rows(described.partition("\n## The agent\n")[0])}
     assert {(kind.name, kind.type) for _, _, kind in FIELDS} == measured
     assert not set(code(missing)) & {kind.name for _, _, kind in FIELDS}
@@ -184,7 +184,7 @@ def test_every_metric(url: str) -> None:
 
 
 def test_every_documented_hook_exists() -> None:
-    documented = re.findall(r"^### `(\w+)\(", read("docs/plugins.md"), re.MULTILINE)
+    documented = re.findall(r"^### `(\w+)\(", read("docs/reference/plugins.md"), re.MULTILINE)
     assert documented == [name for name in vars(AgentSpecs) if name.startswith("agent_")]
 
 
@@ -215,7 +215,7 @@ def settings_read(monkeypatch: pytest.MonkeyPatch, folder: Path, resource: str) 
 
 def test_every_setting_of_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     documented = set()
-    for cells in rows(section(read("docs/agent.md"), "agent.toml")):
+    for cells in rows(section(read("docs/reference/agent.md"), "agent.toml")):
         for names in code(cells[0]):
             table, keys = re.fullmatch(r"(?:\[([\w.]+)\] ?)?(.*)", names).groups()  # type: ignore[union-attr]
             documented |= {f"{table}.{key}" if table else key for key in re.split(r", ", keys) if key}
@@ -232,7 +232,7 @@ def flat(data: dict[str, Any], at: str = "") -> Iterator[str]:
 
 
 def test_every_setting_of_a_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/agent.md"), "Resource files: `conf.d/*.toml`")
+    text = section(read("docs/reference/agent.md"), "Resource files: `conf.d/*.toml`")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
     documented = set(flat(toml.loads(example)))
     asked = settings_read(monkeypatch, tmp_path, example)  # which also rejects unknown settings
@@ -256,7 +256,7 @@ OURS = ("for_each", "prune", "sensitive", "in_place", "action", "contents", "mak
 
 
 def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/agent.md"), "Resource files: `conf.d/*.toml`")
+    text = section(read("docs/reference/agent.md"), "Resource files: `conf.d/*.toml`")
     confd = re.search(r"loads as it is: (.*?)\. ", text, re.DOTALL)
     assert confd is not None
     documented = {f"template.{key}" for names in code(confd[1].replace("\n", " ")) for key in names.split()}
@@ -266,7 +266,7 @@ def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_the_commands_of_the_agent() -> None:
-    text = section(read("docs/agent.md"), "Commands")
+    text = section(read("docs/reference/agent.md"), "Commands")
     assert {code(cells[0])[0].split()[0] for cells in rows(text)} == {
         *agent_cli.cli.commands,
         *agent_cli.MODULES,
@@ -300,7 +300,7 @@ def test_no_summary_of_a_command_is_cut_off() -> None:
 
 
 def test_the_commands_of_the_command_line() -> None:
-    text = section(read("docs/client.md"), "The command line")
+    text = section(read("docs/reference/client.md"), "The command line")
     commands = all_commands(ctl.commands)
     lines = re.findall(r"^etcd-pyctl (.*)", text, re.MULTILINE)
     documented = {
@@ -317,7 +317,7 @@ def test_the_commands_of_the_command_line() -> None:
 
 
 def test_the_exit_statuses() -> None:
-    table = rows(section(read("docs/operations.md"), "Exit statuses"))
+    table = rows(section(read("docs/reference/operations.md"), "Exit statuses"))
     documented = {
         program: {int(cells[0]) for cells in table if cells[column] == "yes"}
         for column, program in enumerate(("etcd-py", "etcd-py-agent"), 2)
@@ -333,7 +333,7 @@ def test_the_exit_statuses() -> None:
 
 
 def test_the_exit_statuses_of_the_command_line() -> None:
-    text = section(read("docs/client.md"), "The command line")
+    text = section(read("docs/reference/client.md"), "The command line")
     documented = {int(cells[0]) for cells in rows(text) if cells[0].isdigit()}
     statuses = {
         value for name, value in vars(commandline).items() if name.isupper() and isinstance(value, int)
@@ -408,7 +408,7 @@ STANDARD_TERMS = {
     r"\bhealth tests?\b": "health check",
 }
 """Wording that readers do not search for, and the term that they do."""
-MANUAL = [path for path in DOCUMENTS if re.fullmatch(r"(docs/|plugins/\w+/)[^/]+|README\.md", path)]
+MANUAL = [path for path in DOCUMENTS if re.match(r"docs/(?!adr/)|plugins/\w+/README|README", path)]
 
 
 def unusual_words(text: str) -> dict[str, str]:
@@ -432,7 +432,9 @@ def test_releases_are_named_by_version() -> None:
 
 
 def test_each_claim_about_the_agent_links_to_its_test() -> None:
-    text = section(read("docs/comparison.md"), "The agent with confd, consul-template, vault agent and remco")
+    text = section(
+        read("docs/reference/comparison.md"), "The agent with confd, consul-template, vault agent and remco"
+    )
     claims = [cells[5] for cells in rows(text) if len(cells) == 6]
     assert len(claims) > 20
     assert [claim for claim in claims if not markdown.links(claim)] == []
@@ -477,7 +479,7 @@ def test_the_first_commands_of_the_readme(tmp_path: Path) -> None:
 def test_the_tour(tmp_path: Path) -> None:
     if shutil.which("etcdctl") is None:
         pytest.skip("etcdctl is not installed")
-    follow(markdown.blocks(read("docs/tour.md")), tmp_path)
+    follow(markdown.blocks(read("docs/tutorials/tour.md")), tmp_path)
 
 
 def follow(blocks: list[markdown.Block], tmp_path: Path) -> None:

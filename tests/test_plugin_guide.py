@@ -1,4 +1,4 @@
-"""docs/plugins.md works as written: its tutorial with a real store, its example, the skeleton."""
+"""docs/reference/plugins.md works as written: its tutorial with a real store, its example, the skeleton."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.waiting import WAIT_S
 
 FOLDER, STORE = "/tmp/tutorial", "http://127.0.0.1:2379"
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
-GUIDE = read("docs/plugins.md")
+GUIDE = read("docs/reference/plugins.md")
 
 
 class Step(NamedTuple):
@@ -103,7 +103,7 @@ def test_the_first_example(tmp_path: Path) -> None:
 
 def test_every_first_party_plugin_is_listed() -> None:
     names = sorted(path.parent.name for path in (ROOT / "plugins").glob("*/README.md"))
-    assert re.findall(r"\]\(\.\./plugins/(\w+)/README\.md\)", GUIDE) == names
+    assert re.findall(r"\]\(\.\./\.\./plugins/(\w+)/README\.md\)", GUIDE) == names
 
 
 def test_the_excerpts_are_those_of_logrotate() -> None:

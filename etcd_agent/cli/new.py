@@ -206,8 +206,8 @@ def agent_validate(resource, staged):
     return None
 
 
-# agent_reload makes the service read its files again, and agent_health proves that it has (docs/plugins.md of
-# etcd-py). Until you write them, [reload] and [health] of the resource file do it.
+# agent_reload makes the service read its files again, and agent_health proves that it has
+# (docs/reference/plugins.md of etcd-py). Until you write them, [reload] and [health] of the resource do it.
 '''
 
 _MODEL = '''\

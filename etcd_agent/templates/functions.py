@@ -1,4 +1,4 @@
-"""All names that a template can call, except those of plugins; docs/templates.md lists them.
+"""All names that a template can call, except those of plugins; docs/reference/templates.md lists them.
 
 A name of confd has confd's arguments in confd's order. As a filter, a function gets the filtered value as
 the argument that it works on. Jinja2's own filters keep their meaning. A function whose result does not

@@ -81,14 +81,14 @@ def findings(cluster: Cluster) -> list[Finding]:
 
 
 def no_quorum(text: str) -> Finding:
-    fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md"
+    fix = "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/recovery.md"
     return Finding(CRITICAL, "quorum", text, fix)
 
 
 def separate_clusters(endpoints: Sequence[str]) -> Finding:
     """Return the finding for endpoints of different clusters. The console has only one endpoint."""
     text = f"{_listed(endpoints)} are separate clusters, each with its own keys"
-    fix = "etcd-pyctl member list  # with each endpoint alone; to make them one cluster, see docs/install.md"
+    fix = "etcd-pyctl member list  # with each endpoint alone; to unite them, see docs/how-to/install.md"
     return Finding(CRITICAL, "clusters", text, fix)
 
 
@@ -123,13 +123,14 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
         if each.fault in CERTIFICATE_FAULTS:  # It has got as far as the handshake, so it runs.
             start = (
                 f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
-                "copy the current CA files and certificates to it; see docs/certificates.md"
+                "copy the current CA files and certificates to it; see docs/how-to/certificates.md"
             )
         if status is None and each.fault == Fault.LOST_WRITES:
             # It has refused the login, and so it would that of `snapshot save`.
             fix = (
                 f"etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on {name}, before you replace "
-                f"anything: only {name} has these writes; see docs/recovery.md"
+                f"anything: only {name} has these writes; "
+                "see docs/how-to/recovery.md"
             )
             yield Finding(CRITICAL, "member", f"{name} reports: {each.error}", fix)
         elif status is None and cluster.reading and each.fault == Fault.NO_LEADER:
@@ -151,13 +152,14 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             if has_lost_writes(status):
                 inspect = (
                     f"etcd-pyctl snapshot save kept.db --endpoints {shlex.quote(each.url)}"
-                    f"  # before you replace anything: only {name} has these writes; see docs/recovery.md"
+                    f"  # before you replace anything: only {name} has these writes; "
+                    "see docs/how-to/recovery.md"
                 )
                 level = CRITICAL
             elif any(RUNS_ALONE in error for error in errors):
                 inspect = (
                     f"etcd-pyctl export '' --endpoints {shlex.quote(each.url)} >kept.yaml"
-                    "  # then empty its data directory; see docs/install.md"
+                    "  # then empty its data directory; see docs/how-to/install.md"
                 )
             yield Finding(level, "member", f"{name} reports: {'; '.join(errors)}", inspect)
         elif cluster.has_lost_quorum and (is_minority or not status["leader"]):

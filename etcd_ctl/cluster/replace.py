@@ -116,7 +116,8 @@ def _running_voters(members: Sequence[Seen]) -> list[Seen]:
     if len(running) < quorum_of(len(voters)):
         raise Failure(
             f"{len(running)} of {len(voters)} voters have a leader, and a change of the members needs "
-            f"{quorum_of(len(voters))}; nothing was changed; start another one, or see docs/recovery.md"
+            f"{quorum_of(len(voters))}; nothing was changed; start another one, "
+            "or see docs/how-to/recovery.md"
         )
     return running
 

@@ -206,7 +206,10 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
         raise Failure(f"there is no {kind} {name}, or no longer; `etcd-pyctl user list` shows the users")
     echo(f"revoked the {kind} {name}")
     if was_member:
-        echo("Its disk has all data and the CAs' keys: erase it, or replace the CAs as in docs/setup.md.")
+        echo(
+            "Its disk has all data and the CAs' keys: erase it, "
+            "or replace the CAs as in docs/how-to/setup.md."
+        )
 
 
 def _remove_member(client: Client, name: str, *, yes: bool) -> bool:

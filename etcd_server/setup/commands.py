@@ -85,7 +85,10 @@ def setup(
         had_cas = len(certificates.existing_cas()) > 1
         first_member.secure(own)
         if had_cas:
-            echo(f'The CAs in {CA_FOLDER} were kept. For new ones, see "Replacing the CAs" in docs/setup.md.')
+            echo(
+                f"The CAs in {CA_FOLDER} were kept. "
+                'For new ones, see "Replacing the CAs" in docs/how-to/setup.md.'
+            )
         if may_be_restored:
             echo("If these data are from a backup, agents fail until you run `etcd-py-agent accept-cluster`.")
     first_member.finish(own)
@@ -138,7 +141,7 @@ def renew() -> None:
         for path in certificates.renew(datetime.now(UTC)):
             echo(f"renewed {path}")
             if path.name == "ca.crt":
-                echo('Agents and people need a copy of it: see "Your company\'s CA" in docs/setup.md.')
+                echo('Agents and people need a copy of it: see "Your company\'s CA" in docs/how-to/setup.md.')
     finally:
         _end_invitations()
 

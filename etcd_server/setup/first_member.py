@@ -43,7 +43,7 @@ def is_secured(unit: Unit) -> bool:
             return True
         raise SetupError(
             f"{unit.data_dir} belongs to a cluster of {members} members, which a new name, address or CA "
-            "would break; to secure a running cluster, see docs/certificates.md"
+            "would break; to secure a running cluster, see docs/how-to/certificates.md"
         )
     if (
         not members

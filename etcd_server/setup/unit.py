@@ -162,7 +162,7 @@ def inspect(member: cluster.Member, metrics_sources: Sequence[str], *, firewall:
         if variables.get(f"ETCD_{name}", "") not in ("", "false"):
             raise SetupError(
                 f"this member is configured by hand, with ETCD_{name}: remove that from "
-                f"{CONFIGURATION}/etcd-py.conf, or go on by hand as in docs/certificates.md"
+                f"{CONFIGURATION}/etcd-py.conf, or go on by hand as in docs/how-to/certificates.md"
             )
     if not variables.get("ETCD_DATA_DIR"):
         raise SetupError(f"{CONFIGURATION}/etcd-py.conf: expected ETCD_DATA_DIR")

@@ -99,7 +99,7 @@ def help_text() -> str:
                 names, 100, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False
             )
         lines.append("")
-    lines.append(f"The flags are those of etcd {ETCD_VERSION}. More: docs/configuration.md\n")
+    lines.append(f"The flags are those of etcd {ETCD_VERSION}. More: docs/reference/configuration.md\n")
     return "\n".join(lines)
 
 

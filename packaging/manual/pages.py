@@ -66,12 +66,12 @@ FILES = {
     "etcd-py": {**_SERVER_SETTINGS, "/var/lib/etcd-py": "The data."},
     "etcd-py.conf": _SERVER_SETTINGS,
     "etcd-pyctl": {
-        "/usr/share/doc/etcd-py/docs/client.md": "The guide. There is no file of settings: each option "
-        "can be set by a variable ETCDCTL_NAME.",
+        "/usr/share/doc/etcd-py/docs/reference/client.md": "The guide. There is no file of settings: "
+        "each option can be set by a variable ETCDCTL_NAME.",
     },
     "etcd-pyutl": {
         "/var/lib/etcd-py": "The data directory of etcd-py.service.",
-        "/usr/share/doc/etcd-py/docs/recovery.md": "The guide to snapshots and restores.",
+        "/usr/share/doc/etcd-py/docs/how-to/recovery.md": "The guide to snapshots and restores.",
     },
     "etcd-py-agent": {
         **_AGENT_SETTINGS,
@@ -79,7 +79,7 @@ FILES = {
         "/etc/systemd/system/etcd-py-agent.service.d": "Drop-ins with the folders that the unit may write.",
         "/var/lib/etcd-py-agent": "The status, the audit log, and the old generations of files.",
         "/run/etcd-py-agent": "The locks of destinations.",
-        "/usr/share/doc/etcd-py-agent": "The guides; start with docs/first-hour.md.",
+        "/usr/share/doc/etcd-py-agent": "The guides; start with docs/tutorials/first-hour.md.",
     },
     "etcd-py-agent.toml": _AGENT_SETTINGS,
     "etcd-py-firewall": {"/etc/firewalld/zones": "firewalld keeps the permanent configuration here."},
@@ -95,7 +95,7 @@ AGENT_SECTIONS = {
     "Templates": "Templates",
     "Schemas": "Schemas",
 }
-"""Title in the manual: heading in docs/agent.md."""
+"""Title in the manual: heading in docs/reference/agent.md."""
 
 
 def files_section(name: str) -> str:
@@ -260,9 +260,9 @@ def document_section(text: str, heading: str) -> str:
 
 
 def agent_settings_page() -> str:
-    document = (ROOT / "docs/agent.md").read_text()
-    fleet = (ROOT / "docs/fleet.md").read_text()
-    functions = (ROOT / "docs/templates.md").read_text().partition("\n")[2]
+    document = (ROOT / "docs/reference/agent.md").read_text()
+    fleet = (ROOT / "docs/reference/fleet.md").read_text()
+    functions = (ROOT / "docs/reference/templates.md").read_text().partition("\n")[2]
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
         + section(

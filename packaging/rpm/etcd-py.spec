@@ -355,7 +355,7 @@ fi
 
 %files encryption -f lists/files-encryption
 %license LICENSE notices/encryption/NOTICE-python.txt
-%doc docs/encryption.md
+%doc docs/how-to/encryption.md
 %dir %{private}/sqlite3mc
 
 %files etcdctl
@@ -399,13 +399,13 @@ fi
 
 %files monitoring
 %license LICENSE
-%doc docs/monitoring.md docs/metrics.md
+%doc docs/how-to/monitoring.md docs/reference/metrics.md
 %dir %{_datadir}/etcd-py
 %{_datadir}/etcd-py/monitoring
 
 %files ansible
 %license LICENSE
-%doc docs/ansible.md
+%doc docs/how-to/ansible.md
 %dir %{_datadir}/ansible
 %dir %{_datadir}/ansible/roles
 %{_datadir}/ansible/roles/etcd_py

@@ -1,4 +1,4 @@
-"""The guides docs/from-*.md: each command is run in one shell, and each row of a table is translated.
+"""The guides docs/how-to/from-*.md: each command is run in one shell, and each row of a table is translated.
 
 A block that follows a path in backticks is that file. /etc is a temporary folder, and the ports are free.
 """
@@ -49,7 +49,7 @@ def test_the_commands(etcd: servers.Server, tmp_path: Path) -> None:
     """One test, so that one etcd serves all guides."""
     for guide in ("confd", "consul-template", "etcd"):
         (tmp_path / guide).mkdir()
-        text = read(f"docs/from-{guide}.md").replace("/etc/", f"{tmp_path}/{guide}/etc/")
+        text = read(f"docs/how-to/from-{guide}.md").replace("/etc/", f"{tmp_path}/{guide}/etc/")
         if guide == "etcd":  # Its other sections need several machines.
             text = section(text, "A rehearsal on one machine")
         ports = dict(zip(("2379", "12379", "12380"), (etcd.client_port, *servers.free_ports(2)), strict=True))
@@ -86,7 +86,7 @@ def run(commands: list[str], folder: Path) -> tuple[int, list[str]]:
     ("guide", "heading"), [("confd", "From Go to Jinja2"), ("consul-template", "Functions")]
 )
 def test_the_tables(guide: str, heading: str) -> None:
-    table = rows(section(read(f"docs/from-{guide}.md"), heading))
+    table = rows(section(read(f"docs/how-to/from-{guide}.md"), heading))
     assert len(table) > 5
     for cells in table:
         go, jinja = (cell.strip("`").replace("\\|", "|") for cell in cells)

@@ -1,4 +1,4 @@
-"""Each line that the server writes at warning level is explained in docs/operations.md."""
+"""Each line that the server writes at warning level is explained in docs/reference/operations.md."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ def warnings() -> Iterator[str]:
 
 
 def test_every_warning_is_explained() -> None:
-    table = markdown.rows(markdown.section(markdown.read("docs/operations.md"), "Watching over a member"))
+    table = markdown.rows(
+        markdown.section(markdown.read("docs/reference/operations.md"), "Watching over a member")
+    )
     explained = {text for line, *_ in table for text in markdown.code(line)}
     found = set(warnings())
     assert len(found) > 10

@@ -1,5 +1,5 @@
 """The alerts and dashboards of packaging/monitoring, checked by promtool and by a Prometheus that scrapes
-a cluster and an agent. Also compares the agent's metrics with docs/metrics.md."""
+a cluster and an agent. Also compares the agent's metrics with docs/reference/metrics.md."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_each_alert_passes_its_own_test() -> None:
 
 
 def test_each_alert_is_documented() -> None:
-    table = rows(section(read("docs/monitoring.md"), "Alerts"))
+    table = rows(section(read("docs/how-to/monitoring.md"), "Alerts"))
     assert {
         code(name)[0]: (severity, after.replace(" ", "").replace("min", "m"))
         for name, severity, after, *_ in table
@@ -71,7 +71,8 @@ def test_each_alert_is_documented() -> None:
 def test_each_metric_of_the_agent_is_documented() -> None:
     shown = re.findall(r"^# TYPE (etcd\S+) (\S+)$", Metrics().page(None).decode(), re.MULTILINE)
     documented = {
-        (code(cells[0])[0], cells[1]) for cells in rows(section(read("docs/metrics.md"), "The agent"))
+        (code(cells[0])[0], cells[1])
+        for cells in rows(section(read("docs/reference/metrics.md"), "The agent"))
     }
     assert documented == {(name, kind) for name, kind in shown if not name.endswith("_created")}
 
@@ -157,7 +158,7 @@ def test_each_alert_is_evaluated_on_series_that_exist(watched: Watched) -> None:
     wait_until(lambda: all(rule["health"] == "ok" for rule in watched.rules()), "all rules are evaluated")
     assert {rule["name"] for rule in watched.rules()} == ALERTS.keys()
     selectors = {found[0]: found[1] for rule in ALERTS.values() for found in SELECTOR.finditer(rule["expr"])}
-    assert set(code(read("docs/metrics.md"))) >= ONLY_AFTER_FAULTS
+    assert set(code(read("docs/reference/metrics.md"))) >= ONLY_AFTER_FAULTS
     for selector, metric in selectors.items():
         # The codes of failed requests also have series only after a fault.
         sound = re.sub(r', grpc_code=~"[^"]*"', "", selector)

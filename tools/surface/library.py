@@ -67,14 +67,15 @@ def lines(checkout: Path) -> Iterator[str]:
 
 def _manual(checkout: Path) -> str:
     """With the files of `plugin new`."""
-    pages = [checkout / "README.md", *checkout.glob("docs/*.md"), *checkout.glob("plugins/*/README.md")]
+    manual = (path for path in checkout.glob("docs/**/*.md") if path.parent.name != "adr")
+    pages = [checkout / "README.md", *manual, *checkout.glob("plugins/*/README.md")]
     skeleton = find("etcd_agent.cli.new:files", "etcd_agent.skeleton:files")("name")
     return "\n".join([*(page.read_text() for page in pages), *skeleton.values()])
 
 
 def _named(checkout: Path, text: str) -> set[str]:
     imported = {f"{module}.{name}" for module, names in _FROM.findall(text) for name in names.split(", ")}
-    files = _FILE.findall((checkout / "docs/plugins.md").read_text())
+    files = _FILE.findall(next(checkout.glob("docs/**/plugins.md")).read_text())
     modules = {file.replace("/", ".").replace("plugins.", "etcd_agent_plugins.") for file in files}
     return {*_OURS, *_UNNAMED, *imported, *modules, *_DOTTED.findall(_FROM.sub("", text))}
 

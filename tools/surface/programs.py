@@ -174,7 +174,9 @@ def _routes(checkout: Path) -> Iterator[str]:
         for route in table(*[mock.Mock()] * 5):
             yield from (f"route etcd-py {method} {route.path}" for method in route.method_names or ("GET",))
     else:  # 7cd90b6 has the table only in its manual
-        for method, path in re.findall(r"^\| (\w* ?)`(/\S+)`", (checkout / "docs/api.md").read_text(), re.M):
+        for method, path in re.findall(
+            r"^\| (\w* ?)`(/\S+)`", next(checkout.glob("docs/**/api.md")).read_text(), re.M
+        ):
             yield f"route etcd-py {method.strip() or 'GET'} {re.sub('/(ID|leader)$', '/*', path)}"
 
 

@@ -76,7 +76,7 @@ function* quorum({ hasLostQuorum, members }: Facts): Findings {
   if (!hasLostQuorum) return;
   const fix = members.every(({ isVoter, status, isStuck }) => !isVoter || status || isStuck)
     ? "journalctl -u etcd-py  # on each member; all run, so check disks and network"
-    : "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/recovery.md";
+    : "systemctl start etcd-py  # on the stopped members; if they are lost, see docs/how-to/recovery.md";
   yield critical("quorum", t("the cluster has no quorum: it refuses reads and writes"), fix);
 }
 
@@ -105,12 +105,12 @@ function* eachMember({
     if (member.fault === "certificate" || member.fault === "expired")
       start =
         `journalctl -u etcd-py  # on ${name}; it runs, but no member has a link to it: ` +
-        "copy the current CA files and certificates to it; see docs/certificates.md";
+        "copy the current CA files and certificates to it; see docs/how-to/certificates.md";
     if (!status && member.fault === "lost_writes") {
       // It has refused the login, and so it would that of `snapshot save`.
       const fix =
         `etcd-pyutl backup copy /var/lib/etcd-py --data-dir kept  # on ${name}, before you replace ` +
-        `anything: only ${name} has these writes; see docs/recovery.md`;
+        `anything: only ${name} has these writes; see docs/how-to/recovery.md`;
       yield critical("member", t("{name} reports: {error}", { name, error: member.error }), fix);
     } else if (!status && reading.length && member.fault === "no_leader") {
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
@@ -130,10 +130,10 @@ function* eachMember({
       const text = t("{name} reports: {error}", { name, error: errorsOf(status).join("; ") });
       const keep =
         `etcd-pyctl snapshot save kept.db --endpoints ${quoted(member.url)}` +
-        `  # before you replace anything: only ${name} has these writes; see docs/recovery.md`;
+        `  # before you replace anything: only ${name} has these writes; see docs/how-to/recovery.md`;
       const empty =
         `etcd-pyctl export '' --endpoints ${quoted(member.url)} >kept.yaml` +
-        "  # then empty its data directory; see docs/install.md";
+        "  # then empty its data directory; see docs/how-to/install.md";
       if (hasLostWrites(status)) yield critical("member", text, keep);
       else yield found("member", text, runsAlone(status) ? empty : inspect);
     } else if (hasLostQuorum && (votersAmong(running) < quorum || !status.leader)) {

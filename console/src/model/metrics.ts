@@ -1,4 +1,4 @@
-/** Figures from the page /metrics of a member (docs/metrics.md). */
+/** Figures from the page /metrics of a member (docs/reference/metrics.md). */
 
 /** By name; the sum over all labels, except that buckets of histograms are kept apart by their bound. */
 export interface Sample {

@@ -102,7 +102,7 @@ class HaltedBy(StrEnum):
 
 
 class RolloutPhase(StrEnum):
-    """The state of a rollout, as docs/rollouts.md describes it."""
+    """The state of a rollout, as docs/how-to/rollouts.md describes it."""
 
     DONE = "done"
     IN_PROGRESS = "in progress"

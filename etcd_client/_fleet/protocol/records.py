@@ -14,7 +14,7 @@ from etcd_client._fleet.protocol.codes import GrantVerdict, HaltedBy, HostState,
 from etcd_client._fleet.protocol.policy import Rollout
 
 PROTOCOL = 3
-"""Marks the records of agents that keep the guarantees of docs/rollouts.md."""
+"""Marks the records of agents that keep the guarantees of docs/how-to/rollouts.md."""
 MAX_ERROR = 500
 """The most characters of an error in a record."""
 MOST_NAMES = 10

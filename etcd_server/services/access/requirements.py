@@ -49,7 +49,7 @@ def _always(request: object) -> bool:
 class Requirement:
     """What a caller needs for one RPC.
 
-    needs: description for docs/security.md. check: of the user's permissions; None: no user is needed.
+    needs: description for the manual. check: of the user's permissions; None: no user is needed.
 
     accepts_wrong_token: an invalid token is ignored. is_of_keys: outdated tokens are refused, as in etcd's
     requests on keys. is_read: whether a request is a read, whose check is repeated when it is answered.

@@ -1,4 +1,4 @@
-# Alerts for the agents. docs/monitoring.md lists them; ../rule-tests/fleet.yml tests them.
+# Alerts for the agents. docs/how-to/monitoring.md lists them; ../rule-tests/fleet.yml tests them.
 groups:
   - name: etcd-py-fleet
     rules:

@@ -1,4 +1,4 @@
-# Alerts for the members. docs/monitoring.md lists them; ../rule-tests/server.yml tests them.
+# Alerts for the members. docs/how-to/monitoring.md lists them; ../rule-tests/server.yml tests them.
 groups:
   - name: etcd-py-server
     rules:

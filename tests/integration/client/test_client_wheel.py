@@ -1,4 +1,4 @@
-"""The wheel etcd-py-client in an empty virtual environment, where it runs the examples of docs/recipes.md."""
+"""The wheel etcd-py-client in an empty virtual environment runs the examples of docs/how-to/recipes.md."""
 
 from __future__ import annotations
 
@@ -62,7 +62,9 @@ def test_the_wheel_runs_the_documented_examples(tmp_path: Path) -> None:
     [metadata] = site.glob("*.dist-info")
     link(required_by(Distribution.at(metadata), "aio"), site)
 
-    examples = "".join(block.text for block in blocks(read("docs/recipes.md")) if block.language == "python")
+    examples = "".join(
+        block.text for block in blocks(read("docs/how-to/recipes.md")) if block.language == "python"
+    )
     with start_server("etcd-py", tmp_path) as server:
         printed = run(python, "-I", "-c", IMPORT_ALL + examples, ETCDCTL_ENDPOINTS=server.url)
     assert printed.splitlines() == re.findall(r"# prints: (.*)", examples)

@@ -265,7 +265,7 @@ def test_nested_files_that_are_refused(store, line, status, reason):
 
 
 def test_the_examples_of_the_manual(store):
-    text = (ROOT / "docs/environments.md").read_text()
+    text = (ROOT / "docs/how-to/environments.md").read_text()
     for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", text, re.DOTALL):
         Path(name).write_text(content)
     examples = re.findall(r"^\$ etcd-pyctl (.*)\n((?:[^$`\n].*\n)*)", text, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/pipelines.md, with one host in staging and two in production."""
+"""Runs the commands of docs/how-to/pipelines.md, with one host in staging and two in production."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.markdown import blocks, read
 from tests.servers import start_server
 from tests.waiting import WAIT_S, wait_until
 
-PAGE = blocks(read("docs/pipelines.md"))
+PAGE = blocks(read("docs/how-to/pipelines.md"))
 STATUSES = {"Error: the change": 7, "Error": 1, "paused": 6}
 
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/proposals.md: three members with TLS and users, and three agents in a rollout."""
+"""Runs docs/how-to/proposals.md: three members with TLS and users, and three agents in a rollout."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.markdown import blocks, read
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
 
-PAGE = blocks(read("docs/proposals.md"))
+PAGE = blocks(read("docs/how-to/proposals.md"))
 _NUMBER = re.compile(r"\b12\d\d\b")
 """The page's revisions. Each stands for the one that the first command with it in its output prints."""
 

@@ -1,4 +1,4 @@
-"""Runs docs/gunicorn.md with a real store, agent, nginx and gunicorn. A shell function is systemctl."""
+"""Runs docs/how-to/gunicorn.md with a store, agent, nginx and gunicorn. A shell function is systemctl."""
 
 from __future__ import annotations
 
@@ -105,7 +105,9 @@ def test_no_request_fails_while_the_instances_restart(tmp_path, spawn):
         local = {"http://127.0.0.1:2379": store.url, "/srv/shop/venv/bin": BIN, "8080": site}
         local |= {"/srv/": f"{tmp_path}/srv/", "/etc/": f"{tmp_path}/etc/", "/var/cache/shop": tmp_path}
         local |= dict(zip(("8001", "8002", "8003"), ports, strict=True))
-        page = re.sub("|".join(local), lambda found: str(local[found[0]]), markdown.read("docs/gunicorn.md"))
+        page = re.sub(
+            "|".join(local), lambda found: str(local[found[0]]), markdown.read("docs/how-to/gunicorn.md")
+        )
         blocks = markdown.blocks(page)
         save_files(blocks, tmp_path, store.url)
         start, restart = (block.text for block in blocks if block.language == "sh")

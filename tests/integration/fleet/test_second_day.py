@@ -1,4 +1,4 @@
-"""Runs docs/second-day.md in one shell: three members with TLS and users, and three agents."""
+"""Runs docs/tutorials/second-day.md in one shell: three members with TLS and users, and three agents."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.markdown import blocks, read
 from tests.tls import Issuer
 from tests.waiting import WAIT_S, wait_until
 
-PAGE = blocks(read("docs/second-day.md"))
+PAGE = blocks(read("docs/tutorials/second-day.md"))
 HOSTS = {"h00": ("web1", "staging"), "h01": ("web2", "staging"), "h02": ("web3", "production")}
 PASSWORD = "correct horse"
 _VARIABLE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d|(?<=revision )\d+|\b[0-9a-f]{12,16}\b")

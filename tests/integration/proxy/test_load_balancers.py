@@ -27,7 +27,7 @@ from tests.web_site import LOAD_STREAM
 from tests.websockets import WebSocketClient
 
 NGINX, HAPROXY = "/usr/sbin/nginx", "/usr/sbin/haproxy"
-PAGE = read("docs/load-balancers.md")
+PAGE = read("docs/how-to/load-balancers.md")
 pytestmark = needs(NGINX, HAPROXY)
 
 

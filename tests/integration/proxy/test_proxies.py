@@ -143,7 +143,9 @@ def test_pages(pair: Pair) -> None:
     assert json.loads(page("/health"))["health"] == json.loads(page("/proxy/health"))["health"] == "true"
     assert "etcd_server_has_leader 1" in page("/metrics")
     assert "etcdserver" in page("/version")
-    table = markdown.rows(markdown.section(markdown.read("docs/proxies.md"), "HTTP endpoints and metrics"))
+    table = markdown.rows(
+        markdown.section(markdown.read("docs/how-to/proxies.md"), "HTTP endpoints and metrics")
+    )
     documented = [cells for cells in table if cells[0].startswith("`etcd")]
     metrics = page("/proxy/metrics")
     helps = dict(re.findall(r"^# HELP (etcd\S+) (.*)", metrics, re.MULTILINE))
@@ -236,8 +238,8 @@ def test_tls_on_both_sides(tmp_path: Path) -> None:
 
 
 def test_the_documented_fleet_survives_the_loss_of_each_member(tmp_path: Path) -> None:
-    """The commands of docs/proxies.md, with free ports for their addresses."""
-    section = markdown.section(markdown.read("docs/proxies.md"), "Proxies in a large fleet")
+    """The commands of docs/how-to/proxies.md, with free ports for their addresses."""
+    section = markdown.section(markdown.read("docs/how-to/proxies.md"), "Proxies in a large fleet")
     lines = [
         line for block in markdown.blocks(section) for line in block.text.replace("\\\n", " ").splitlines()
     ]

@@ -1,4 +1,4 @@
-"""The commands of docs/backups.md, with a running server."""
+"""The commands of docs/how-to/backups.md, with a running server."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.markdown import blocks, code, read, rows, section
 from tests.waiting import wait_until
 
 REFUSED = "of another cluster, or of this one before it was restored"
-CHAPTER = section(read("docs/backups.md"), "Backups")
+CHAPTER = section(read("docs/how-to/backups.md"), "Backups")
 DOCUMENTED = "/var/backups/etcd-py"
 MOMENT = "2026-07-01T12:00:00Z"
 

@@ -21,7 +21,7 @@ from tests.waiting import WAIT_S, wait_until
 
 def as_printed(cluster: LiveCluster, member: LiveMember, source: Path) -> list[str]:
     """The arguments of the manual's `import`, with the paths, names and addresses of this test."""
-    text = markdown.read("docs/from-etcd.md").replace("\\\n", " ")
+    text = markdown.read("docs/how-to/from-etcd.md").replace("\\\n", " ")
     (line,) = [line for line in text.splitlines() if line.startswith("$ etcd-pyutl import ")]
     number = cluster.members.index(member)
     line = line.replace("--name m1", f"--name infra{number}").replace(

@@ -64,7 +64,9 @@ def test_the_request_outlasts_a_start_without_a_quorum(site: Site) -> None:
     site.start(site.voters, site.voters)
     fill(first.gateway, site.features)
     site.kill()
-    (block,) = markdown.blocks(markdown.section(markdown.read("docs/security.md"), "A lost password of root"))
+    (block,) = markdown.blocks(
+        markdown.section(markdown.read("docs/reference/security.md"), "A lost password of root")
+    )
     (command,) = [line for line in block.text.splitlines() if "etcd-pyutl" in line]
     site.run(*command.replace("/var/lib/etcd-py", str(first.data_dir)).split()[1:], text="new")
     before = first.output.count("serving peer traffic")

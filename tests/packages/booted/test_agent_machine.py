@@ -153,7 +153,7 @@ def test_an_overlay_needs_a_drop_in(store: Computer, web: Computer) -> None:
     web.shell("systemctl reload etcd-py-agent")
     put(store, "/web/motto", "first")
     web.wait_for("journalctl -u etcd-py-agent -o cat | grep 'motto.*failed.*unshare'")
-    blocks = markdown.blocks(markdown.section(markdown.read("docs/install.md"), PERMITS))
+    blocks = markdown.blocks(markdown.section(markdown.read("docs/how-to/install.md"), PERMITS))
     (drop_in,) = (block.text for block in blocks if "RestrictNamespaces" in block.text)
     web.write("/etc/systemd/system/etcd-py-agent.service.d/overlay.conf", drop_in)
     web.shell("systemctl daemon-reload && systemctl restart etcd-py-agent")
@@ -209,7 +209,7 @@ def test_the_files_that_the_samples_name_are_installed(web: Computer) -> None:
     named = web.shell("grep -rho '/usr/share/[^ ]*' /etc/etcd-py-agent | sort -u").split()
     assert "/usr/share/doc/etcd-py-agent/plugins/nginx/README.md" in named
     packaged = web.shell("rpm -ql etcd-py-agent").split()
-    assert {*named, "/usr/share/doc/etcd-py-agent/docs/agent.md"} <= set(packaged)
+    assert {*named, "/usr/share/doc/etcd-py-agent/docs/reference/agent.md"} <= set(packaged)
     web.shell("grep -q marker /usr/share/etcd-py-agent/schemas/resource.json")
 
 

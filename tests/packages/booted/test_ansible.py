@@ -1,4 +1,4 @@
-"""The Ansible role, from its package and over ssh, with the files and commands of docs/ansible.md.
+"""The Ansible role, from its package and over ssh, with the files and commands of docs/how-to/ansible.md.
 
 m1 and m2 install the Debian packages, m3 the RPMs. Only m1 runs firewalld. The tests depend on each other and
 run in the order of this file.
@@ -15,7 +15,9 @@ import pytest
 from tests import markdown
 from tests.packages.booted.computer import Computer
 
-INVENTORY, PLAYBOOK, COMMANDS = (block.text for block in markdown.blocks(markdown.read("docs/ansible.md")))
+INVENTORY, PLAYBOOK, COMMANDS = (
+    block.text for block in markdown.blocks(markdown.read("docs/how-to/ansible.md"))
+)
 PLAY, DOCTOR = (line.removeprefix("$ ") for line in COMMANDS.splitlines())
 CONTROL = (
     "cd /srv && etcd-pyctl --endpoints https://10.0.0.1:2379 "

@@ -1,5 +1,5 @@
 """A machine with backups is destroyed. A new one is restored to one second before a deletion, by the commands
-of docs/backups.md and docs/queries.md.
+of docs/how-to/backups.md and docs/how-to/queries.md.
 
 The tests depend on each other and run in the order of this file.
 """

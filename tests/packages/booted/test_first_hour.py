@@ -1,4 +1,4 @@
-"""docs/first-hour.md is run line by line, behind firewalld. The tests run in the order of this file."""
+"""docs/tutorials/first-hour.md is run line by line, behind firewalld. The tests run in this order."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests import markdown
 from tests.packages.booted.computer import Computer
 from tests.waiting import SCENARIO_S, wait_until
 
-PAGE = markdown.read("docs/first-hour.md").replace(
+PAGE = markdown.read("docs/tutorials/first-hour.md").replace(
     "https://packages.example.com/etcd-py/rpm", "file:///srv/etcd-py"
 )
 PLACES = {"On `m1`:": ("m1",), "On each host:": ("m1", "m2", "m3")}

@@ -115,7 +115,9 @@ def test_a_restore_on_new_machines(site, make):
         site[name] = make(f"new-{name}", site[name].host)
         site[name].shell("yum -y install etcd-py")
     shutil.copytree(agent.root / "srv/backup", site["m1"].root / "srv/backup")
-    (block,) = markdown.blocks(markdown.section(markdown.read("docs/setup.md"), "Restoring on new machines"))
+    (block,) = markdown.blocks(
+        markdown.section(markdown.read("docs/how-to/setup.md"), "Restoring on new machines")
+    )
     for line in block.text.splitlines():
         site["m1"].shell(line.removeprefix("$ "))
     invite(site, "m2")

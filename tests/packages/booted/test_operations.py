@@ -32,7 +32,7 @@ PAGES = (
 )
 UPGRADING = "Upgrading a cluster"
 """The rest of its page needs an earlier release."""
-DOCUMENT = "\n".join(markdown.read(f"docs/{page}.md") for page in PAGES)
+DOCUMENT = "\n".join(markdown.page(page).read_text() for page in PAGES)
 DOCUMENT += f"\n# {UPGRADING}\n" + markdown.section(markdown.read("docs/upgrading.md"), UPGRADING)
 ran: set[str] = set()
 SECURED = ("Certificates", "Starting a cluster with TLS", "Creating users")

@@ -1,4 +1,4 @@
-"""docs/rotate-password.md as printed, with PostgreSQL and an application that needs 20 s to start.
+"""docs/how-to/rotate-password.md as printed, with PostgreSQL and an application that needs 20 s to start.
 
 The tests run in the order of this file.
 """
@@ -11,7 +11,7 @@ from tests.packages.booted.test_no_harm import whole_table
 
 pytestmark = whole_table
 STORE, RESOURCE, UNIT, GROUP, SET_UP, ROTATE, UNDO = (
-    block.text for block in markdown.blocks(markdown.read("docs/rotate-password.md"))
+    block.text for block in markdown.blocks(markdown.read("docs/how-to/rotate-password.md"))
 )
 APPLICATION = """
 import http.server, os, subprocess, time

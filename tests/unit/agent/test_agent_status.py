@@ -20,6 +20,7 @@ from etcd_agent.daemon.systemd import Notifier, watchdog_interval_s
 from etcd_agent.disk.locks import is_locked, state_lock
 from etcd_agent.errors import FilesError, LockedError
 from etcd_agent.model.results import ResourceStatus, State
+from tests import markdown
 from tests.unit.agent.command import run
 from tests.unit.agent.support import load_config
 
@@ -140,10 +141,7 @@ def test_help_lists_every_command() -> None:
     assert status == 0
     for command in ("run", "once", "plan", "status", "plugins", "check-config", "render"):
         assert f"  {command} " in output
-    docs = Path(__file__).resolve().parents[3] / "docs"
-    guide = "".join(
-        (docs / name).read_text() for name in ("agent.md", "fleet.md", "rollouts.md", "plugins.md")
-    )
+    guide = "".join(markdown.page(name).read_text() for name in ("agent", "fleet", "rollouts", "plugins"))
     for name in cli.cli.list_commands(None):
         each = cli.cli.get_command(None, name)
         assert f"`{name}" in guide, name

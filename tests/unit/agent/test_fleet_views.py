@@ -133,11 +133,11 @@ def test_a_group() -> None:
     assert document["halted"] and document["halt"]["host"] == "web1"
 
 
-# --- docs/fleet.md ----------------------------------------------------------------------------------------
+# --- docs/reference/fleet.md --------------------------------------------------------------------------------
 
 
 def test_the_settings_in_the_guide_load(tmp_path: Path) -> None:
-    text = markdown.read("docs/rollouts.md")
+    text = markdown.read("docs/how-to/rollouts.md")
     example = next(block.text for block in markdown.blocks(text) if block.language == "toml")
     (tmp_path / "agent.toml").write_text(example)
     config = load(str(tmp_path / "agent.toml"))
@@ -149,7 +149,7 @@ def test_the_settings_in_the_guide_load(tmp_path: Path) -> None:
 
 
 def test_the_table_in_the_guide() -> None:
-    text = markdown.section(markdown.read("docs/fleet.md"), "What hosts report")
+    text = markdown.section(markdown.read("docs/reference/fleet.md"), "What hosts report")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "text")
 
     def host(
@@ -169,5 +169,5 @@ def test_the_table_in_the_guide() -> None:
 
 
 def test_every_state_is_explained() -> None:
-    text = markdown.section(markdown.read("docs/fleet.md"), "What hosts report")
+    text = markdown.section(markdown.read("docs/reference/fleet.md"), "What hosts report")
     assert {cells[0] for cells in markdown.rows(text)} >= set(State.__members__)

@@ -1,4 +1,4 @@
-"""The functions of templates: each example of docs/templates.md, errors, and regular expressions by fuzzing.
+"""Template functions: the examples of docs/reference/templates.md, errors, and fuzzed regular expressions.
 
 tests/convert compares those of confd with confd itself.
 """
@@ -28,7 +28,7 @@ from tests.markdown import blocks, code, read, rows
 from tests.name_server import DOMAIN, NameServer, needs_dnsmasq
 from tests.unit.agent.support import snapshot
 
-PAGE = read("docs/templates.md")
+PAGE = read("docs/reference/templates.md")
 KEYS = json.loads(blocks(PAGE)[0].text)
 RENDERER = Renderer("/nonexistent")
 

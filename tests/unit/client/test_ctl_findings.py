@@ -56,7 +56,7 @@ def test_each_advice_is_a_line_of_shell():
 
 def test_the_manual_has_each_check():
     checks = {each["check"] for case in SHARED["cases"] for each in case["findings"]}
-    assert {check for check in checks if f"| `{check}` |" not in read("docs/doctor.md")} == set()
+    assert {check for check in checks if f"| `{check}` |" not in read("docs/reference/doctor.md")} == set()
 
 
 def test_metrics_with_escapes_and_timestamps():

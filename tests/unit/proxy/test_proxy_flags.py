@@ -23,7 +23,7 @@ def members(*flags: str) -> list[Endpoint]:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_every_flag_is_documented(name: str) -> None:
-    lines = section(read("docs/proxies.md"), f"Flags of `{name}`").splitlines()
+    lines = section(read("docs/how-to/proxies.md"), f"Flags of `{name}`").splitlines()
     assert [line for line in lines if line.startswith("| `--")] == list(map(row, COMMANDS[name].flags))
 
 

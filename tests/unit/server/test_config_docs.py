@@ -1,4 +1,4 @@
-"""docs/configuration.md agrees with the table of flags."""
+"""docs/reference/configuration.md agrees with the table of flags."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from etcd_server.config.flags import FORMER_NAMES, GROUPS, Flag, Support
 from etcd_server.config.settings import load, parse_command_line
 
-DOCUMENT = Path(__file__).resolve().parents[3] / "docs" / "configuration.md"
+DOCUMENT = Path(__file__).resolve().parents[3] / "docs/reference/configuration.md"
 
 
 def row(flag: Flag) -> str:
@@ -31,17 +31,19 @@ def sections() -> dict[str, list[str]]:
 def test_every_flag_is_documented() -> None:
     found = sections()
     for group, flags in GROUPS.items():
-        assert found[group] == [row(flag) for flag in flags], f"docs/configuration.md, section {group}"
+        assert found[group] == [row(flag) for flag in flags], (
+            f"docs/reference/configuration.md, section {group}"
+        )
     assert found["Former names"] == [
         f"| `--{former}` | `--{name}` |" for former, name in sorted(FORMER_NAMES.items())
     ]
 
 
 def test_the_readme_lists_the_flags_without_effect() -> None:
-    readme = " ".join((DOCUMENT.parents[1] / "README.md").read_text().split())
+    readme = " ".join((DOCUMENT.parents[2] / "README.md").read_text().split())
     found = sections()
     assert "refused only if ignoring it would be dangerous" in readme
-    assert "accepted with a warning](docs/configuration.md#accepted-without-effect)" in readme
+    assert "accepted with a warning](docs/reference/configuration.md#accepted-without-effect)" in readme
     for name, support in (
         ("Not supported by this version yet", Support.LATER),
         ("Accepted without effect", Support.IGNORED),

@@ -2,7 +2,8 @@
 
 The annotation of a field is its metric. Names, types and labels are those of etcd, so that its dashboards and
 alerts work. Counts begin at the start of the process; sizes are in bytes. No field has a default, so that
-none can be forgotten. docs/metrics.md lists the metrics of etcd that are omitted here, with the reasons.
+none can be forgotten. docs/reference/metrics.md lists the metrics of etcd that are omitted here, with the
+reasons.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-# docs/ansible.md explains each variable.
+# docs/how-to/ansible.md explains each variable.
 etcd_py_members: "{{ groups['etcd_py_members'] | default([]) }}"
 etcd_py_agents: "{{ groups['etcd_py_agents'] | default([]) }}"
 
