@@ -163,7 +163,7 @@ def check_that_old_data_are_gone(cluster: LiveCluster, client: Client, counts: C
         log.close()
 
 
-def soak(folder: Path, rounds: int, counts: Counter[str]) -> dict[tuple[str, str], list[float]]:
+def soak(folder: Path, minutes: int, counts: Counter[str]) -> dict[tuple[str, str], list[float]]:
     """Return each figure after each round."""
     issuer, series = Issuer(folder, "ca"), defaultdict(list)
     with LiveCluster(folder, flags=FLAGS) as cluster, ExitStack() as stack:
@@ -180,13 +180,16 @@ def soak(folder: Path, rounds: int, counts: Counter[str]) -> dict[tuple[str, str
         for member in cluster.members:
             processes[member.folder.name] = member.process.pid
             folders += [member.data_dir, member.folder / "archive"]
-        for number in range(rounds):
+        end_s = time.monotonic() + 60 * minutes
+        while time.monotonic() < end_s:
+            number = counts["rollouts"]
+            client._session.prefer(nodes[number % len(nodes)])  # Followers get writes, too.
             change_keys(client, agents, str(number), counts)
             rotate(cluster.members[number % len(cluster.members)], counts)
             for figure, value in measure(processes, folders).items():
                 series[figure].append(value)
             memory = ", ".join(f"{name} {series[name, 'memory MiB'][-1]:.1f}" for name in processes)
-            print(f"round {number + 1} of {rounds}; MiB: {memory}", flush=True)
+            print(f"round {number + 1}; MiB: {memory}", flush=True)
         check_that_old_data_are_gone(cluster, client, counts)
     return series
 
@@ -199,7 +202,7 @@ def main() -> int:
         parser.error("--minutes: expected at least 2")
     counts: Counter[str] = Counter()
     with tempfile.TemporaryDirectory(prefix="soak-") as folder:
-        series = soak(Path(folder), round(minutes * 60 / ROUND_S), counts)
+        series = soak(Path(folder), minutes, counts)
     for (subject, kind), values in sorted(series.items()):
         third = len(values) // 3
         middle, last = max(values[third:-third]), max(values[-third:])

@@ -9,6 +9,7 @@ The parsed data are kept until the entry is applied, so that they are not parsed
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -96,7 +97,7 @@ class Entries:
     """Parses the data of entries for one member."""
 
     def __init__(self) -> None:
-        self._read: dict[int, tuple[bytes, command_pb2.Batch]] = {}
+        self._read: OrderedDict[int, tuple[bytes, command_pb2.Batch]] = OrderedDict()
         self._read_bytes = 0
 
     def read(self, data: bytes) -> command_pb2.Batch:
@@ -112,12 +113,17 @@ class Entries:
         return read
 
     def take(self, data: bytes) -> command_pb2.Batch:
-        """The parsed data of a NORMAL entry that is being applied."""
-        found = self._read.pop(id(data), None)
-        if found is None:
-            return command_pb2.Batch.FromString(data)
-        self._read_bytes -= len(data)
-        return found[1]
+        """The parsed data of a NORMAL entry that is being applied.
+
+        Data that were read earlier are dropped, because they will hardly be taken: a follower's proposal
+        comes back from the leader as a copy, and an entry can be refused, repeated or overwritten.
+        """
+        while id(data) in self._read:
+            _, (oldest, parsed) = self._read.popitem(last=False)
+            self._read_bytes -= len(oldest)
+            if oldest is data:
+                return parsed
+        return command_pb2.Batch.FromString(data)
 
     def is_readable(self, data: bytes) -> bool:
         """Whether commands of this member can be parsed, and so may enter the log."""

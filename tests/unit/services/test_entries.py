@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -136,6 +137,17 @@ def test_parsed_entries_are_cached_until_they_are_applied() -> None:
     assert entries.take(data[-1]) is not read[-1]
     assert [entries.take(one) == batch for one, batch in zip(data, read, strict=True)] == [True] * 9
     assert not entries._read
+
+
+def test_a_proposal_that_comes_back_as_a_copy_is_not_kept() -> None:
+    entries = Entries()
+    proposal, copy, following = (batch(Command(put={"key": key})) for key in (b"a", b"a", b"b"))
+    references = sys.getrefcount(proposal)
+    _, parsed_copy, parsed_following = map(entries.read, (proposal, copy, following))
+    assert entries.take(copy) is parsed_copy
+    remaining = sys.getrefcount(proposal)
+    assert remaining == references
+    assert entries.take(following) is parsed_following
 
 
 @pytest.fixture
