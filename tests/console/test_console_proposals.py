@@ -67,8 +67,9 @@ def test_a_proposer_proposes_wherever_others_write(site: Site, team: Team) -> No
     assert (listed["proposer"], listed["note"], team.values()) == ("dev", "更多连接", {"pool": b"50"})
 
     expect(editor(page)).to_have_text("50")
-    button(page, "Delete").click()
-    confirm(page, "Propose")
+    for _ in range(2):  # the same proposal is not opened twice
+        button(page, "Delete").click()
+        confirm(page, "Propose")
     approve_the_only_one(team)
     assert team.values() == {}
 

@@ -70,7 +70,20 @@ async function listed() {
   return { kvs, noneAdded };
 }
 
-/** Returns the number. Throws KeysChanged if the proposal would be outdated already. */
+/** The number of the proposal among `listed` that has the same values for the same versions of the keys. */
+async function sameAs(changes: KeyChange[], folder: Bytes, listed: KeyValue[]): Promise<bigint | undefined> {
+  const wanted = encode(changes, "");
+  for (const { key } of listed.filter(({ key }) => key.startsWith(storedPrefix(folder))).slice(0, MAX_OPEN)) {
+    const kv = await readKey(key);
+    if (kv && encode(decode(kv).changes, "") === wanted) return kv.mod_revision;
+  }
+  return undefined;
+}
+
+/**
+ * Opens a proposal unless the same one is open, and returns its number.
+ * Throws KeysChanged if the proposal would be outdated already.
+ */
 export async function propose(changes: KeyChange[], note: string): Promise<bigint> {
   const folder = folderOf(changes.map(({ key }) => key));
   const problem = problemOf(changes, folder);
@@ -89,6 +102,8 @@ export async function propose(changes: KeyChange[], note: string): Promise<bigin
   };
   for (;;) {
     const { kvs, noneAdded } = await listed();
+    const same = await sameAs(changes, folder, kvs);
+    if (same) return same;
     if (kvs.length >= MAX_OPEN)
       throw new Error(t("{count} proposals are open, which is the limit.", { count: MAX_OPEN }));
     try {
