@@ -226,6 +226,17 @@ def test_what_cannot_be_asked_is_no_finding(single: Patient) -> None:
     assert done.returncode == 3 and "missing.crt" in done.stderr
 
 
+def test_resources_that_may_not_run_are_named_but_are_no_finding(single: Patient) -> None:
+    reports = {"": {}, "/app": {"state": "UNKNOWN"}, "/nginx": {"state": "NOT_RUNNING"}}
+    before = single.ctl("doctor").returncode
+    with single.client() as client, client.lease(600) as lease:
+        for path, report in reports.items():
+            client.put(f"/_agents/status/web1{path}", json.dumps(report), lease=lease.id)
+        done = single.ctl("doctor")
+    assert "app on web1 is UNKNOWN, nginx on web1 is NOT_RUNNING" in done.stdout
+    assert done.returncode == before
+
+
 def test_a_total_outage_is_critical(single: Patient) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         silent, refusing = f"127.0.0.1:{listener.getsockname()[1]}", free_address()
