@@ -231,7 +231,7 @@ def test_resources_that_may_not_run_are_named_but_are_no_finding(single: Patient
     before = single.ctl("doctor").returncode
     with single.client() as client, client.lease(600) as lease:
         for path, report in reports.items():
-            client.put(f"/_agents/status/web1{path}", json.dumps(report), lease=lease.id)
+            client.put(f"/_agents/status/web1{path}", json.dumps(report), lease=lease)
         done = single.ctl("doctor")
     assert "app on web1 is UNKNOWN, nginx on web1 is NOT_RUNNING" in done.stdout
     assert done.returncode == before
