@@ -125,7 +125,7 @@ class Readme:
         found: dict[str, str] = {}
         for line in "".join(self.blocks("console")).replace("\\\n", " ").splitlines():
             words = shlex.split(line)
-            if words[:2] == ["etcdctl", "put"]:
+            if words[:2] == ["etcd-pyctl", "put"]:
                 found[words[2]] = words[3]
         return found
 

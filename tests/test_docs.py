@@ -184,7 +184,7 @@ def test_every_metric(url: str) -> None:
 
 
 def test_every_documented_hook_exists() -> None:
-    documented = re.findall(r"^### `(\w+)\(", read("docs/reference/plugins.md"), re.MULTILINE)
+    documented = re.findall(r"^### `(\w+)\(", read("docs/reference/plugin-api.md"), re.MULTILINE)
     assert documented == [name for name in vars(AgentSpecs) if name.startswith("agent_")]
 
 
@@ -215,7 +215,7 @@ def settings_read(monkeypatch: pytest.MonkeyPatch, folder: Path, resource: str) 
 
 def test_every_setting_of_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     documented = set()
-    for cells in rows(section(read("docs/reference/agent.md"), "agent.toml")):
+    for cells in rows(section(read("docs/reference/agent-settings.md"), "agent.toml")):
         for names in code(cells[0]):
             table, keys = re.fullmatch(r"(?:\[([\w.]+)\] ?)?(.*)", names).groups()  # type: ignore[union-attr]
             documented |= {f"{table}.{key}" if table else key for key in re.split(r", ", keys) if key}
@@ -232,7 +232,7 @@ def flat(data: dict[str, Any], at: str = "") -> Iterator[str]:
 
 
 def test_every_setting_of_a_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/reference/agent.md"), "Resource files: `conf.d/*.toml`")
+    text = section(read("docs/reference/agent-settings.md"), "Resource files: `conf.d/*.toml`")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
     documented = set(flat(toml.loads(example)))
     asked = settings_read(monkeypatch, tmp_path, example)  # which also rejects unknown settings
@@ -256,7 +256,7 @@ OURS = ("for_each", "prune", "sensitive", "in_place", "action", "contents", "mak
 
 
 def test_every_setting_of_a_confd_resource(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = section(read("docs/reference/agent.md"), "Resource files: `conf.d/*.toml`")
+    text = section(read("docs/reference/agent-settings.md"), "Resource files: `conf.d/*.toml`")
     confd = re.search(r"loads as it is: (.*?)\. ", text, re.DOTALL)
     assert confd is not None
     documented = {f"template.{key}" for names in code(confd[1].replace("\n", " ")) for key in names.split()}
@@ -300,14 +300,14 @@ def test_no_summary_of_a_command_is_cut_off() -> None:
 
 
 def test_the_commands_of_the_command_line() -> None:
-    text = section(read("docs/reference/client.md"), "The command line")
+    text = read("docs/reference/etcd-pyctl.md")
     commands = all_commands(ctl.commands)
     lines = re.findall(r"^etcd-pyctl (.*)", text, re.MULTILINE)
     documented = {
         next((words for words in commands if f"{line} ".startswith(f"{words} ")), line) for line in lines
     }
     assert documented == set(commands)
-    options = set(re.findall(r"--[a-z][a-z0-9-]+", text))
+    options = set(re.findall(r"(?<![#\w-])--[a-z][a-z0-9-]+", text))
     known = {option for command in (ctl.commands, *commands.values())
              for parameter in command.params for option in parameter.opts}  # fmt: skip
     assert options <= known
@@ -333,7 +333,7 @@ def test_the_exit_statuses() -> None:
 
 
 def test_the_exit_statuses_of_the_command_line() -> None:
-    text = section(read("docs/reference/client.md"), "The command line")
+    text = read("docs/reference/etcd-pyctl.md")
     documented = {int(cells[0]) for cells in rows(text) if cells[0].isdigit()}
     statuses = {
         value for name, value in vars(commandline).items() if name.isupper() and isinstance(value, int)
@@ -372,7 +372,7 @@ def test_every_target_of_the_makefile() -> None:
 
 @pytest.mark.parametrize("path", DOCUMENTS)
 def test_links_have_a_target(path: str) -> None:
-    for link in markdown.links(read(path)):
+    for link in (*markdown.links(read(path)), *re.findall(r' src(?:set)?="([^"]+)"', read(path))):
         if not link.startswith(("http://", "https://")):
             target, _, place = link.partition("#")
             target_path = (ROOT / path).parent.joinpath(target) if target else ROOT / path
@@ -392,11 +392,28 @@ def test_mentioned_files_exist(path: str) -> None:
         assert any(ROOT.glob(name.rstrip("/").replace("NAME", "*"))), name
 
 
-def test_the_index_lists_every_document() -> None:
-    index = markdown.links(read("docs/README.md"))
-    for document in (ROOT / "docs").rglob("*.md"):
-        name = str(document.relative_to(ROOT / "docs"))
-        assert name == "README.md" or name in index, name
+def test_the_pages_that_the_product_names_exist() -> None:
+    """Messages, man pages, alerts and the console name pages, and sometimes a "heading" in one."""
+    patterns = ("etcd_*/**/*.py", "etcd_agent/samples/*", "plugins/*/*.py", "packaging/**/*", "*/src/**/*")
+    named = [
+        (path, heading, page)
+        for pattern in patterns
+        for path in ROOT.glob(pattern)
+        if path.is_file() and path.suffix != ".pyc"
+        for heading, page in re.findall(
+            r'(?:"([^"\n]+)" in )?\b((?:docs|plugins)/[\w/-]+\.md)', path.read_text(errors="replace")
+        )
+    ]
+    assert {".py", ".ts", ".yml", ".sample"} <= {path.suffix for path, _, _ in named}
+    for path, heading, page in named:
+        assert (ROOT / page).is_file(), f"{path} names {page}"
+        assert not heading or section(read(page), heading.replace("\\", ""))
+
+
+def test_the_indexes_list_every_document() -> None:
+    indexes = (ROOT / "docs/README.md", ROOT / "docs/adr/README.md")
+    listed = {index.parent / link for index in indexes for link in markdown.links(index.read_text())}
+    assert set((ROOT / "docs").rglob("*.md")) - listed == {indexes[0]}
 
 
 STANDARD_TERMS = {

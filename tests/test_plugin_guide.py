@@ -1,4 +1,4 @@
-"""docs/reference/plugins.md works as written: its tutorial with a real store, its example, the skeleton."""
+"""The pages on plugins work as written: the tutorial with a real store, the examples, the skeleton."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from tests.waiting import WAIT_S
 
 FOLDER, STORE = "/tmp/tutorial", "http://127.0.0.1:2379"
 STORES = [kind for kind in available_servers() if kind in ("3.4", "etcd-py")]
-GUIDE = read("docs/reference/plugins.md")
 
 
 class Step(NamedTuple):
@@ -65,7 +64,7 @@ def test_the_tutorial(tmp_path: Path) -> None:
         }  # fmt: skip
         ran = 0
         try:
-            for step in steps(section(GUIDE, "Tutorial: a plugin from nothing")):
+            for step in steps(read("docs/tutorials/plugin.md")):
                 text = step.text.replace(FOLDER, str(folder)).replace(STORE, store.url)
                 if step.file:
                     path = folder / step.file
@@ -88,7 +87,7 @@ def test_the_tutorial(tmp_path: Path) -> None:
 
 
 def test_the_first_example(tmp_path: Path) -> None:
-    (block,) = (block for block in blocks(GUIDE.partition("\n## ")[0]) if block.language == "python")
+    (block,) = (block for block in blocks(read("docs/reference/plugin-api.md")) if block.language == "python")
     (tmp_path / "limits.py").write_text(block.text)
     (tmp_path / "limits.py").chmod(0o644)
     plugins = PluginSet(PluginsConfig(str(tmp_path)))
@@ -103,12 +102,14 @@ def test_the_first_example(tmp_path: Path) -> None:
 
 def test_every_first_party_plugin_is_listed() -> None:
     names = sorted(path.parent.name for path in (ROOT / "plugins").glob("*/README.md"))
-    assert re.findall(r"\]\(\.\./\.\./plugins/(\w+)/README\.md\)", GUIDE) == names
+    assert re.findall(r"\]\(\.\./\.\./plugins/(\w+)/README\.md\)", read("docs/reference/plugins.md")) == names
 
 
 def test_the_excerpts_are_those_of_logrotate() -> None:
     source = "".join(path.read_text() for path in (ROOT / "plugins/logrotate").glob("*.py"))
-    excerpts = [block.text for block in blocks(section(GUIDE, "A first-party plugin: logrotate"))]
+    excerpts = [
+        block.text for block in blocks(section(read("plugins/README.md"), "A first-party plugin: logrotate"))
+    ]
     assert excerpts and all(like(text).search(source) for text in excerpts)
 
 

@@ -1,11 +1,11 @@
 """Takes one resource through the phases of its manifest. After a kill, all files are old or all are new.
 
-The order (docs/reference/agent.md, "How a change is applied"): stage, veto hooks, format, check command; the
-fleet's permission; save the present files as a generation; write the manifest (SWAPPING, reload pending);
-swap file by file; manifest RELOADING (or WRITTEN, if the reload is delayed); reload; health, for the bake
-time; manifest IDLE. A failed reload or health check restores the generation, checks it again and reloads with
-it; ``model/blame.py`` then decides whether the new content is held or tried again. ``settle`` completes what
-the manifest lists as unfinished, after a crash, a failure or a delay, without a request to the store.
+The order (docs/reference/applying.md): stage, veto hooks, format, check command; the fleet's permission; save
+the present files as a generation; write the manifest (SWAPPING, reload pending); swap file by file; manifest
+RELOADING (or WRITTEN, if the reload is delayed); reload; health, for the bake time; manifest IDLE. A failed
+reload or health check restores the generation, checks it again and reloads with it; ``model/blame.py`` then
+decides whether the new content is held or tried again. ``settle`` completes what the manifest lists as
+unfinished, after a crash, a failure or a delay, without a request to the store.
 """
 
 from __future__ import annotations

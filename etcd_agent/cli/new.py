@@ -207,7 +207,7 @@ def agent_validate(resource, staged):
 
 
 # agent_reload makes the service read its files again, and agent_health proves that it has
-# (docs/reference/plugins.md of etcd-py). Until you write them, [reload] and [health] of the resource do it.
+# (docs/reference/plugin-api.md of etcd-py). Until you write them, [reload] and [health] do that.
 '''
 
 _MODEL = '''\

@@ -1,7 +1,8 @@
 """Loads agent.toml, and the resource and service files, into one frozen ``AgentConfig``.
 
-docs/reference/agent.md lists every key. Names are confd's where confd has one, otherwise consul-template's.
-Everything is checked before anything is used: a reload with a wrong file keeps the old configuration.
+docs/reference/agent-settings.md lists every key. Names are confd's where confd has one, otherwise
+consul-template's. Everything is checked before anything is used: a reload with a wrong file keeps the old
+configuration.
 """
 
 from __future__ import annotations

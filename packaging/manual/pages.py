@@ -66,8 +66,8 @@ FILES = {
     "etcd-py": {**_SERVER_SETTINGS, "/var/lib/etcd-py": "The data."},
     "etcd-py.conf": _SERVER_SETTINGS,
     "etcd-pyctl": {
-        "/usr/share/doc/etcd-py/docs/reference/client.md": "The guide. There is no file of settings: "
-        "each option can be set by a variable ETCDCTL_NAME.",
+        "/usr/share/doc/etcd-py/docs/reference/etcd-pyctl.md": "The guide.",
+        "~/.config/etcd-py/profiles": "Saved logins. Each option can also be set by a variable ETCDCTL_NAME.",
     },
     "etcd-pyutl": {
         "/var/lib/etcd-py": "The data directory of etcd-py.service.",
@@ -95,7 +95,7 @@ AGENT_SECTIONS = {
     "Templates": "Templates",
     "Schemas": "Schemas",
 }
-"""Title in the manual: heading in docs/reference/agent.md."""
+"""Title in the manual: heading in docs/reference/agent-settings.md."""
 
 
 def files_section(name: str) -> str:
@@ -260,8 +260,8 @@ def document_section(text: str, heading: str) -> str:
 
 
 def agent_settings_page() -> str:
-    document = (ROOT / "docs/reference/agent.md").read_text()
-    fleet = (ROOT / "docs/reference/fleet.md").read_text()
+    document = (ROOT / "docs/reference/agent-settings.md").read_text()
+    services = (ROOT / "docs/reference/services.md").read_text()
     functions = (ROOT / "docs/reference/templates.md").read_text().partition("\n")[2]
     return (
         head("etcd-py-agent.toml", 5, "File formats", VERSION)
@@ -281,7 +281,7 @@ def agent_settings_page() -> str:
             for title, heading in AGENT_SECTIONS.items()
         )
         + section("Functions and filters", markdown(functions))
-        + section("Service files", markdown(document_section(fleet, "Services: `services.d/*.toml`")))
+        + section("Service files", markdown(document_section(services, "Services: `services.d/*.toml`")))
         + files_section("etcd-py-agent.toml")
         + section(
             "Examples",

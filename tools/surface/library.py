@@ -75,7 +75,7 @@ def _manual(checkout: Path) -> str:
 
 def _named(checkout: Path, text: str) -> set[str]:
     imported = {f"{module}.{name}" for module, names in _FROM.findall(text) for name in names.split(", ")}
-    files = _FILE.findall(next(checkout.glob("docs/**/plugins.md")).read_text())
+    files = _FILE.findall("".join(page.read_text() for page in checkout.glob("docs/**/plugin*.md")))
     modules = {file.replace("/", ".").replace("plugins.", "etcd_agent_plugins.") for file in files}
     return {*_OURS, *_UNNAMED, *imported, *modules, *_DOTTED.findall(_FROM.sub("", text))}
 

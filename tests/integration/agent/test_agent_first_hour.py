@@ -14,6 +14,7 @@ from etcd_agent.config.agent_file import load
 from etcd_agent.fleet.report import StoreReporter
 from etcd_agent.model.results import ResourceStatus, State
 from etcd_client import Client
+from tests import markdown
 from tests.servers import Server, free_ports, start_server
 from tests.unit.agent.command import run
 from tests.unit.agent.support import write_tree
@@ -107,6 +108,16 @@ def test_a_plan_as_json(agent: tuple[str, ...], tmp_path: Path) -> None:
     app, secret = document["resources"]
     assert app["error"].startswith("check: ") and "+BAD\n" in app["files"][0]["diff"]
     assert secret["files"] == [{"path": f"{tmp_path}/secret", "action": "create", "diff": None}]
+    plans = markdown.section(markdown.read("docs/reference/agent.md"), "Plans")
+    documented = {name: set(markdown.code(fields)) for name, fields in markdown.rows(plans)}
+    found = {
+        "the plan": document,
+        "its summary": document["summary"],
+        "a resource": app,
+        "a file": app["files"][0],
+    }
+    for name, fields in found.items():
+        assert documented[name] == set(fields), name
 
 
 @pytest.mark.parametrize(

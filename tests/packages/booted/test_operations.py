@@ -22,6 +22,7 @@ from tests.waiting import SCENARIO_S, WAIT_S
 PAGES = (
     "install",
     "cluster",
+    "discovery",
     "certificates",
     "encryption",
     "operations",
@@ -227,7 +228,7 @@ def test_moving_the_leader(computers: list[Computer]) -> None:
 
 def test_comparing(computers: list[Computer]) -> None:
     (said,) = follow(computers[0], "Comparing the members")
-    hashes = dict(line.split(", ") for line in said.splitlines())
+    hashes = dict(line.split(", ")[:2] for line in said.splitlines())
     assert len(hashes) == 4 and len(set(hashes.values())) == 1
 
 

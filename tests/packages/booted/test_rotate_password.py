@@ -49,8 +49,15 @@ def users(hosts):
 
 
 @pytest.fixture(scope="module")
-def hosts(make):
+def network():
     network = Network(5)
+    yield network
+    network.take_down()
+
+
+@pytest.fixture(scope="module")
+def database(make, network):
+    """The machine with PostgreSQL, the store and etcd-pyctl."""
     database = make("database", network.hosts[4])
     database.shell("yum -y install etcd-py")
     database.shell(
@@ -66,6 +73,11 @@ def hosts(make):
     for statement in statements:
         database.wait_for(f'runuser -u postgres -- psql -c "{statement}"')
     run(database, STORE)
+    return database
+
+
+@pytest.fixture(scope="module")
+def hosts(make, network, database):
     hosts = [make(f"web{number}", network.hosts[number]) for number in (1, 2)]
     for host in hosts:
         host.shell("useradd app && yum -y install etcd-py-agent")
@@ -74,8 +86,7 @@ def hosts(make):
         host.write("/etc/etcd-py-agent/conf.d/database.toml", RESOURCE)
         host.write("/etc/etcd-py-agent/agent.toml", f'nodes = ["http://10.0.0.5:2379"]\n{GROUP}')
         host.shell("systemctl enable etcd-py-agent app")
-    yield hosts
-    network.take_down()
+    return hosts
 
 
 def test_new_hosts_start_their_application_once(hosts):
@@ -88,21 +99,21 @@ def test_new_hosts_start_their_application_once(hosts):
     assert (users(hosts), starts(hosts)) == (["app_blue"] * 2, [1, 1])
 
 
-def test_a_rotation_while_one_host_is_off(hosts):
+def test_a_rotation_while_one_host_is_off(hosts, database):
     hosts[1].shut_down()
-    run(hosts[0], ROTATE)
+    run(database, ROTATE)
     hosts[1].start()
     hosts[1].wait_for("sleep 3; etcd-py-agent status")
     assert (users(hosts), starts(hosts)) == (["app_green"] * 2, [2, 2])
 
 
-def test_the_undo(hosts):
-    run(hosts[0], UNDO)
+def test_the_undo(hosts, database):
+    run(database, UNDO)
     assert (users(hosts), starts(hosts)) == (["app_blue"] * 2, [3, 3])
 
 
-def test_a_wrong_password_reaches_only_the_canary(hosts):
+def test_a_wrong_password_reaches_only_the_canary(hosts, database):
     put, wait = ROTATE.replace("new secret", "wrong").splitlines()
-    run(hosts[0], put)
-    assert hosts[0].run("sh", "-c", wait.removeprefix("$ ")).returncode == 6
+    run(database, put)
+    assert database.run("sh", "-c", wait.removeprefix("$ ")).returncode == 6
     assert (users(hosts), sorted(starts(hosts))) == (["app_blue"] * 2, [3, 5])

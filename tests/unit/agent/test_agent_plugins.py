@@ -358,7 +358,7 @@ def test_agent_event_reaches_the_others(pair: tuple[PluginSet, Answering]) -> No
 def test_every_hook_has_a_test_here_and_a_line_in_the_guide() -> None:
     hooks = [name for name in vars(AgentSpecs) if name.startswith("agent_")]
     here = Path(__file__).read_text()
-    guide = (Path(__file__).resolve().parents[3] / "docs/reference/plugins.md").read_text()
+    guide = (Path(__file__).resolve().parents[3] / "docs/reference/plugin-api.md").read_text()
     for hook in hooks:
         assert f"def test_{hook}_" in here, hook
         arguments = [name for name in getattr(AgentSpecs, hook).__annotations__ if name != "return"]

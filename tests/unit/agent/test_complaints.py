@@ -1,7 +1,6 @@
 """Common complaints about confd, consul-template, Vault Agent and remco, one test for each: 1 to 16, and 21.
 
-The numbers and titles are those of docs/reference/agent.md, "Known complaints about similar agents". The
-others are in test_complaints_operation.py.
+docs/reference/comparison.md links to many of them. The others are in test_complaints_operation.py.
 """
 
 from __future__ import annotations

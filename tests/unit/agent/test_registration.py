@@ -84,7 +84,7 @@ def test_two_services_with_the_same_key_are_rejected(tmp_path: Path) -> None:
 
 
 def test_every_setting_is_documented(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = markdown.section(markdown.read("docs/reference/fleet.md"), "Services: `services.d/*.toml`")
+    text = markdown.section(markdown.read("docs/reference/services.md"), "Services: `services.d/*.toml`")
     (example,) = (block.text for block in markdown.blocks(text) if block.language == "toml")
     documented = {f"{table}.{key}" for table, keys in toml.loads(example).items() for key in keys}
     asked: set[str] = set()
