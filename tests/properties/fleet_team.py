@@ -70,7 +70,8 @@ class Team(World):
 def two_authors(world):
     for _ in range(7):
         if world.random.random() < 0.55:
-            world.write({world.random.choice(KEYS): "good"})
+            keys = world.random.sample(KEYS, world.random.choice((1, 1, 2)))
+            world.write(dict.fromkeys(keys, "good"))
         else:
             world.promote()
         world.run(world.random.choice((0, 1, 4, 10)))

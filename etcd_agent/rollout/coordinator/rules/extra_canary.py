@@ -37,10 +37,16 @@ def needs_promotion(stage: PresentStage, member: str) -> bool:
     """Whether the member would also take another change, and so carry that beyond the next pause."""
     observed, tally = stage.observed, stage.tally
     pause = next((wave for wave in stages_of(stage.policy)[stage.progress.stage : -1] if wave.pause), None)
-    if pause is None or member in observed.exposures:
+    if pause is None:
         return False
     if len(observed.exposures) < size_of(pause, min(tally.affected, stage.progress.stage_hosts)):
         return False
+    if member in observed.exposures:  # It may have the other change already.
+        applied, tested_roots = observed.statuses[member].applied, observed.roots(tally.tested)
+        return any(
+            root in tested_roots and applied.get(root) != version.name
+            for root, version in observed.changed_roots(member).items()
+        )
     shares_keys = not observed.roots(observed.exposed_living).isdisjoint(observed.changed_roots(member))
     return shares_keys or bool(observed.new_template_text(member) or tally.dead)
 
@@ -51,7 +57,6 @@ class _Tests:
     def __init__(self, observed: ObservedState, tested: Iterable[str]) -> None:
         self._observed = observed
         self._texts: set[str] = set()
-        self._writes: set[int] = set()
         self._last_write: dict[str, int] = {}
         self._last_start: dict[str, int] = {}
         for member in tested:
@@ -59,7 +64,6 @@ class _Tests:
             self._texts.add(observed.new_template_text(member))
             for subtree_id, version in status.subtrees.items():
                 root = root_of(subtree_id)
-                self._writes.add(version.since)
                 self._last_write[root] = max(version.since, self._last_write.get(root, 0))
                 self._last_start[root] = max(status.first_revision, self._last_start.get(root, 0))
         self._followers = Counter(
@@ -85,8 +89,6 @@ class _Tests:
 
     def _may_cover(self, root: str, version: Version) -> bool:
         """Whether the write behind ``version.since`` can be one that changed a tested member's files."""
-        if version.since and version.since in self._writes:
-            return True
         if root not in self._last_write:
             return False
         # An agent that has restarted no longer knows which writes have changed its files.
