@@ -219,7 +219,10 @@ class OwnRecords:
     def note_differences(self, present: HostVersion, baseline: HostVersion | None) -> None:
         """Name the keys that differ from the baseline, and the roots whose change this host cannot test."""
         keys = keys_with_other_values(baseline.entries if baseline else {}, present.entries)
-        shadowed = _shadowed_roots(present, keys) if baseline else ()
+        shadowed: tuple[str, ...] = ()
+        if baseline:
+            shadowed = _shadowed_roots(present, keys)
+            keys = _without_overridden_writes(keys, baseline, present)
         self.status = replace(
             self.status, keys=tuple(keys[:MOST_NAMES]), changes=_puts_of(present, keys), shadowed=shadowed
         )
@@ -290,6 +293,17 @@ def _shadowed_roots(present: HostVersion, changed_keys: Sequence[str]) -> tuple[
     """Return the roots with a changed key that a later layer overrides on this host."""
     hidden = [key for key in changed_keys if _is_overridden(key, present)]
     return tuple(root for root in present.resource.ranges if any(in_subtree(key, root) for key in hidden))
+
+
+def _without_overridden_writes(keys: Sequence[str], baseline: HostVersion, present: HostVersion) -> list[str]:
+    """Leave out each write whose keys are all overridden, with the change and without it.
+
+    Such a write is meant for other hosts, so an undo for this one must not take it back.
+    """
+    visible = {key for key in keys if not (_is_overridden(key, baseline) and _is_overridden(key, present))}
+    revisions = revisions_of(present.entries)
+    visible_puts = {revisions[key] for key in visible if key in revisions}
+    return [key for key in keys if key in visible or revisions.get(key) in visible_puts]
 
 
 def _is_overridden(key: str, present: HostVersion) -> bool:

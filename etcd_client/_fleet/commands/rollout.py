@@ -24,11 +24,13 @@ from etcd_client._fleet.operator.undo import plan_undo, request_undo
 from etcd_client._fleet.operator.undone import resume_warnings
 from etcd_client._fleet.operator.waiting import GroupObserver
 from etcd_client._fleet.protocol.paths import Paths
+from etcd_client._fleet.protocol.records import Change
 from etcd_client._fleet.state.group import Group
-from etcd_client._fleet.state.undo_scope import UndoTargets
+from etcd_client._fleet.state.undo_scope import UndoTargets, undoable_rollouts
 from etcd_client._fleet.views.hosts import rows, table
 from etcd_client._fleet.views.rollouts import (
     advice_for,
+    change_line,
     group_document,
     group_lines,
     history_lines,
@@ -281,8 +283,9 @@ def rollout_promote(
         _check_number(records, resource, number)
         promoted = actions.promote(client, records, by=caller.signature(), to_all=to_all)
     if not promoted:
+        remark = f"; the group is halted, see `rollout status {paths.group}`" if records.halt else ""
         raise NotApplicable(
-            f"no rollout of group {paths.group} is {'in progress, ' * to_all}paused or blocked"
+            f"no rollout of group {paths.group} is {'in progress, ' * to_all}paused or blocked{remark}"
         )
     for record in promoted:
         echo(f"rollout {record.resource} #{record.number} goes on" + " to all hosts" * to_all)
@@ -335,17 +338,28 @@ def rollout_undo(
         for name, kept in targets.items():
             later = "" if kept + 1 >= records.resources[name].progress.number else " and what followed it"
             echo(f"rollout {name} #{kept + 1}{later} is being undone")
+        _show_changes(records, targets)
         is_wanted = keys or (keys is None and is_interactive())
         try:
             if is_wanted and _put_back(client, records, targets, is_sure=bool(keys)):
                 return
         except PermissionDenied as error:
             raise NotApplicable(
-                f"the hosts go back, but no key was put back: {error}. Repeat it with your own --user"
+                f"the hosts go back, but no key was put back: {error}. Repeat it with another --user"
             ) from None
     echo(
         f"the keys are still the new ones: {caller.program} rollout undo {paths.group} --keys puts them back"
     )
+
+
+def _show_changes(group: Group, targets: UndoTargets) -> None:
+    """Name the changes of an undo if there are several, because some may be a colleague's."""
+    changes: dict[int, Change] = {}
+    for record in undoable_rollouts(group):
+        if record.resource in targets and record.number > targets[record.resource]:
+            changes.update((change.revision, change) for change in record.changes)
+    if len(changes) > 1:
+        echo(*(change_line(changes[revision]) for revision in sorted(changes)), err=True)
 
 
 def _put_back(client: Client, group: Group, targets: UndoTargets, *, is_sure: bool) -> bool:

@@ -138,11 +138,14 @@ def _outcome(views: Sequence[GroupView], doubts: Sequence[Doubt]) -> Outcome:
     unfinished = _unfinished(views)
     if not unfinished:
         return Outcome(Result.FAILED, doubts[0].reason)
-    group, rollout = unfinished[0]
+    _, rollout = unfinished[0]
+    advice = rollout.next
     if rollout.is_undone:
         result = Result.UNDONE
     elif rollout.state == RolloutPhase.PAUSED:
         result = Result.PAUSED
+        # An undo covers all resources of a change, but each needs its own promotion.
+        advice = " && ".join(paused.next for _, paused in unfinished)
     else:
         result = Result.FAILED
-    return Outcome(result, _describe(group, rollout), rollout.next)
+    return Outcome(result, "; ".join(_describe(*pair) for pair in unfinished), advice)

@@ -7,7 +7,7 @@ from functools import partial
 from shlex import quote
 
 from etcd_client import Client, changelog, changeset
-from etcd_client._fleet.operator.errors import KeysNotRestored
+from etcd_client._fleet.operator.errors import KeysNotRestored, needing
 from etcd_client._fleet.operator.queries import read_history, read_revision
 from etcd_client._fleet.protocol.entries import (
     Entries,
@@ -22,7 +22,12 @@ from etcd_client._fleet.protocol.records import MOST_NAMES, Version
 from etcd_client._fleet.protocol.subtrees import root_of, subtree_of
 from etcd_client._fleet.state.group import Group
 from etcd_client._fleet.state.last_good import LastGoodStore
-from etcd_client._fleet.state.undo_scope import UndoTargets, keys_changed_by, rollouts_after
+from etcd_client._fleet.state.undo_scope import (
+    UndoTargets,
+    keys_changed_by,
+    keys_of_other_changes,
+    rollouts_after,
+)
 from etcd_client._fleet.state.urgent import KeysAt, ReadHistory, with_urgent_changes
 from etcd_client.changeset import KeyChange
 from etcd_client.types import to_bytes
@@ -51,11 +56,13 @@ def restore_keys(
     Raises KeysNotRestored if they are too many, or if a key has changed since they were planned.
     """
     note = "undo of " + ", ".join(f"rollout {resource} #{to + 1}" for resource, to in targets.items())
+    keys = ", ".join(change.key.decode("utf-8", "surrogateescape") for change in changes[:MOST_NAMES])
     try:
-        changeset.check(client, changes)
-        if not confirm():
-            return None
-        return changeset.write(client, changes, note=note if changelog.records_authors(client) else "")
+        with needing(f"write {keys}"):
+            changeset.check(client, changes)
+            if not confirm():
+                return None
+            return changeset.write(client, changes, note=note if changelog.records_authors(client) else "")
     except changeset.KeysChanged as error:
         raise KeysNotRestored(
             f"{error}; the hosts go back, but no key was written. Run the command again"
@@ -78,7 +85,7 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     """Return the writes that make a resource's keys those after rollout ``to``.
 
     Keys with a lease belong to their owners, and are left out. So are urgent keys that changed by themselves,
-    and what was written after the rollouts without changing a file.
+    what was written after the rollouts without changing a file, and the changes of other resources.
 
     Raises KeysNotRestored if the values are gone, or if one of the keys was written after the rollouts.
     """
@@ -88,11 +95,13 @@ def keys_to_put_back(client: Client, group: Group, resource: str, to: int) -> li
     revision = read_revision(client, group.paths)
     present = read(revision) or {}
     good = _good_entries(store, versions, KeysAt(revision, present))
-    undone = rollouts_after(read_history(client, group.paths), resource, to)
+    history = read_history(client, group.paths)
+    undone = rollouts_after(history, resource, to)
 
     keys = [key for key in keys_with_other_values(good, present) if not is_leased(key, good, present)]
     rolled_out = _rolled_out_keys(undone, good, read, revision)
     if rolled_out is not None:
+        rolled_out -= keys_of_other_changes(history, undone)
         keys = [key for key in keys if key in rolled_out]
 
     if undone and undone[-1].ended_revision:

@@ -113,7 +113,7 @@ class HostStatus(SparseRecord):
     is_down: bool = False
     """Its service did not run when it last looked."""
     keys: tuple[str, ...] = ()
-    """Some keys whose values differ from the last good state."""
+    """Some keys whose values differ from the last good state, without writes that its layers override."""
     changes: tuple[Change, ...] = field(default=(), kw_only=True)
     """The latest puts of such keys, without authors. A deleted key has no revision, and is in none."""
     shadowed: tuple[str, ...] = ()

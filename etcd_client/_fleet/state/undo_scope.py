@@ -97,6 +97,19 @@ def rollouts_after(history: Iterable[Progress], resource: str, number: int) -> l
     return sorted(later, key=lambda rollout: rollout.number)
 
 
+def keys_of_other_changes(history: Iterable[Progress], undone: Sequence[Progress]) -> set[str]:
+    """Return the keys of later writes that changed no file in the undone rollouts, but did in other ones."""
+    own = [change for rollout in undone for change in rollout.changes]
+    if not own:  # Coordinators before 0.4.0 list none.
+        return set()
+    last_revision = max(change.revision for change in own)
+    keys: set[str] = set()
+    for rollout in history:
+        if rollout.is_open_or_completed and not rollout.is_undone:
+            keys.update(*(change.keys for change in rollout.changes if change.revision > last_revision))
+    return keys.difference(*(change.keys for change in own))
+
+
 def keys_changed_by(rollouts: Sequence[Progress]) -> tuple[str, ...] | None:
     """Return all keys that the rollouts have changed; None without rollouts, or if a list is incomplete."""
     if not rollouts or not all(rollout.has_all_keys for rollout in rollouts):

@@ -70,7 +70,7 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
     if rollout.started:
         yield _hosts_line(rollout, view.now)
     if len(rollout.changes) > 1:
-        yield from map(_change_line, rollout.changes)
+        yield from map(change_line, rollout.changes)
     lists: dict[str, Sequence[str]] = {
         "author": _authors(rollout),
         "note": _notes(rollout) if len(rollout.changes) <= 1 else (),
@@ -89,7 +89,7 @@ def _rollout_lines(rollout: Progress, view: GroupView) -> Iterator[str | Styled]
         yield f"next     {rollout.next}"
 
 
-def _change_line(change: Change) -> str:
+def change_line(change: Change) -> str:
     """Return the line about one of several changes of a rollout."""
     author = f" by {change.author}" if change.author else ""
     note = f" ({change.note})" if change.note else ""
@@ -108,7 +108,7 @@ def _notes(rollout: Progress) -> list[str]:
 
 def advice_for(program: str, advice: str) -> str:
     """Return an advised command as one of this program. Records name the agent's, which all releases have."""
-    return advice.replace("etcd-py-agent", program, 1)
+    return " && ".join(command.replace("etcd-py-agent", program, 1) for command in advice.split(" && "))
 
 
 def _hosts_line(rollout: Progress, now: float) -> str:

@@ -15,6 +15,7 @@ from etcd_client._fleet.operator.following import ChangeFollower
 from etcd_client._fleet.operator.queries import read_group
 from etcd_client._fleet.operator.waiting import GroupObserver
 from etcd_client._fleet.protocol.paths import host_key, resource_key
+from etcd_client._fleet.views.rollouts import advice_for
 from tests.properties.fleet_host import PATHS
 from tests.properties.fleet_team import KEYS, Team
 from tests.unit.agent.test_rollout_rules import PAUSE, group, having, until
@@ -111,6 +112,47 @@ def test_a_change_that_has_waited_behind_an_undo_can_be_undone():
         assert world.operator.undo(keys=True)
         world.settle(6)
         assert len(world.running(value)) == hosts
+
+
+@pytest.mark.parametrize("is_earlier", [False, True])
+def test_a_default_that_all_hosts_override_is_no_part_of_a_rollout(is_earlier):
+    """It is meant for another group."""
+    world = Team(1, ("app",))
+    world.write({STAGING: "good", PRODUCTION: "good"})
+    world.roll_out()
+    before, number = dict(world.keys), world.operator.rollout().number
+    values = {key: written(world, key) for key in sorted((PRODUCTION, "/app/b"), reverse=not is_earlier)}
+    paused = world.operator.rollout()
+    assert (paused.number, paused.keys) == (number + 1, (PRODUCTION,))
+    world.undo(keys=True)
+    world.settle(6)
+    assert world.keys == before | {"/app/b": values["/app/b"]} and world.operator.is_applied()
+
+
+def test_an_undo_leaves_a_key_that_only_another_resource_has_rolled_out():
+    world = Team(1)
+    for host in world.hosts:  # Now only "second" uses the shared key.
+        world.put(f"/hosts/{host.name}/app/a", "own")
+    world.roll_out()
+    before = dict(world.keys)
+    written(world, SHARED)
+    other = written(world, "/app/b")
+    assert world.operator.undo(keys=True, resource="second")
+    world.changed()
+    world.roll_out()
+    assert world.keys == before | {"/app/b": other} and len(world.running(other)) == 5
+
+
+def test_a_wait_advises_to_promote_each_resource_of_its_change(monkeypatch):
+    world = Team(1)
+    values = {SHARED: written(world, SHARED).encode()}
+    use_virtual_time(monkeypatch, world)
+    outcome = ChangeFollower(world.client, [PATHS], Report().prefix, values, 0).wait(math.inf, print)
+    for resource in world.resources:
+        assert f"rollout {resource} #" in outcome.reason
+        assert f"etcd-pyctl rollout promote web --resource {resource}" in advice_for(
+            "etcd-pyctl", outcome.advice
+        )
 
 
 COLLEAGUES = {
