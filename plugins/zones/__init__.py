@@ -31,7 +31,7 @@ from etcd_agent import (
 from ..common import service
 from ..common.key_reader import dns_server
 from ..common.versions import Program
-from . import model
+from . import dnsmasq, model
 
 AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
@@ -90,7 +90,7 @@ def settings_of(resource: Resource) -> Settings | None:
 agent_register_templates = templates_beside(
     __file__,
     NAME,
-    {"zone.j2": ZONE_SYNTAX, "unbound.conf.j2": UNBOUND_SYNTAX, "dnsmasq.conf.j2": syntax.DNSMASQ},
+    {"zone.j2": ZONE_SYNTAX, "unbound.conf.j2": UNBOUND_SYNTAX, "dnsmasq.conf.j2": dnsmasq.SYNTAX},
 )
 
 
@@ -113,12 +113,15 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 @hookimpl
 def agent_register_functions(register: Callable[[str, Callable[..., Any]], None], resource: Resource) -> None:
     if settings := settings_of(resource):
-        dnsmasq = Program("dnsmasq", settings.program if _server(resource) == _DNSMASQ else "")
-        register("zones_has_wildcards", lambda view: dnsmasq.has("2.86"))
+        program = Program("dnsmasq", settings.program if _server(resource) == _DNSMASQ else "")
+        register("zones_has_wildcards", lambda view: program.has("2.86"))
         register("zones_to_resolve", model.to_resolve)
         register("zones_names", model.names)
         register("zones_zone", model.zone)
-        register("zones_dnsmasq", model.for_dnsmasq)
+        register("zones_dnsmasq", dnsmasq.zone)
+        register("zones_long_text", lambda view, record: dnsmasq.long_text(record))
+        register("zones_cname_targets", dnsmasq.cname_targets)
+        register("zones_placeholders", dnsmasq.placeholders)
         register("zones_file", lambda view, name: f"{_folder(resource)}/db.{name}")
         register("zones_extra", lambda view: model.extra(view).at)
 

@@ -97,19 +97,6 @@ def to_resolve(view: View) -> list[str]:
     ]
 
 
-def for_dnsmasq(view: View, name: str) -> list[Record]:
-    """As ``zone``, and RenderError for records that dnsmasq would not answer as a name server does."""
-    records = zone(view, name)
-    for record in records:
-        is_wildcard = record.name.startswith("*.") and record.type not in ("A", "AAAA")
-        if is_wildcard or (record.type == "NS" and record.name != f"{name}."):
-            message = (
-                f"{record.name} {record.type}: dnsmasq has no delegations, and wildcards only for addresses"
-            )
-            Records(view).fail(f"/zones/{name}", message)
-    return records
-
-
 class _Reader(Records):
     def records(self, top: str, origin: str, default_ttl_s: int) -> list[Record]:
         owner = top.rpartition("/")[2]

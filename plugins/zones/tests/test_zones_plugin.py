@@ -79,6 +79,18 @@ KEYS = {
     f"/zones/{zone}/records/{key}": value for zone, kind in KINDS.items() for key, value in kind[0].items()
 }
 
+KEYS |= {
+    "/zones/mail.example/records/long/TXT": ["short", 'a, "b" #\\n ' + "A" * 754],
+    "/zones/alias.example/records/shop/CNAME": "a.b.apps.cluster.internal.",
+}
+# These names exist, so the answer is not NXDOMAIN.
+WITHOUT_DATA = (
+    "shop.apps.cluster.internal",
+    "apps.cluster.internal",
+    "_tcp.directory.test",
+    "phones.example",
+)
+
 
 def write(folder: Path, server: str, keys: dict[str, Any], /, **settings: Any) -> Resource:
     zones = Template("zones:zone.j2", f"{folder}/db.{{{{ item.name }}}}", for_each="/zones/*")
@@ -134,6 +146,11 @@ def test_the_server_answers(server: str, tmp_path: Path) -> None:
         for zone, (_, question, expected) in KINDS.items():
             assert answer(port, zone, question) == expected, zone
         assert answer(port, "office.test", "none A") == ["NXDOMAIN"]
+        for name in WITHOUT_DATA:
+            assert answer(port, name, "@ AAAA") == ["NOERROR"], name
+        assert answer(port, "alias.example", "shop A") == ["10.0.0.10", "a.b.apps.cluster.internal."]
+        long_text = r'"a, \"b\" #\\n ' + '" "'.join(["A" * 244, "A" * 255, "A" * 255]) + '"'
+        assert answer(port, "mail.example", "long TXT") == [long_text, '"short"']
         wait_until(lambda: health(observed, applied) is None, lambda: str(health(observed, applied)))
         resource = write(tmp_path, server, {**KEYS, "/zones/office.test/records/nas/A": "10.0.0.6"})
         assert "does not serve it" in str(health(observed, applied))
@@ -208,6 +225,8 @@ def test_the_serial_changes_with_the_zone() -> None:
         ("records/@/CNAME", "b", "a name with a CNAME can have no other record"),
         ("records/*/MX", "1 b", "wildcards only for addresses"),
         ("records/sub/NS", "b", "dnsmasq has no delegations"),
+        pytest.param("records/k/TXT", "A" * 1010, "/records/k/TXT: too long for dnsmasq", id="long TXT"),
+        pytest.param("records/@/TLSA", "3 0 0 " + "ab" * 600, "/records/@/TLSA: too long", id="long TLSA"),
         ("tll", "60", "unknown field 'tll'"),
     ],
 )
