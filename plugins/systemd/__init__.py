@@ -10,11 +10,13 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from etcd_agent import (
     Applied,
     Problem,
+    ReloadError,
     Resource,
     ServiceState,
     Staged,
@@ -105,12 +107,40 @@ def agent_check_settings(resource: Resource) -> Problem | None:
 @hookimpl
 def agent_validate(resource: Resource, staged: Staged) -> Problem | None:
     settings = settings_of(resource)
-    if settings is None or not settings.verify:
+    if settings is None:
+        return None
+    if problem := _unread_environment(settings, resource, staged):
+        return problem
+    if not settings.verify:
         return None
     try:
         return check.verify(settings.analyze, settings.unit, staged, resource.check.timeout_s)
     except OSError as error:
         return Problem(f"the drop-ins cannot be laid out for systemd-analyze: {error}")
+
+
+def _unread_environment(settings: Settings, resource: Resource, staged: Staged) -> Problem | None:
+    """Refuse an environment file that the unit does not name.
+
+    After the restart it would be too late: a unit that names the file only then looks healthy without it.
+    """
+    paths = _environment_files(resource, [file.dest for file in staged.files])
+    unit_files = (Path(file.path) for file in staged.files if check.is_unit_file(file.dest, settings.unit))
+    if not paths or any(b"EnvironmentFile" in file.read_bytes() for file in unit_files):
+        return None
+    try:
+        states = _unit(settings, resource).states(model.PROPERTIES)
+    except ReloadError:  # a preview needs no systemd
+        return None
+    for state in states:
+        for path in paths:
+            if state.text("LoadState") == "loaded" and model.unread(state.name, state.properties, path):
+                return Problem(
+                    f"{state.name} does not read {path}; add EnvironmentFile=-{path} to its section "
+                    "[Service], and run `systemctl daemon-reload`; if the agent runs, then "
+                    f"`etcd-py-agent apply {resource.name}`"
+                )
+    return None
 
 
 @hookimpl

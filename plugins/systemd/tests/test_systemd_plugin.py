@@ -288,6 +288,26 @@ def test_an_environment_file_needs_a_restart_and_a_reader(unit: Unit) -> None:
     assert "it needs EnvironmentFile=/etc/app" in unit.health("/etc/app")
 
 
+def test_an_environment_file_without_a_reader_is_refused_before_a_restart(unit: Unit) -> None:
+    resource = resource_of(
+        "systemd",
+        {**unit.resource.plugins["systemd"], "verify": False},
+        templates=(Template("systemd:environment.j2", "/etc/app"),),
+    )
+
+    def refusal(*more: StagedFile) -> str:
+        staged = Staged(str(unit.folder), (StagedFile("/etc/app", "/dev/null", True), *more))
+        return str(plugin_module("systemd").agent_validate(resource, staged))
+
+    unit.shows()
+    assert "EnvironmentFile=-/etc/app" in refusal()
+    write_tree(unit.folder, {"drop-in": "[Service]\nEnvironmentFile=/etc/app\n"})
+    assert refusal(StagedFile("/d/app.service.d/a.conf", f"{unit.folder}/drop-in", True)) == "None"
+    for state in ({"EnvironmentFiles": "/etc/app (ignore_errors=yes)"}, {"LoadState": "not-found"}):
+        unit.shows(None, **state)
+        assert refusal() == "None"
+
+
 def test_the_manual_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = Readme("systemd")
     assert readme.sections == SECTIONS
