@@ -13,20 +13,26 @@ Keys = Mapping[bytes, bytes]
 _Items = dict[int, set[bytes]]
 """The keys of each item of a list."""
 _ITEM = re.compile(rb"/(0|[1-9][0-9]{0,5})(?=/|\Z)|\[([0-9]{1,6})\]")
+_BRACKETED_ITEM = re.compile(rb"\[([0-9]{1,6})\]")
 # A dot before a digit is a part of an address or a version, and begins no item of a list.
 _SEPARATOR = re.compile(rb"[./]?\[|[.:](?![0-9])")
 
 
 def without_replaced_lists(
-    lower: Keys, upper: Keys, keeps_list: Callable[[bytes], bool] = lambda name: False
+    lower: Keys,
+    upper: Keys,
+    keeps_list: Callable[[bytes], bool] = lambda name: False,
+    *,
+    item: re.Pattern[bytes] = _ITEM,
 ) -> dict[bytes, bytes]:
     """Return `lower` without the lists that `upper` replaces.
 
     `keeps_list` decides where `upper` has only some fields of the first item, which can mean either.
+    `item` finds the number of an item in a key.
     """
     replaced: set[bytes] = set()
-    lower_lists = _lists(lower)
-    for name, items in _lists(upper).items():
+    lower_lists = _lists(lower, item)
+    for name, items in _lists(upper, item).items():
         if old_items := lower_lists.get(name):
             has_only_fields = len(items) == 1 and items[0] < old_items[0]
             if not (has_only_fields and keeps_list(name)):
@@ -34,6 +40,25 @@ def without_replaced_lists(
     for name in lower_lists.keys() & upper.keys():
         replaced.update(*lower_lists[name].values())
     return {key: value for key, value in lower.items() if key not in replaced}
+
+
+def numbered_names(lower: Keys, upper: Keys) -> dict[bytes, bytes]:
+    """Return the keys of `lower` that `upper` removes only if `shard/1` is a list item, like `shard[1]`.
+
+    In a format without levels, `shard.1` can as well be a setting of its own.
+    """
+    kept = without_replaced_lists(lower, upper).keys() | upper.keys()
+    return {
+        key: value
+        for key, value in without_replaced_lists(lower, upper, item=_BRACKETED_ITEM).items()
+        if key not in kept and b"[]" not in map(upper.get, _folders([key]))
+    }
+
+
+def texts_for_folders(lower: Keys, upper: Keys) -> list[bytes]:
+    """Return the keys of `upper` with a text that looks like JSON, where `lower` has a list or a map."""
+    folders = {*_folders(lower), *(key for key, value in lower.items() if value in (b"[]", b"{}"))}
+    return [key for key, value in upper.items() if key in folders and re.match(rb'\[[^]]|\{\s*"', value)]
 
 
 def merged(lower: Keys, upper: Keys, form: str) -> dict[bytes, bytes]:
@@ -78,11 +103,11 @@ def _folders(keys: Iterable[bytes]) -> Iterator[bytes]:
             yield key
 
 
-def _lists(keys: Keys) -> dict[bytes, _Items]:
+def _lists(keys: Keys, pattern: re.Pattern[bytes] = _ITEM) -> dict[bytes, _Items]:
     """Return the lists without a gap by name, whether written `hosts/0` or `hosts[0]`."""
     found: dict[bytes, _Items] = {}
     for key in keys:
-        for item in _ITEM.finditer(key):
+        for item in pattern.finditer(key):
             found.setdefault(key[: item.start()], {}).setdefault(int(item[1] or item[2]), set()).add(key)
     children = (key.rpartition(b"/") for key in (*keys, *_folders(keys)))
     maps = {folder for folder, _, name in children if not name.isdigit()}

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from etcd_common.display import printable
-from etcd_common.documents.merging import Keys, merged, respelled, without_replaced_lists
+from etcd_common.documents.merging import Keys, merged, numbered_names, respelled, without_replaced_lists
 from etcd_common.textfiles import TextError
 
 _DEFAULT = "default"
@@ -39,6 +39,8 @@ def combined(documents: Sequence[Document], profiles: Collection[str], form: str
         condition = _setting(document.keys, _CONDITION)
         own = {key: value for key, value in document.keys.items() if key not in condition}
         result = merged(without_replaced_lists(keys, own), own, form)
+        if form == "properties":
+            result |= numbered_names(keys, own)
         for key in respelled(keys, own) & result.keys():
             del result[key]
         if not profiles and (overridden := keys.items() - result.items()):
@@ -66,7 +68,10 @@ def _active(documents: Sequence[Document], profiles: Collection[str]) -> set[str
 
     for name in profiles:
         if name not in known and not members(name):
-            raise TextError(f"no document is for the profile {name!r}; expected one of {choices}")
+            raise TextError(
+                f"no document is for the profile {name!r}; expected one of {choices}. "
+                f"If it has a file of its own, give {_DEFAULT} here, and import that file as a layer"
+            )
     active = set(profiles)
     while True:
         chosen = [document for document in documents if _applies(document, active)]

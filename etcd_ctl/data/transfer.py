@@ -264,7 +264,8 @@ def _read_nested(file: Path, quotes: str | None, profiles: Sequence[str]) -> dic
     from etcd_common.documents import nested_formats  # imported here: YAML is slow to load
 
     if (form := _NESTED_FORMS.get(form_of(str(file)))) is None:
-        raise InputError(f"{file}: expected the suffix {', '.join(_NESTED_FORMS)}")
+        hint = "; this file needs no --nested" if form_of(str(file)) in PARSERS else ""
+        raise InputError(f"{file}: expected the suffix {', '.join(_NESTED_FORMS)}{hint}")
     try:
         return nested_formats.read(
             form, file.read_bytes(), quotes, lambda doubt: warn(f"{file}: {doubt}"), profiles

@@ -101,8 +101,11 @@ def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -
             for key, value in layer.stored_values(start).items()
         }
         respelled = merging.respelled(keys, own, without_lists) if keys else set()
+        for name in map(printable, merging.texts_for_folders(keys, own)):
+            warn(f"a layer replaces {name} with a text; for a list or a map, put {name}/0 or {name}/NAME")
         if layer_lists != "merge":
-            keys = merging.without_replaced_lists(keys, own, keeps_list)
+            kept = merging.without_replaced_lists(keys, own, keeps_list)
+            keys = _with_numbered_names(kept, keys, own) if form == "properties" and not layer_lists else kept
         keys = merging.merged(keys, own, form)
         if layer_names == "relaxed":
             keys = {key: value for key, value in keys.items() if key not in respelled}
@@ -113,6 +116,17 @@ def _keys(view: View, top: str, form: str, layer_lists: str, layer_names: str) -
                 '(for Spring and .NET), or to "exact" if they are different settings'
             )
     return dict(sorted(keys.items()))
+
+
+def _with_numbered_names(kept: merging.Keys, lower: merging.Keys, upper: merging.Keys) -> dict[bytes, bytes]:
+    """Add the keys of ``lower`` that may be no items of a list, with a warning."""
+    numbered = merging.numbered_names(lower, upper) if lower else {}
+    if names := sorted(numbered.keys() - kept.keys()):
+        warn(
+            f"the file keeps {', '.join(map(printable, names[:_NAMED]))} of an earlier layer; set "
+            'plugins.files.layer_lists to "replace" if the numbers mean a list, or else to "merge"'
+        )
+    return {**kept, **numbered}
 
 
 def _refusal(view: View, top: str, error: TextError) -> RenderError:

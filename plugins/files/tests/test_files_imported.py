@@ -138,3 +138,23 @@ def test_properties_take_names_with_dots():
     assert on_host("properties", {"level/org.web": "1"}) == ("level.org.web=1\n", [])
     with pytest.raises(RenderError, match="a/b is there twice"):
         on_host("properties", {"a.b": "1", "a/b": "2"})
+
+
+@pytest.mark.parametrize("form", ["properties", "ini", "env"])
+def test_numbered_names_stay_in_a_format_without_lists(form):
+    layers = {"shard/0/url": "first", "shard/1/url": "second"}, {"shard/0/url": "own"}
+    text, (warning,) = on_host(form, *layers, mapping="nested")
+    assert "own" in text and "second" in text and "shard/1/url" in warning
+    assert on_host(form, *layers, mapping="nested", layer_lists="merge") == (text, [])
+    assert "second" not in on_host(form, *layers, mapping="nested", layer_lists="replace")[0]
+
+
+def test_numbered_names_stay_in_a_profile_of_properties():
+    text = b"a.0=1\na.1=2\nb[0]=1\nb[1]=2\n#---\nspring.profiles=x\na.0=9\nb[0]=9\n"
+    assert read("properties", text, "keep", str, ["x"]) == {b"a/0": b"9", b"a/1": b"2", b"b[0]": b"9"}
+
+
+@pytest.mark.parametrize("lower", [{"a/0": "x"}, {"a": "[]"}])
+def test_json_in_the_place_of_a_list_is_text_with_a_warning(lower):
+    text, (warning,) = on_host("json", lower, {"a": '["b"]'}, mapping="nested")
+    assert json.loads(text) == {"a": '["b"]'} and "a/0" in warning
