@@ -10,7 +10,7 @@ import os
 import shlex
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,7 @@ from etcd_agent.adopt.place import AgentPlace
 from etcd_agent.adopt.settings_files import LOCAL_STORE, agent_file, make_folder, write
 from etcd_agent.apply.applier import snapshot_with
 from etcd_agent.apply.preview import Change
-from etcd_agent.cli import preview, terminal
+from etcd_agent.cli import preview, targets, terminal
 from etcd_agent.cli.agent_setup import (
     EXISTING_FILE,
     START,
@@ -46,9 +46,9 @@ from etcd_agent.config import toml_table as tables
 from etcd_agent.config.agent_file import load
 from etcd_agent.daemon import logs
 from etcd_agent.daemon.passes import applier_of
-from etcd_agent.errors import CheckError, StoreError
+from etcd_agent.errors import CheckError, ReloadError, StoreError
 from etcd_agent.model.settings import AgentConfig, Resource
-from etcd_agent.systemd import drop_in
+from etcd_agent.systemd import drop_in, units
 from etcd_client import PermissionDenied, Unauthenticated
 from etcd_common.display.streams import styled
 
@@ -120,8 +120,9 @@ def init(context: click.Context, /, **options: Any) -> None:
         _ask(options, place, store_known=any(dns.values()))
     sample = _plugins()[options["plugin"]]
     name = options["name"] or (sample.prefix[1:] if options["plugin"] == _NO_PLUGIN else options["plugin"])
-    preparation = sample.preparation(options["target"] or sample.target)
-    sample = sample.adapted(options["prefix"] or sample.prefix, options["target"] or sample.target)
+    target = _target_for(sample, options)
+    preparation = [*targets.doubts(options["plugin"], target, sample.source), *sample.preparation(target)]
+    sample = sample.adapted(options["prefix"] or sample.prefix, target)
     with ExitStack() as undo:
         done = [write(place.path, agent_file(place, options, dns), undo, force=True)]
         for path, text in _files(load(place.path, place.instance), name, sample, options).items():
@@ -136,6 +137,7 @@ def init(context: click.Context, /, **options: Any) -> None:
         done += [f"created    {folder}/" for folder in _folders(sample) if make_folder(Path(folder), undo)]
         undo.pop_all()
     echo(*done)
+    preparation += _environment_steps(sample, resource)
     warn_of_hidden(place, config, [sample.target])
     examples = {config.prefix + key: value for key, value in sample.examples.items()}
     status = 0
@@ -147,6 +149,8 @@ def init(context: click.Context, /, **options: Any) -> None:
     if options["start"] and not status and not preparation:
         start(place)
     else:
+        if options["start"]:
+            steps.insert(0, "# the agent was not started, because these steps come first")
         steps += place.start_commands()
     if steps:
         echo("", styled("Next:", bold=True), *(f"  {line}" for line in steps))
@@ -177,7 +181,7 @@ def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> No
     echo("", *(f"  {name:13s}{sample.summary}" for name, sample in plugins.items()), "")
     ask("plugin", "Plugin", _NO_PLUGIN, checked(tables.choice(*plugins)))
     sample = plugins[options["plugin"]]
-    ask("target", "File that the agent will write", sample.target, checked(_target))
+    ask("target", "File that the agent will write", sample.default_target(options["unit"]), checked(_target))
     ask("prefix", "Prefix of its keys", sample.prefix, checked(key_prefix))
     if sample.unit is not None:
         ask("unit", "Unit of the service", sample.adapted(options["prefix"], options["target"]).unit, str)
@@ -187,6 +191,17 @@ def _ask(options: dict[str, Any], place: AgentPlace, *, store_known: bool) -> No
 
 
 # --- the files ----------------------------------------------------------------------------------------------
+
+
+def _target_for(sample: Sample, options: Mapping[str, Any]) -> str:
+    """The destination. Raises UsageError if it, or the unit, belongs to a service with another syntax."""
+    target: str = options["target"] or sample.default_target(options["unit"])
+    if service := targets.other_reader(options["plugin"], target, options["unit"] or ""):
+        raise click.UsageError(
+            f"--plugin {options['plugin']} writes {sample.source}, which {service} cannot read as {target}; "
+            f"see the examples in /usr/share/doc/etcd-py-agent/plugins/{sample.plugin}/README.md"
+        )
+    return target
 
 
 def _files(config: AgentConfig, name: str, sample: Sample, options: Mapping[str, Any]) -> dict[str, str]:
@@ -242,6 +257,18 @@ def _first_plan(
     return (0 if passes_in_sandbox(place, check) else CheckError.exit_status), examples
 
 
+def _environment_steps(sample: Sample, resource: Resource) -> list[str]:
+    """The commands that add ``EnvironmentFile=`` to the unit, if it needs that."""
+    if sample.source != "systemd:environment.j2":
+        return []
+    unit = units.Unit(resource.plugins["systemd"]["unit"], resource)
+    with suppress(ReloadError):
+        named = [state.text("EnvironmentFiles").split() for state in unit.states(["EnvironmentFiles"])]
+        if named and all(sample.target in paths for paths in named):
+            return []
+    return targets.environment_steps(unit.name, sample.target, resource.name)
+
+
 def _next_steps(
     place: AgentPlace,
     config: AgentConfig,
@@ -254,6 +281,7 @@ def _next_steps(
     """Yield the commands to run next, as lines for a shell."""
     if failed:
         yield f"# correct the error above; the settings of the resource are in {resource.source}"
+    yield from preparation  # first, because `put` and `plan` run checks that may need it
     if examples and config.credentials.is_from_invitation:
         yield "# on an operator's machine, because this host may only read:"
         yield from (shlex.join(["etcd-pyctl", "put", key, value]) for key, value in examples.items())
@@ -263,4 +291,3 @@ def _next_steps(
             yield f"    {shlex.quote(f'{key}={value}')}" + (" \\" if number < len(examples) else "")
     elif failed:
         yield f"{place.command} plan"
-    yield from preparation

@@ -20,22 +20,17 @@ from typing import Any
 
 import tomlkit
 
+from etcd_agent.cli import targets
 from etcd_agent.config.toml_edit import with_settings
+from etcd_agent.systemd import units
 
 _FOLDER = resources.files("etcd_agent") / "samples"
 _SUFFIX = ".toml.sample"
 _EXAMPLE = re.compile(r"^#   (/[^=\n]*)=(.*)$", re.MULTILINE)
 _DIRECTIVE = re.compile(r"^# The agent's unit needs: (.*)$", re.MULTILINE)
 _PREPARATION = re.compile(r"^# Before the agent starts:\n((?:#   .*\n)+)", re.MULTILINE)
-_FORMATS = {
-    ".yaml": "yaml",
-    ".yml": "yaml",
-    ".toml": "toml",
-    ".ini": "ini",
-    ".env": "env",
-    ".properties": "properties",
-}
-"""The template of the plugin "files", by the suffix of the destination."""
+_PLUGINS_WITH_UNIT = ("systemd", "zones", "rsyslog", "keepalived")
+"""They know whether their service needs a restart, so ``[reload]`` must not replace them."""
 OWN_TEMPLATE = "template"
 """The sample without a plugin."""
 
@@ -64,6 +59,16 @@ class Sample:
         return str(self.templates[0]["dest"])
 
     @property
+    def source(self) -> str:
+        """The ``src`` of the first template."""
+        return str(self.templates[0]["src"])
+
+    @property
+    def plugin(self) -> str:
+        """The plugin of the first template; "" if it has none."""
+        return self.source.rpartition(":")[0]
+
+    @property
     def examples(self) -> dict[str, str]:
         """Values by absolute key."""
         return dict(_EXAMPLE.findall(self.text))
@@ -89,8 +94,18 @@ class Sample:
 
     def with_unit(self, unit: str, path: str) -> str:
         """The text with the unit to reload. Raises ConfigError, which names ``path``."""
-        setting = "reload.unit" if self.unit is None else "plugins.systemd.unit"
-        return with_settings(self.text, {setting: unit}, path)
+        if self.plugin in _PLUGINS_WITH_UNIT:
+            return with_settings(self.text, {f"plugins.{self.plugin}.unit": units.full_name(unit)}, path)
+        settings = {"reload.unit": unit}
+        if self.source.endswith(":env.j2"):  # a process gets its environment only at its start
+            settings["reload.action"] = "restart"
+        return with_settings(self.text, settings, path)
+
+    def default_target(self, unit: str | None) -> str:
+        """The destination; that of a drop-in is in the folder of ``unit``."""
+        return (
+            self.target.replace(f"/{self.unit}.d/", f"/{units.full_name(unit)}.d/") if unit else self.target
+        )
 
     def with_source(self, source: str) -> Sample:
         """The sample with another ``src`` for its first template."""
@@ -115,10 +130,13 @@ class Sample:
             # HAProxy loads a folder's *.cfg. In the folder of its main file it would load that one twice.
             loads_folder = target.endswith(".cfg") and folder != os.path.dirname(old_folder)
             moved[old_folder] = folder if loads_folder else target
-        if kind := _FORMATS.get(Path(target).suffix):
-            moved["files:json.j2"] = f"files:{kind}.j2"
+        if source := targets.source_for(self.plugin, target):
+            moved[self.source] = source
         _replace_values(document, moved)
-        return Sample(document.as_string())
+        text = document.as_string()
+        if source == "database:my.cnf.j2":  # the example key is for PostgreSQL
+            text = text.replace('={"host"', '={"engine": "mysql", "host"')
+        return Sample(text)
 
 
 def _replace_values(holder: dict[str, Any] | list[Any], replacements: Mapping[str, str]) -> None:

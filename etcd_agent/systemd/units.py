@@ -198,7 +198,7 @@ class Unit:
 
     def _instances(self) -> list[str]:
         """The unit itself, or the instances of a template that run or have failed. Raises ReloadError."""
-        pattern = _full_name(self.name).replace("@.", "@*.")
+        pattern = full_name(self.name).replace("@.", "@*.")
         if "*" not in pattern:
             return [self.name]
         arguments = ("list-units", "--full", "--plain", "--no-legend", "--", pattern)
@@ -223,7 +223,7 @@ def _is_broken_by_change(state: UnitState, applied: Applied) -> bool:
     """Whether the unit ran before the agent's change, and has failed or hangs in its start since."""
     if state.activity not in (Activity.FAILED, Activity.STARTING) or state.is_idle:
         return False
-    name = _full_name(state.name)
+    name = full_name(state.name)
     return name in applied.was_running or (applied.rollback and name not in applied.was_stopped)
 
 
@@ -234,7 +234,8 @@ def unit_name(value: object) -> str:
     return value
 
 
-def _full_name(unit: str) -> str:
+def full_name(unit: str) -> str:
+    """The name with its type, which is .service by default."""
     return unit if _UNIT_TYPE.search(unit) else f"{unit}.service"
 
 
@@ -242,7 +243,7 @@ def _service(state: UnitState, *, is_sensitive: bool) -> ServiceState | None:
     if state.activity is None or state.is_job or state.is_idle:
         return None
     return ServiceState(
-        _full_name(state.name),
+        full_name(state.name),
         state.activity,
         pid=state.number("MainPID"),
         restarts=state.number("NRestarts"),

@@ -205,3 +205,64 @@ def test_the_commands_that_prepare_a_service_are_printed_only_for_their_folder()
 def test_haproxy_is_checked_with_the_folder_that_it_loads(target: str, checked: str) -> None:
     resource = tomllib.loads(samples()["haproxy"].adapted("/haproxy", target).text)
     assert resource["plugins"]["haproxy"]["conf"] == ["/etc/haproxy/haproxy.cfg", checked]
+
+
+@pytest.mark.parametrize(
+    ("target", "source"),
+    [
+        ("/a/.env", "files:env.j2"),
+        ("/a/.env.production", "files:env.j2"),
+        ("/a/.env.json", "files:json.j2"),
+        ("/etc/sysconfig/shop", "files:env.j2"),
+        ("/a/b.YML", "files:yaml.j2"),
+        ("/a/b.toml.local", "files:toml.j2"),
+        ("/a/database.yml", "database:rails.yml.j2"),
+        ("/a/application-prod.properties", "database:spring.properties.j2"),
+        ("/a/db.json", "database:json.j2"),
+        ("/a/b.yml", "prometheus:file_sd.yml.j2"),
+    ],
+)
+def test_the_name_of_the_target_chooses_the_format(target: str, source: str) -> None:
+    assert samples()[source.partition(":")[0]].adapted("/a", target).templates[0]["src"] == source
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "zones --target {}/unbound.conf.d/a.conf",
+        "zones --target {}/a.conf --reload named",
+        "hosts --target {}/dnsmasq.d/a.conf",
+        "nginx --target {}/a.conf --reload haproxy.service",
+        "environment --target {}/a.service.d/a.conf",
+    ],
+)
+def test_a_file_for_another_service_is_refused(tmp_path: Path, options: str) -> None:
+    status, _, error = init_in(tmp_path, "--plugin", *options.format(tmp_path).split())
+    assert status == 2 and "cannot read" in error and not files_in(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("options", "step"),
+    [
+        ("environment --target {}/a --reload no-such-unit", "EnvironmentFile=-{}/a"),
+        ("files --target {}/a.xml", "files:json.j2"),
+        ("rsyslog --target {}/a.conf", "must include {}/a.conf"),
+    ],
+)
+def test_the_next_steps_say_what_the_target_needs(tmp_path: Path, options: str, step: str) -> None:
+    status, output, _ = init_in(tmp_path, "--plugin", *options.format(tmp_path).split())
+    assert status == 0 and step.format(tmp_path) in output.partition("Next:")[2]
+
+
+def test_a_unit_is_restarted_if_a_reload_would_not_read_the_file() -> None:
+    for name in ("rsyslog", "zones"):
+        resource = tomllib.loads(samples()[name].with_unit("a", "a.toml"))
+        assert resource["plugins"][name]["unit"] == "a.service" and "reload" not in resource
+    for name in ("files", "database"):
+        resource = tomllib.loads(samples()[name].adapted("/a", "/a/.env").with_unit("a.service", "a.toml"))
+        assert resource["reload"] == {"unit": "a.service", "action": "restart"}
+
+
+def test_the_example_key_for_my_cnf_is_a_mysql_database() -> None:
+    (value,) = samples()["database"].adapted("/a", "/a/my.cnf").examples.values()
+    assert json.loads(value)["engine"] == "mysql"
