@@ -63,6 +63,16 @@ def test_a_canary_that_would_take_a_paused_change_along_needs_a_promotion():
     assert world.operator.is_applied()
 
 
+def test_of_two_canaries_the_one_with_the_replaced_change_goes_first():
+    world = Team(1, ("app",))
+    world.write({STAGING: "good", PRODUCTION: "good"})
+    world.settle(6)
+    (shared,) = world.write({SHARED: "good"})
+    until(world, lambda: world.running(shared))
+    written(world, STAGING if world.running(shared) & {"h0", "h1"} else PRODUCTION)
+    assert (world.operator.rollout().state, len(world.running(shared))) == ("paused", 1)
+
+
 def test_writes_that_hosts_read_at_once_are_all_listed_and_so_is_a_deletion():
     world = group(hosts=3, waves=PAUSE)
     world.put("/app/b", "old")

@@ -64,7 +64,7 @@ class Admission:
                 exposed.append(member)
             else:
                 unexposed.append(member)
-        candidates = exposed + self._choose_to_expose(unexposed)
+        candidates = self._choose_among_exposed(exposed) + self._choose_to_expose(unexposed)
         return keeping_grant + candidates[:room]
 
     def _has_valid_grant(self, member: str) -> bool:
@@ -86,6 +86,20 @@ class Admission:
                 reserved.add(member)
         reserved -= {*tally.tested, *tally.changing}  # ``reached`` counts these.
         return self.size - tally.reached - len(reserved)
+
+    def _choose_among_exposed(self, ready: list[str]) -> list[str]:
+        """Keep the places for the members that changed last, if more are exposed than the stage has places.
+
+        Any other one would spread the replaced change, which only those have, beyond its stage.
+        """
+        if self._is_last or len(self._exposures) <= self.size or not ready:
+            return ready
+        exposures = self._exposures
+        awaited = [
+            member for member in self.busy_exposed if exposures[member].rollout < self._progress.number
+        ]
+        latest = max(exposures[member].rollout for member in (*ready, *awaited))
+        return [member for member in ready if exposures[member].rollout == latest]
 
     def _choose_to_expose(self, unexposed: list[str]) -> list[str]:
         """Fill the vacancies, first with the members that other resources have chosen."""
