@@ -128,6 +128,8 @@ class Server:
         self._members = members
         self.certificates = certificates
         self.token = ""
+        self.flags: dict[str, str] = {}
+        """Further flags, for the next start."""
         self._number = number
         self._log_path = data_dir.with_suffix(".log")
         self._process: subprocess.Popen[bytes] | None = None
@@ -155,6 +157,7 @@ class Server:
             "--initial-advertise-peer-urls": place.advertised_peer_url,
             "--initial-cluster": ",".join(f"{one.name}={one.advertised_peer_url}" for one in members),
             "--quota-backend-bytes": str(64 << 30),
+            **self.flags,
         }
         if self.certificates is not None:
             arguments["--cert-file"] = str(self.certificates.certificate)
