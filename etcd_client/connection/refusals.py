@@ -3,7 +3,7 @@ certificate.
 
 Python's ssl gives neither the certificate that it refuses nor, in many cases, the server's alert. Both are
 obtained by one more handshake, in which nothing is sent. This module is imported when a connection has
-failed.
+failed. `cryptography` takes 9 MiB, so it is imported only to describe a certificate, not for a timeout.
 """
 
 from __future__ import annotations
@@ -13,18 +13,17 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 from traceback import walk_tb
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
-
-from cryptography import x509
 
 from etcd_client._tls.server import Server
 from etcd_client._tls.verifier import read_chain
 from etcd_client.certificates import CertificateError
-from etcd_client.certificates.describe import hosts_of
-from etcd_client.certificates.issue import name_of
-from etcd_client.certificates.pem import read_certificates
 from etcd_client.connection.tls import Tls
 from etcd_client.connection.transport import Request, causes_of
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 # OpenSSL's X509_V_ERR_...: validity, host name, and an issuer that is not among the trusted ones.
 _NOT_YET_VALID, _EXPIRED = 9, 10
@@ -65,6 +64,8 @@ class Attempt:
 
     def certificate(self) -> x509.Certificate:
         """What the server presents, unverified; only a handshake is sent. Raises ValueError."""
+        from cryptography import x509
+
         server = Server.at(self.url, self.tls.server_name)
         chain = read_chain(server.dialer(self.timeout_s), server.name)
         if not chain:
@@ -116,6 +117,9 @@ def _alert(error: OSError) -> str | None:
 
 def _server_refused(error: ssl.SSLCertVerificationError, attempt: Attempt | None) -> str:
     """Which check the server's certificate failed."""
+    from etcd_client.certificates.describe import hosts_of
+    from etcd_client.certificates.issue import name_of
+
     message = f"the server's certificate is not valid: {error.verify_message.rstrip('.')}"
     if attempt is None:
         return message
@@ -149,6 +153,9 @@ def _listed(hosts: tuple[str, ...]) -> str:
 
 def _client_refused(alert: str, attempt: Attempt) -> str:
     """What the server's alert means for the certificate that this client has, or does not have."""
+    from etcd_client.certificates.issue import name_of
+    from etcd_client.certificates.pem import read_certificates
+
     if attempt.tls.cert is None:
         return _ALERTS[_REQUIRED if alert == _NOT_ACCEPTED else alert]
     if "CERTIFICATE" not in alert and alert != "UNKNOWN_CA":

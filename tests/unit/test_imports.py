@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.servers import EtcdPy
+from tests.servers import EtcdPy, free_ports
 from tests.waiting import WAIT_S
 
 PLAIN_CLIENT = "from etcd_ctl.settings import Settings; Settings().client()"
@@ -79,6 +79,17 @@ def test_frequent_commands_load_nothing_that_applies_files(tmp_path) -> None:
             modules = imported(RUN.format(module=module, arguments=words.split()))
             assert used in modules, words
             assert not modules & (HEAVY | FOR_APPLYING), words
+
+
+def test_an_unreachable_endpoint_does_not_load_cryptography() -> None:
+    """It would stay in the memory of each agent after the first restart of a member."""
+    modules = imported(
+        "import contextlib, etcd_client\n"
+        "with contextlib.suppress(etcd_client.Unreachable):\n"
+        f"    etcd_client.Client('https://127.0.0.1:{free_ports(1)[0]}').get('key')"
+    )
+    assert "etcd_client.connection.refusals" in modules
+    assert "cryptography" not in modules
 
 
 def test_the_daemon_loads_the_interface_of_plugins_at_its_start() -> None:
