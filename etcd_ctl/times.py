@@ -5,15 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import click
 
-from etcd_client.admin.permissions import Span
 from etcd_client.client import Client
 from etcd_client.errors import NotFound, Unsupported
 from etcd_common.display.streams import echo
 from etcd_common.times import TimeError, local_time, parse_time
 from etcd_ctl.commandline import ARGUMENTS, Failure
+
+if TYPE_CHECKING:
+    from etcd_client.admin.permissions import Span
 
 
 class PastTime(click.ParamType[datetime]):

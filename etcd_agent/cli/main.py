@@ -16,7 +16,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -174,10 +175,11 @@ def run(
 
     SIGHUP loads the configuration again; if the new one is invalid, the old one stays in force.
     """
-    from etcd_agent.daemon import logs
-    from etcd_agent.daemon.agent import Agent
-    from etcd_agent.daemon.passes import builtin_plugins
-    from etcd_agent.hooks.loader import PluginSet
+    with _loading_modules():
+        from etcd_agent.daemon import logs
+        from etcd_agent.daemon.agent import Agent
+        from etcd_agent.daemon.passes import builtin_plugins
+        from etcd_agent.hooks.loader import PluginSet
 
     def load_again() -> AgentConfig:
         config = load_config()
@@ -188,7 +190,8 @@ def run(
 
     try:
         config = load_again()
-        plugins = PluginSet(config.plugins, builtin_plugins())
+        with _loading_modules():
+            plugins = PluginSet(config.plugins, builtin_plugins())
         for resource in config.resources:
             plugins.check_settings(resource)
     except ConfigError as error:
@@ -196,6 +199,17 @@ def run(
         raise
     # Later errors, such as a certificate or an address that is not there yet, may end by themselves.
     sys.exit(Agent(config, load_config=load_again, plugins=plugins).run())
+
+
+@contextmanager
+def _loading_modules() -> Iterator[None]:
+    """Keep what is loaded from the garbage collector: modules stay, and searching them slows the start."""
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()
 
 
 @cli.command()

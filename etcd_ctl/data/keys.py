@@ -16,7 +16,6 @@ import click
 
 from etcd_client import ops
 from etcd_client.admin.gateway import call
-from etcd_client.admin.permissions import Span
 from etcd_client.types import Json, to_bytes
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo, write_lines
@@ -101,6 +100,8 @@ def get(settings: Settings, /, **options: Any) -> None:
     request = range_request(**options)
     with settings.client() as client, waiting("reading"):
         if moment is not None:
+            from etcd_client.admin.permissions import Span  # A slow import for the most frequent command.
+
             span = Span(b64decode(request.get("key", "")), b64decode(request.get("range_end", "")))
             request["revision"] = str(chosen(client, options["revision"], moment, [span]))
         found = call(client, "RangeStream" if options["stream"] else "Range", request)

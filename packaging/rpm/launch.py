@@ -6,6 +6,7 @@ Plugins of the agent have their own folder. No files are written beside the modu
 compiles them.
 """
 
+import gc
 import importlib
 import site
 import sys
@@ -28,7 +29,11 @@ def main() -> object:
     sys.path[:0] = [str(folder / name) for name in (*encrypting, "site-packages")]
     if module.startswith("etcd_agent"):
         site.addsitedir(PLUGINS)
-    return getattr(importlib.import_module(module), function)()
+    gc.disable()  # Imports leave little garbage, and the search for it would take a twentieth of a command.
+    command = getattr(importlib.import_module(module), function)
+    gc.freeze()
+    gc.enable()
+    return command()
 
 
 if __name__ == "__main__":
