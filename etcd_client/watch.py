@@ -287,8 +287,9 @@ class BaseWatch(Scope, ForkAware):
     async def _current_token(self, endpoint: str) -> str:
         """The user's token; another one when the last stream was refused with it."""
         refused = self._token if self._token_refused else None
+        self._token_renewed = self._token_refused  # Before the login, so that its refusal ends the watch.
         self._token = await self._session.token_async(endpoint, instead_of=refused)
-        self._token_renewed, self._token_refused = self._token_refused, False
+        self._token_refused = False
         return self._token
 
     def _take(self, result: Json, header: Header, endpoint: str) -> WatchBatch | None:
