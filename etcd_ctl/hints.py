@@ -27,7 +27,7 @@ _HINTS: tuple[tuple[type[EtcdError], str, str], ...] = (
     (errors.Unreachable, "", ""),
     (errors.OutcomeUnknown, "", "read the key before trying again"),
     (errors.NotNow, "no leader", "`etcd-pyctl endpoint status --cluster` shows the members that respond"),
-    (errors.NotNow, "unhealthy cluster", "try again when all members run; for a dead one: `member replace`"),
+    (errors.NotNow, "unhealthy cluster", "try again when all members run; see `etcd-pyctl doctor`"),
     (errors.NotNow, "", "try again, or with a longer --command-timeout"),
 )
 

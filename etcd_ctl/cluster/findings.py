@@ -28,7 +28,7 @@ _RETENTION = "etcdpy_auto_compaction_retention"
 _EARLY_COMPACTION_TIME = "etcdpy_early_compaction_timestamp_seconds"
 _COMPACTED = "etcd_debugging_mvcc_compact_revision"
 CONNECTIONS_LEFT = "etcdpy_client_connections_left"
-_SETUP_CERTIFICATE = 'etcdpy_tls_certificate_days_left{file="/etc/etcd-py/certificates/server.crt"}'
+SETUP_CERTIFICATE = 'etcdpy_tls_certificate_days_left{file="/etc/etcd-py/certificates/server.crt"}'
 _LAG_ENTRIES = 5000
 _QUOTA_SHARE = 0.8
 _UNCOMPACTED_REVISIONS = 100_000
@@ -111,19 +111,21 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
     # A member that could not be asked may be well, so it does not make the fault of another one critical.
     spare = cluster.survives + sum(each.is_voter for each in cluster.unasked)
     is_minority = sum(each.is_voter for each, _ in cluster.running) < quorum_of(cluster.voters)
+    move, renew = "run etcd-pyctl member update", ""
+    if _is_from_setup(cluster):  # Its certificates and settings have its address.
+        move, renew = "treat its data as lost", "run etcd-py renew there"
     for each in cluster.members:
-        name, status = each.name, each.status
+        name, status, replace = each.name, each.status, _replacement(cluster, each.name)
         level = CRITICAL if each.is_voter and spare <= 0 else WARNING
         start = f"systemctl start etcd-py  # on {name}"
         inspect = f"journalctl -u etcd-py  # on {name}; repair its disk or network"
         if not cluster.has_lost_quorum:  # A change of the members needs one.
-            replace = f"etcd-pyctl member replace {shlex.quote(name)}"
-            start += f"; if it has moved, run etcd-pyctl member update; if its data are lost: {replace}"
+            start += f"; if it has moved, {move}; if its data are lost: {replace}"
             inspect += f", or stop it and: {replace}"
         if each.fault in CERTIFICATE_FAULTS:  # It has got as far as the handshake, so it runs.
-            start = (
-                f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
-                "copy the current CA files and certificates to it; see docs/how-to/certificates.md"
+            start = f"journalctl -u etcd-py  # on {name}; it runs, but no member has a link to it: "
+            start += (
+                renew or "copy the current CA files and certificates to it; see docs/how-to/certificates.md"
             )
         if status is None and each.fault == Fault.LOST_WRITES:
             # It has refused the login, and so it would that of `snapshot save`.
@@ -136,9 +138,9 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
         elif status is None and cluster.reading and each.fault == Fault.NO_LEADER:
             # Its own message is about a lost quorum, and the advice in that would harm this cluster.
             fix = (
-                f"journalctl -u etcd-py  # on {name}; if it has moved, run etcd-pyctl member update; "
-                "if it has old certificates, copy the current ones to it; "
-                f"if it has lost its data, stop it and: etcd-pyctl member replace {shlex.quote(name)}"
+                f"journalctl -u etcd-py  # on {name}; if it has moved, {move}; "
+                f"if it has old certificates, {renew or 'copy the current ones to it'}; "
+                f"if it has lost its data, stop it and: {replace}"
             )
             yield Finding(level, "member", f"{name} is cut off from the leader", fix)
         elif status is None:
@@ -176,6 +178,23 @@ def _members(cluster: Cluster) -> Iterator[Finding]:
             yield Finding(level, "member", f"{name} runs, but does not serve ({each.read_error})", inspect)
 
 
+def _replacement(cluster: Cluster, name: str) -> str:
+    """Return the command line that replaces a member."""
+    return (
+        replacement_by_invitation(name)
+        if _is_from_setup(cluster)
+        else f"etcd-pyctl member replace {shlex.quote(name)}"
+    )
+
+
+def replacement_by_invitation(name: str) -> str:
+    """Return the command line that replaces a member of `etcd-py setup`."""
+    return (
+        f"etcd-pyctl revoke member {shlex.quote(name)} && "
+        f"etcd-pyctl invite member {shlex.quote(name)}=ADDRESS | ssh ADDRESS etcd-py join"
+    )
+
+
 def _versions(cluster: Cluster) -> Iterator[Finding]:
     has_releases = all(each.release for each, _ in cluster.running)
     versions = {
@@ -200,7 +219,7 @@ def _hashes(cluster: Cluster) -> Iterator[Finding]:
             yield Finding(CRITICAL, "hashes", text, fix)
             continue
         for name in (name for name, own in comparable.items() if own != usual):
-            fix = f"etcd-pyctl member replace {shlex.quote(name)}  # stop it first, and keep its data"
+            fix = f"{_replacement(cluster, name)}  # stop it first, and keep its data"
             yield Finding(CRITICAL, "hashes", f"the keys of {name} differ from those of other members", fix)
 
 
@@ -326,7 +345,7 @@ def _clocks(cluster: Cluster) -> Iterator[Finding]:
 
 def _is_from_setup(cluster: Cluster) -> bool:
     """Whether the members renew their own certificates, as after `etcd-py setup`."""
-    return any(_SETUP_CERTIFICATE in member.metrics for member in cluster.members)
+    return any(SETUP_CERTIFICATE in member.metrics for member in cluster.members)
 
 
 def certificates(cluster: Cluster) -> Iterator[Finding]:
@@ -413,7 +432,7 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         )
         yield Finding(WARNING, "agents", text, fix)
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
-        fix = "etcd-py-agent fleet  # shows the error of each; often a key must be corrected"
+        fix = "etcd-py-agent fleet  # shows the error of each, such as a wrong key or a restored store"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
 
 

@@ -10,13 +10,14 @@ from typing import Any
 
 import click
 
-from etcd_client._setup.invitation import Kind
 from etcd_client.admin.gateway import Message, call
 from etcd_client.client import Client
 from etcd_client.errors import EtcdError, NotFound, NotNow, OutcomeUnknown
 from etcd_common.display.progress import waiting
 from etcd_common.display.streams import echo
+from etcd_ctl.cluster import metrics
 from etcd_ctl.cluster.endpoints import member_list
+from etcd_ctl.cluster.findings import SETUP_CERTIFICATE, replacement_by_invitation
 from etcd_ctl.cluster.survey import Seen, quorum_of, survey
 from etcd_ctl.commandline import ARGUMENTS, Failure, confirm
 from etcd_ctl.formats.simple import start_variables
@@ -64,10 +65,10 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
         echo(f"{name} is a voter and answers: there is nothing to replace")
         return
     running = _running_voters(members)
-    if settings.saved and (settings.saved.user or "").startswith(f"{Kind.MEMBER}-"):
+    if any(_is_from_setup(settings, voter) for voter in running):
         raise Failure(
-            f"a member of `etcd-py setup` needs certificates: run `etcd-pyctl revoke member {name}`, then "
-            f"`etcd-pyctl invite member {name}=ADDRESS | ssh ADDRESS etcd-py join`; nothing was changed"
+            "a member of `etcd-py setup` needs certificates: as root on a member, run "
+            f"`{replacement_by_invitation(name)}`; nothing was changed"
         )
     # A learner, also one at the old address, would refuse these calls.
     with changed(settings, discovery_srv=None).client(
@@ -87,6 +88,13 @@ def replace(settings: Settings, *, name: str, peer_urls: str, wait_s: float, yes
             echo(*start_variables(listed, learner_id, name), "")
         _promote(client, name, learner_id, wait_s)
     echo(f"{name} ({learner_id:x}) has caught up, and is a voter")
+
+
+def _is_from_setup(settings: Settings, member: Seen) -> bool:
+    try:
+        return SETUP_CERTIFICATE in metrics.read(settings, member.url, metrics.series)
+    except Failure:  # Other clusters may serve no metrics at this port.
+        return False
 
 
 def _roles(members: Sequence[Seen], name: str, urls: Sequence[str]) -> tuple[Seen | None, Seen | None]:

@@ -80,6 +80,13 @@ function* quorum({ hasLostQuorum, members }: Facts): Findings {
   yield critical("quorum", t("the cluster has no quorum: it refuses reads and writes"), fix);
 }
 
+/** The command line that replaces a member. */
+const replacement = (members: Facts["members"], name: string) =>
+  isFromSetup(members)
+    ? `etcd-pyctl revoke member ${quoted(name)} && ` +
+      `etcd-pyctl invite member ${quoted(name)}=ADDRESS | ssh ADDRESS etcd-py join`
+    : `etcd-pyctl member replace ${quoted(name)}`;
+
 /** At most one finding for each member: the cause, not its consequences. */
 function* eachMember({
   members,
@@ -91,21 +98,24 @@ function* eachMember({
   hasLostQuorum,
 }: Facts): Findings {
   const newest = Math.max(0, ...running.map(({ status }) => status.raftIndex));
+  const [move, renew] = isFromSetup(members)
+    ? ["treat its data as lost", "run etcd-py renew there"]
+    : ["run etcd-pyctl member update", ""];
   for (const member of members) {
     const { name, status, isVoter, readError } = member;
     const found = isVoter && survives + votersAmong(unasked) <= 0 ? critical : warning;
     let start = `systemctl start etcd-py  # on ${name}`;
     let inspect = `journalctl -u etcd-py  # on ${name}; repair its disk or network`;
     if (!hasLostQuorum) {
-      start += "; if it has moved, run etcd-pyctl member update";
-      start += `; if its data are lost: etcd-pyctl member replace ${quoted(name)}`;
-      inspect += `, or stop it and: etcd-pyctl member replace ${quoted(name)}`;
+      start += `; if it has moved, ${move}`;
+      start += `; if its data are lost: ${replacement(members, name)}`;
+      inspect += `, or stop it and: ${replacement(members, name)}`;
     }
     // It has got as far as the handshake, so it runs.
     if (member.fault === "certificate" || member.fault === "expired")
       start =
         `journalctl -u etcd-py  # on ${name}; it runs, but no member has a link to it: ` +
-        "copy the current CA files and certificates to it; see docs/how-to/certificates.md";
+        (renew || "copy the current CA files and certificates to it; see docs/how-to/certificates.md");
     if (!status && member.fault === "lost_writes") {
       // It has refused the login, and so it would that of `snapshot save`.
       const fix =
@@ -115,9 +125,9 @@ function* eachMember({
     } else if (!status && reading.length && member.fault === "no_leader") {
       // Its own message is about a lost quorum, and the advice in that would harm this cluster.
       const fix =
-        `journalctl -u etcd-py  # on ${name}; if it has moved, run etcd-pyctl member update; ` +
-        "if it has old certificates, copy the current ones to it; " +
-        `if it has lost its data, stop it and: etcd-pyctl member replace ${quoted(name)}`;
+        `journalctl -u etcd-py  # on ${name}; if it has moved, ${move}; ` +
+        `if it has old certificates, ${renew || "copy the current ones to it"}; ` +
+        `if it has lost its data, stop it and: ${replacement(members, name)}`;
       yield found("member", t("{name} is cut off from the leader", { name }), fix);
     } else if (!status) {
       const text = t("{name} does not answer ({error})", { name, error: member.error });
@@ -187,7 +197,7 @@ function* hashes({ members }: Facts): Findings {
       continue;
     }
     for (const name of namesOf(comparable.filter((each) => !majority.includes(each)))) {
-      const fix = `etcd-pyctl member replace ${quoted(name)}  # stop it first, and keep its data`;
+      const fix = `${replacement(members, name)}  # stop it first, and keep its data`;
       yield critical("hashes", t("the keys of {name} differ from those of other members", { name }), fix);
     }
   }
@@ -447,7 +457,7 @@ function* hosts({ agents }: Facts): Findings {
   const failed = all
     .filter((host) => agents[host]?.running)
     .flatMap((host) => (agents[host]?.failed ?? []).map((name) => t("{name} on {host}", { name, host })));
-  const fix = "etcd-py-agent fleet  # shows the error of each; often a key must be corrected";
+  const fix = "etcd-py-agent fleet  # shows the error of each, such as a wrong key or a restored store";
   if (failed.length)
     yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
 }
