@@ -365,6 +365,27 @@ class Agent:
             self._exit_status = result.exit_status
             self._stopping.set()
 
+    def _accept_cluster(self, order: Order, now: float) -> None:
+        """Accept the cluster that has answered last, at any revision."""
+        status = self.status()
+        has_refused = status.is_store_replaced or any(found.is_store_replaced for found in status.resources)
+        trouble = "" if has_refused else status.store_error
+        if trouble and not status.revision:
+            order.refuse(f"no cluster has answered, so none is accepted: {trouble}")
+            return
+        cluster_id = self._watch_groups.accept()
+        self._applier.accept(cluster_id)
+        for resource in self._config.resources:
+            self._scheduler.changed(resource, now)
+        message = f"cluster {cluster_id:x} is accepted"
+        if trouble:
+            message = (
+                f"no other cluster has answered ({trouble}); only an older copy of the former cluster "
+                f"{cluster_id:x} is accepted. For another cluster, repeat this when it answers"
+            )
+        logger.warning("%s", message)
+        order.answer.put({"message": message, "exit_status": 0})
+
     def _accept(self, order: Order) -> None:
         """Start an order."""
         now = time.monotonic()
@@ -376,13 +397,7 @@ class Agent:
                 order.answer.put({"message": "the configuration is loaded again", "exit_status": 0})
             return
         if order.kind == "accept-cluster":
-            cluster_id = self._watch_groups.accept()
-            self._applier.accept(cluster_id)
-            for resource in self._config.resources:
-                self._scheduler.changed(resource, now)
-            message = f"cluster {cluster_id:x} is accepted"
-            logger.warning("%s", message)
-            order.answer.put({"message": message, "exit_status": 0})
+            self._accept_cluster(order, now)
             return
         if all(resource.name != order.name for resource in self._config.resources):
             known = ", ".join(resource.name for resource in self._config.resources) or "none"
@@ -499,6 +514,7 @@ class Agent:
     def _publish(self) -> None:
         now = time.monotonic()
         self._services.report_offered()
+        self._services.report_plans(self._planner.denial if self._planner else "")
         if self._watch_groups.check_troubles(now):
             self._scheduler.set_unseen(self._watch_groups.unseen, now)
             self._file.touch()

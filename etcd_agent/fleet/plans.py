@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import logging
 import random
+import shlex
 import threading
 from base64 import b64decode
 from collections.abc import Callable
@@ -25,7 +26,7 @@ from etcd_agent.apply.applier import ResourceApplier
 from etcd_agent.apply.preview import Change, Preview, preview_of, readers
 from etcd_agent.model.settings import AgentConfig
 from etcd_agent.process.backoff import backoff_s
-from etcd_agent.store.follower import Store, declared_secrets, read_resource, with_remedy
+from etcd_agent.store.follower import Store, declared_secrets, grant_command, read_resource
 from etcd_agent.store.keyspace import key_text
 from etcd_agent.store.public_errors import SENSITIVE
 from etcd_client import EtcdError, EventKind, Follow, KeyValue, Listing, PermissionDenied
@@ -42,6 +43,8 @@ ANSWER_TTL_S = 60
 MAX_DIFF = 16_000
 """Characters for each resource: thousands of hosts may answer one request."""
 MAX_RESOURCES = 20
+_MAX_BACKOFF_S = 15.0
+"""Less than `--check` waits, so that it works right after a permission is granted."""
 
 
 def requests_prefix(config: AgentConfig) -> str:
@@ -106,14 +109,25 @@ def document_of(preview: Preview, *, has_secrets: bool) -> dict[str, Any]:
     }
 
 
+def _denial(config: AgentConfig) -> str:
+    """Return the error for an agent that lacks the permissions for plans, with its remedy."""
+    remedy = "`etcd-py-agent roles` on the host prints what to grant"
+    if command := grant_command(config, [requests_prefix(config).removesuffix("/")]):
+        answers = shlex.quote(f"{config.plan.prefix}/answer/")
+        remedy = f"an administrator permits it with `{command} --write {answers}`"
+    return f"the agent's user may not answer requests for plans: {remedy}"
+
+
 class PlanResponder:
     """Follows the requests in a thread of its own, and answers one at a time, until ``close``.
 
     ``new_applier`` is called for each request, because a plan claims the destinations of its files, which
-    must affect neither real passes nor other plans.
+    must affect neither real passes nor other plans. ``denial`` names a missing permission, until a request
+    has been handled.
     """
 
     def __init__(self, config: AgentConfig, store: Store, new_applier: Callable[[], ResourceApplier]) -> None:
+        self.denial = ""
         self._config = config
         self._store = store
         self._new_applier = new_applier
@@ -139,15 +153,18 @@ class PlanResponder:
                         requests = [event.kv for event in item.events if event.kind is EventKind.PUT]
                     for request in requests:
                         self._answer(request)
+                        self.denial = ""
                 return
             except Exception as error:  # any error: later requests must still be answered
                 failures += 1
                 if self._closing.is_set():
                     return
+                self.denial = _denial(self._config) if isinstance(error, PermissionDenied) else ""
                 if failures == 1:
-                    text = with_remedy(error)
+                    text = self.denial or str(error)
                     logger.warning("plans: %s; tried again", text, exc_info=not isinstance(error, EtcdError))
-                self._closing.wait(backoff_s(self._config.backend.retry, failures, random.random))
+                delay_s = backoff_s(self._config.backend.retry, failures, random.random)
+                self._closing.wait(min(delay_s, _MAX_BACKOFF_S))
 
     def _answer(self, request: KeyValue) -> None:
         """Write this host's answer to a request, unless the change concerns none of its resources."""
@@ -172,6 +189,8 @@ class PlanResponder:
             place = key_text(folder_of([key]))
             top = place.removeprefix(PROPOSALS).removesuffix("/")
             error = f"not checked: this agent may not read the proposals below {place}"
+            if command := grant_command(self._config, [place.removesuffix("/")]):
+                error += f"; an administrator permits it with `{command}`"
             return [
                 {"name": resource.name, "diff": "", "error": error[:MAX_ERROR]}
                 for resource in self._config.resources

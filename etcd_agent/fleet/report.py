@@ -154,6 +154,13 @@ class StoreReporter:
                 self._about = {**self._about, "services": services}
                 self._news.notify()
 
+    def plans_denied(self, denial: str) -> None:
+        """Queue why the host may not answer requests for plans, if that has changed."""
+        with self._news:
+            if denial != self._about.get("plans_error", ""):
+                self._about = {**self._about, "plans_error": denial}
+                self._news.notify()
+
     def close(self) -> None:
         """Write the remaining reports and revoke the lease. Takes at most as long as a request."""
         with self._news:

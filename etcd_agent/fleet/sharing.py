@@ -83,6 +83,11 @@ class Services:
         if self._reporter is not None:
             self._reporter.offered(self._registrar.documents())
 
+    def report_plans(self, denial: str) -> None:
+        """Report why the host may not answer requests for plans, if that has changed."""
+        if self._reporter is not None:
+            self._reporter.plans_denied(denial)
+
     def close(self) -> None:
         """Remove the services, leave the rollout, and report that the agent has stopped."""
         self._registrar.close()

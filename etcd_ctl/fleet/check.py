@@ -34,12 +34,15 @@ def check_on_hosts(client: Client, agents_prefix: str, values: Values, proposal:
         echo(f"{_named(hosts_by_plan[plan])}: {plan.name}: {verdict}", *plan.diff.splitlines(), err=True)
     if len(hosts_by_plan) > _SHOWN:
         echo(f"and {counted(len(hosts_by_plan) - _SHOWN, 'other plan')}", err=True)
-    if silent:
-        echo(f"Warning: no answer from {_named(silent)}", err=True)
-
+    reasons = [
+        f"no answer from {_named([host for host in silent if silent[host] == reason])}: {reason}"
+        for reason in list(dict.fromkeys(silent.values()))[:_SHOWN]
+    ]
     if not answers:
-        advice = "it needs running agents that read these keys and have [plan] enabled"
+        advice = "; ".join(reasons) or "it needs running agents that read these keys and have [plan] enabled"
         raise Failure(f"no host has checked the change, so nothing was written; {advice}", REJECTED)
+    for reason in reasons:
+        echo(f"Warning: {reason}", err=True)
     if refusing := sorted({host for plan, hosts in hosts_by_plan.items() if plan.error for host in hosts}):
         raise Failure(f"the change is refused by {_named(refusing)}; nothing was written", REJECTED)
     echo(f"checked on {counted(len(answers), 'host')}", err=True)

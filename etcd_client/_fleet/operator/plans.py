@@ -40,10 +40,10 @@ class Answer:
 
 
 class Plans(NamedTuple):
-    """The answers by host, and the running hosts that read the keys and have given none."""
+    """The answers by host, and the reason of each running host that reads the keys and has given none."""
 
     answers: Mapping[str, Answer]
-    silent: list[str]
+    silent: Mapping[str, str]
 
 
 def request_for(values: Values) -> dict[str, object]:
@@ -67,7 +67,19 @@ def ask_hosts(client: Client, agents_prefix: str, values: Values, request: Mappi
     answers: dict[str, Answer] = {}
     if awaited or not hosts:  # Hosts without reports can answer too.
         answers = _collect(client, f"{agents_prefix}/plan", request, awaited)
-    return Plans(answers, sorted(readers.keys() - answers.keys()))
+    if awaited - answers.keys():  # A host learns only from a request that it may not write its answer.
+        hosts = read_hosts(client, f"{agents_prefix}/status")
+    about = {host.name: host.about for host in hosts}
+    silent = sorted(readers.keys() - answers.keys())
+    return Plans(answers, {name: _why_silent(about.get(name)) for name in silent})
+
+
+def _why_silent(about: Mapping[str, object] | None) -> str:
+    if not about:
+        return "the agent has stopped"
+    if not about.get("plans"):
+        return "[plan] is not enabled in agent.toml"
+    return str(about.get("plans_error") or f"{_ANSWER_S} s have passed; see `journalctl -u etcd-py-agent`")
 
 
 def _collect(

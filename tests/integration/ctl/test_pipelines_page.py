@@ -9,6 +9,11 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
+from etcd_client import Client
+from etcd_client._setup import files
+from etcd_client._setup.accounts import Accounts
+from etcd_client.admin.users import Users
+from etcd_ctl.setup import permissions
 from tests.ctl import run_ctl
 from tests.integration.ctl.test_proposals_page import assert_printed
 from tests.integration.fleet_support import AgentFleet
@@ -25,15 +30,24 @@ def configure(fleet, name, url):
     agent, resource = (block.text for block in PAGE if block.language == "toml")
     if name == "h00":
         agent = re.sub("waves.*", "", agent).replace("production", "staging")
-    (folder / "password").write_text("pw")
-    (folder / "password").chmod(0o600)
+    password = folder / "agent.login/password"
+    files.write(password, "pw")
     head = f'state_dir = "{folder}/state"\nruntime_dir = "{folder}/run"\nnodes = ["{url}"]\n'
-    head += f'username = "web"\npassword_file = "{folder}/password"\n'
+    head += f'username = "{name}"\npassword_file = "{password}"\nbackend.retry.max_backoff = "1s"\n'
     fleet.config(name).write_text(head + agent.replace("[host]", f'[host]\nid = "{name}"'))
     (folder / "conf.d/app.toml").write_text(resource.replace("/etc/shop/shop.conf", f"{folder}/app.conf"))
 
 
-def test_each_command_of_the_page(tmp_path):
+def permit_as_invited(client, name, env):
+    for role, granted in (
+        (permissions.group_role(f"shop-{env}"), permissions.of_group(f"shop-{env}", [f"/shop/{env}/"], [])),
+        (name, permissions.of_agent(name, is_shared=False)),
+    ):
+        Accounts(client).grant(role, granted)
+        Users(client).grant_role(name, role)
+
+
+def test_each_command_of_the_page(tmp_path, monkeypatch):
     environment = {"ETCDCTL_USER": "root", "ETCDCTL_PASSWORD": "pw", "ETCDCTL_COMMAND_TIMEOUT": "20s"}
 
     def ctl(command, status=0):
@@ -60,17 +74,14 @@ def test_each_command_of_the_page(tmp_path):
         url = stack.enter_context(start_server("etcd-py", tmp_path, flags=["--bcrypt-cost", "4"])).url
         fleet = stack.enter_context(AgentFleet(tmp_path, 3, [url]))
         for command in (
-            *(f"user add {user}:pw" for user in ("root", "ci", "ann", "bob", "web")),
-            "role add web",
-            *(
-                f"role grant-permission web readwrite --prefix {top}"
-                for top in ("/_agents/", "/_last_good/", "/shop/")
-            ),
-            "user grant-role web web",
+            *(f"user add {user}:pw" for user in ("root", "ci", "ann", "bob", *fleet.names)),
             *(f"put /shop/{layer}/pool 20" for layer in ("staging", "production")),
-            "auth enable",
         ):
             assert run_ctl(url, *command.split()).returncode == 0
+        with Client(url) as client:
+            for name in fleet.names:
+                permit_as_invited(client, name, "staging" if name == "h00" else "production")
+        assert run_ctl(url, "auth", "enable").returncode == 0
         assert "no host has reported" in ctl("fleet", 6)
         assert "may read /_agents/status/" in ctl("--user ci put /shop/staging/pool 1 --wait", 1)
         for name in fleet.names:
@@ -79,6 +90,12 @@ def test_each_command_of_the_page(tmp_path):
         wait_until(has_first_files, "the first files")
         wait_until(lambda: ctl("fleet", None).endswith("3 APPLIED\n"), "the reports")
         first = json.loads(ctl("rollout status shop-production --wait --json"))["rollouts"][0]["number"]
+
+        with monkeypatch.context() as patch:
+            patch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
+            refusal = ctl("put /shop/staging/pool 1 --check", 7)
+        assert "h00: the agent's user may not" in refusal and "enabled" not in refusal
+        assert f"$ {refusal.split('`')[1]}\n" in read("docs/how-to/pipelines.md")
 
         numbers = {}
         text = "".join(block.text for block in PAGE if block.language == "console")

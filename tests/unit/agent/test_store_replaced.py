@@ -76,6 +76,21 @@ def test_an_agent_that_starts_later_knows_its_last_applied_revision(
         wait_until(lambda: (tmp_path / "a.conf").read_text() == "old\n", "it is followed")
 
 
+def test_no_cluster_is_called_accepted_while_the_store_is_away(config, monkeypatch):
+    store = MemoryStore()
+    store.put({KEY: "new"})
+    with running(monkeypatch, config, store) as live:
+        live.wait(state=State.APPLIED)
+        store.is_away = True
+        store.restore({}, 1)
+        wait_until(lambda: "refused" in live.agent.status().store_error, "the outage")
+        assert order(live, "accept-cluster").startswith("no other cluster has answered")
+    with running(monkeypatch, config, store) as live:
+        wait_until(lambda: live.agent.status().store_error, "the outage")
+        live.agent.give(given := Order("accept-cluster"))
+        assert given.answer.get(timeout=WAIT_S)["exit_status"] == 1
+
+
 def test_it_is_followed_at_once_if_so_configured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
