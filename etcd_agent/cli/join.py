@@ -46,16 +46,21 @@ def join(context: click.Context, file: BinaryIO, firewall: bool, force: bool) ->
     place = agent_setup.place_of(context)
     try:
         invitation = read_invitation(file, Kind.AGENT)
-        _join(place, invitation, firewall=firewall, force=force)
+        has_resources = _join(place, invitation, firewall=firewall, force=force)
     except (InputError, OSError) as error:
         raise ConfigError(str(error)) from error
     except EtcdError as error:
         raise StoreError(f"store: {error}") from error
     echo(f"Joined the group {invitation.group} as the user {invitation.user}.")
-    echo(f"To add a resource, run `{place.command} adopt nginx` or `{place.command} init`.")
+    if has_resources:
+        echo("If this host's files are from another cluster, or from before a restore, the agent keeps them.")
+        echo(f"In that case, check `{place.command} plan`, and run `{place.command} accept-cluster`.")
+    else:
+        echo(f"To add a resource, run `{place.command} adopt nginx` or `{place.command} init`.")
 
 
-def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: bool) -> None:
+def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: bool) -> bool:
+    """Save the login, and start the agent. Returns whether the host has resources already."""
     if place.is_packaged:
         host.require_unit(place.unit)
     path = Path(place.path)
@@ -82,6 +87,7 @@ def _join(place: AgentPlace, invitation: Invitation, *, firewall: bool, force: b
             if firewall and sources:
                 host.open_port(host.firewall_zones(), _METRICS_PORT, sources)
             agent_setup.start(place)
+    return bool(present and present.resources)
 
 
 def _agent_file(

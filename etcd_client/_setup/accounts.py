@@ -89,6 +89,13 @@ class Accounts:
         self._client.delete(record_key(user))
         return existed
 
+    def open_invitations(self) -> list[str]:
+        """Return the users whose invitations can still be used."""
+        folder = record_key("")
+        records = self._client.get_prefix(folder).kvs
+        keys = (record.key for record in records if "sealed" in parse_object(record.value))
+        return [key.decode(errors="replace").removeprefix(folder) for key in keys]
+
     def sweep(self) -> None:
         """Delete the tickets of used and expired invitations, which could still read old revisions."""
         for ticket in self._users.users():

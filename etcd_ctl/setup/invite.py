@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 import os
+import shlex
 import stat
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -16,6 +18,7 @@ from cryptography.fernet import Fernet
 
 from etcd_client._fleet.protocol.paths import host_key
 from etcd_client._setup.accounts import METRICS_SOURCES, Accounts, new_password, own_role
+from etcd_client._setup.authorities import CA_OF, try_ca, wanted_by
 from etcd_client._setup.invitation import Invitation, Kind
 from etcd_client._setup.places import CA_FILES, CA_FOLDER
 from etcd_client.admin.gateway import call
@@ -63,6 +66,8 @@ def member(settings: Settings, *, text: str, ttl_s: float | None) -> None:
     new = member_from(text)
     if not os.access(CA_FOLDER, os.R_OK):
         raise Failure(f"{CA_FOLDER} cannot be read: run this as root on a member of `etcd-py setup`")
+    for name, wanted in wanted_by(new).items():
+        try_ca(CA_FOLDER, CA_OF[name], wanted, datetime.now(UTC))
     files = {name: (CA_FOLDER / name).read_text() for name in CA_FILES}
     with settings.client(lasting=True) as client:
         invitation = _draft(settings, client, Kind.MEMBER, new.name)
@@ -196,8 +201,11 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
     if user == settings.user_name():
         raise Failure(f"{user} is your own login: run this on another member, or as another administrator")
     with settings.client(lasting=True) as client:
+        users = Users(client)
+        could_invite = user in users.users() and ROOT in users.roles_of(user)
         was_member = kind == Kind.MEMBER and _remove_member(client, name, yes=yes)
         existed = Accounts(client).revoke(user)
+        still_open = Accounts(client).open_invitations() if could_invite else []
         if existed and kind == Kind.AGENT:
             key = host_key(permissions.REPORTS, name)
             client.delete(key)
@@ -210,6 +218,17 @@ def revoke(settings: Settings, *, kind: str, name: str, yes: bool) -> None:
             "Its disk has all data and the CAs' keys: erase it, "
             "or replace the CAs as in docs/how-to/setup.md."
         )
+    if still_open:
+        echo(f"These invitations stay valid. End those that {name} has issued or seen:")
+        echo(*(f"  {_revoke_command(invited)}" for invited in still_open))
+    if could_invite and kind == Kind.OPERATOR:
+        echo(f"{name} could create other logins: check `etcd-pyctl user list`.")
+
+
+def _revoke_command(user: str) -> str:
+    kind, _, name = user.partition("-")
+    words = [kind, name] if name and kind in (Kind.MEMBER, Kind.AGENT) else [Kind.OPERATOR, user]
+    return shlex.join(["etcd-pyctl", "revoke", *words])
 
 
 def _remove_member(client: Client, name: str, *, yes: bool) -> bool:

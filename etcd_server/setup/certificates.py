@@ -5,29 +5,28 @@ Only root can read the CAs' keys, or change a certificate. The server can read i
 
 from __future__ import annotations
 
+import ipaddress
 import secrets
 import shutil
-import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from etcd_client._setup import SetupError, files
+from etcd_client._setup.authorities import CA_OF, read_ca, top_of, try_ca, wanted_by
 from etcd_client._setup.places import CA_FILES, CA_FOLDER, CONFIGURATION
 from etcd_client.certificates import ISSUED_DAYS, CertificateError, issue
 from etcd_client.certificates.cluster import Member
 from etcd_client.certificates.describe import hosts_of, is_issued_by
 from etcd_client.certificates.folder import AUTHORITIES
 from etcd_client.certificates.pem import read_certificates, read_key, text_of, write_key
-from etcd_server.setup import handshake
 
 FOLDER = CONFIGURATION / "certificates"
 _CA_DAYS = 36_500
 _RENEW_WITHIN = timedelta(days=120)
-_CA_OF = {"peer": "peer-ca", "server": "ca"}
-"""Peers come first, so that a fault of a company's CA cannot cost the quorum."""
 ISSUER_FILES = {"peer": "peer-ca.crt", "server": "issuer.crt"}
 """Each has only the CA that has issued the certificate, whereas ca.crt may have a company's root."""
 
@@ -44,16 +43,16 @@ def existing_cas() -> list[str]:
 
 def check(member: Member, now: datetime) -> None:
     """Raise InputError if an existing CA cannot serve this member. Changes nothing."""
-    for name, wanted in _wanted(member).items():
-        if _CA_OF[name] in existing_cas():
-            _try_ca(_CA_OF[name], wanted, now)
+    for name, wanted in wanted_by(member).items():
+        if CA_OF[name] in existing_cas():
+            try_ca(CA_FOLDER, CA_OF[name], wanted, now)
 
 
 def lacks_root() -> bool:
     """Whether clients would trust an intermediate CA, and so need each renewal of it."""
     if "ca" not in existing_cas():
         return False
-    trusted = _trusted(_ca("ca"))
+    trusted = top_of(read_ca(CA_FOLDER, "ca"))
     return trusted.issuer != trusted.subject
 
 
@@ -76,24 +75,42 @@ def create_missing_cas(now: datetime) -> None:
 
 def install(member: Member, owner: str, now: datetime) -> None:
     """Give the member its keys and certificates. Those that still fit are kept."""
-    FOLDER.mkdir(exist_ok=True)
-    FOLDER.chmod(0o755)
-    for name, wanted in _wanted(member).items():
-        ca, path, key_path = _ca(_CA_OF[name]), FOLDER / f"{name}.crt", FOLDER / f"{name}.key"
+    for name, wanted in wanted_by(member).items():
+        ca, path = read_ca(CA_FOLDER, CA_OF[name]), FOLDER / f"{name}.crt"
+        if not (_has_its_key(name) and _is_current(path, ca, now) and _hosts_in(name) == wanted.hosts):
+            _issue(name, wanted, None, owner, now)
         _publish(name, ca)
-        is_complete = path.exists() and key_path.exists()
-        if (
-            is_complete
-            and _is_current(path, ca, now)
-            and hosts_of(read_certificates(path)[0]) == wanted.hosts
-        ):
-            continue
-        key = issue.new_key()
-        certificate = issue.issue(ca, wanted, key.public_key(), now, ISSUED_DAYS)
-        path.unlink(missing_ok=True)  # After a kill, it must not pass for that of the new key.
-        write_key(key_path, key)
-        shutil.chown(key_path, owner, owner)
-        _write(path, certificate, *ca.chain)
+
+
+def needed(member: Member, now: datetime) -> dict[str, issue.Wanted]:
+    """Return the certificates of a set-up member that are damaged, or lack one of its hosts.
+
+    They keep the hosts that they have. Changes nothing. Raises InputError if they cannot be issued.
+    """
+    cas = {name: read_ca(CA_FOLDER, ca_name) for name, ca_name in CA_OF.items()}
+    own = [name for name, ca in cas.items() if not _is_administrators(name, ca)]
+    given = [_as_in_certificates(host) for host in member.hosts]
+    earlier = [host for name in own for host in _hosts_in(name) if host not in issue.LOOPBACK]
+    found = {}
+    for name, wanted in wanted_by(Member(member.name, tuple(dict.fromkeys(given + earlier)))).items():
+        missing = [host for host in given[1:] if host not in _hosts_in(name)]
+        has_copies = _published(f"{CA_OF[name]}.crt") and _published(ISSUER_FILES[name])
+        if name not in own and missing:
+            raise SetupError(
+                f"{FOLDER}/{name}.crt is from another CA: have it reissued there with {', '.join(missing)}"
+            )
+        if name in own and (missing or not has_copies or not _has_its_key(name)):
+            _check_same_trust(CA_OF[name], cas[name])
+            try_ca(CA_FOLDER, CA_OF[name], wanted, now)
+            found[name] = wanted
+    return found
+
+
+def reissue(wanted_by_name: Mapping[str, issue.Wanted], owner: str, now: datetime) -> None:
+    """Issue these certificates. A readable key is kept, so that a running server never sees a mixed pair."""
+    for name, wanted in wanted_by_name.items():
+        _issue(name, wanted, _key(name), owner, now)
+        _publish(name, read_ca(CA_FOLDER, CA_OF[name]))
 
 
 def renew(now: datetime) -> Iterator[Path]:
@@ -101,29 +118,79 @@ def renew(now: datetime) -> Iterator[Path]:
 
     The server loads them by itself.
     """
-    for name, ca_name in _CA_OF.items():
-        ca, path = _ca(ca_name), FOLDER / f"{name}.crt"
-        present = read_certificates(path)[0]
+    for name, ca_name in CA_OF.items():
+        ca, path = read_ca(CA_FOLDER, ca_name), FOLDER / f"{name}.crt"
+        present = _undamaged(name)
         if now < ca.certificate.not_valid_before_utc:
             raise SetupError(f"the clock shows {now:%F}, which is before the CA was created: correct it")
-        issuers = [ca.certificate, *_published(ISSUER_FILES[name])]
-        if not any(is_issued_by(present, issuer) for issuer in issuers):
-            continue  # A certificate of another CA is the administrator's.
+        if _is_administrators(name, ca):
+            continue
         if not _is_current(path, ca, now):
             _check_same_trust(ca_name, ca)
             member = Member(issue.name_of(present.subject), hosts_of(present))
-            _try_ca(ca_name, _wanted(member)[name], now)
+            try_ca(CA_FOLDER, ca_name, wanted_by(member)[name], now)
             _write(path, issue.renewed(ca, present, now, ISSUED_DAYS), *ca.chain)
             yield path
         yield from _publish(name, ca)
 
 
-def _wanted(member: Member) -> dict[str, issue.Wanted]:
-    with_loopback = tuple(dict.fromkeys((*member.hosts, *issue.LOOPBACK)))
-    return {
-        "server": issue.Wanted(member.name, issue.Use.SERVER, with_loopback),
-        "peer": issue.Wanted(member.name, issue.Use.PEER, member.hosts),
-    }
+def _issue(
+    name: str, wanted: issue.Wanted, kept_key: ec.EllipticCurvePrivateKey | None, owner: str, now: datetime
+) -> None:
+    ca, path, key_path = read_ca(CA_FOLDER, CA_OF[name]), FOLDER / f"{name}.crt", FOLDER / f"{name}.key"
+    key = kept_key or issue.new_key()
+    certificate = issue.issue(ca, wanted, key.public_key(), now, ISSUED_DAYS)
+    FOLDER.mkdir(exist_ok=True)
+    FOLDER.chmod(0o755)
+    if kept_key is None:
+        write_key(key_path, key)
+    shutil.chown(key_path, owner, owner)
+    _write(path, certificate, *ca.chain)
+
+
+def _undamaged(name: str) -> x509.Certificate:
+    """Return the certificate. Raises SetupError if it or its key is lost.
+
+    The timer may neither read the server's keys nor give it new ones, so it cannot repair that.
+    """
+    key_path, chain = FOLDER / f"{name}.key", _published(f"{name}.crt")
+    if chain and key_path.exists() and key_path.stat().st_size:
+        return chain[0]
+    address, *_ = *_hosts_in("peer"), *_hosts_in("server"), "ADDRESS"
+    raise SetupError(
+        f"{FOLDER}/{name}.{'key' if chain else 'crt'} is missing or damaged: "
+        f"issue it again with `etcd-py setup --address {address}`"
+    )
+
+
+def _is_administrators(name: str, ca: issue.Authority) -> bool:
+    """Whether another CA has issued the certificate, which must then be left alone."""
+    chain, issuers = _published(f"{name}.crt"), [ca.certificate, *_published(ISSUER_FILES[name])]
+    return bool(chain) and not any(is_issued_by(chain[0], issuer) for issuer in issuers)
+
+
+def _has_its_key(name: str) -> bool:
+    chain, key = _published(f"{name}.crt"), _key(name)
+    return bool(chain and key and chain[0].public_key() == key.public_key())
+
+
+def _key(name: str) -> ec.EllipticCurvePrivateKey | None:
+    try:
+        return read_key(FOLDER / f"{name}.key")
+    except CertificateError:
+        return None
+
+
+def _hosts_in(name: str) -> tuple[str, ...]:
+    chain = _published(f"{name}.crt")
+    return hosts_of(chain[0]) if chain else ()
+
+
+def _as_in_certificates(host: str) -> str:
+    try:
+        return str(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        return host
 
 
 def _is_current(path: Path, ca: issue.Authority, now: datetime) -> bool:
@@ -134,22 +201,6 @@ def _is_current(path: Path, ca: issue.Authority, now: datetime) -> bool:
         due -= _RENEW_WITHIN
     is_of_ca = is_issued_by(present, ca.certificate) and tuple(chain) == ca.chain
     return is_of_ca and present.not_valid_before_utc <= now < due
-
-
-def _try_ca(name: str, wanted: issue.Wanted, now: datetime) -> None:
-    """Issue a certificate for a temporary key. Raises SetupError unless OpenSSL accepts it."""
-    ca, key = _ca(name), issue.new_key()
-    try:
-        sample = issue.issue(ca, wanted, key.public_key(), now, days=1)
-        handshake.verify([sample, *ca.chain], key, _trusted(ca))
-    except CertificateError as error:
-        raise SetupError(f"{CA_FOLDER}/{name}.crt: {error}") from None
-    except ssl.SSLError as error:
-        reason = getattr(error, "verify_message", error.reason)
-        raise SetupError(
-            f"{CA_FOLDER}/{name}.crt: its certificates would be refused ({reason}): expected a valid CA for "
-            f"servers and clients that permits {', '.join(wanted.hosts)}, followed by the CAs above it"
-        ) from None
 
 
 def _check_same_trust(name: str, ca: issue.Authority) -> None:
@@ -165,26 +216,16 @@ def _check_same_trust(name: str, ca: issue.Authority) -> None:
 
 def _publish(name: str, ca: issue.Authority) -> list[Path]:
     """Write the public copies of the CA, and return those that have changed."""
-    copies = {FOLDER / f"{_CA_OF[name]}.crt": _trusted(ca), FOLDER / ISSUER_FILES[name]: ca.certificate}
+    copies = {FOLDER / f"{CA_OF[name]}.crt": top_of(ca), FOLDER / ISSUER_FILES[name]: ca.certificate}
     return [path for path, certificate in copies.items() if _write(path, certificate)]
 
 
 def _published(file_name: str) -> list[x509.Certificate]:
-    return read_certificates(FOLDER / file_name) if (FOLDER / file_name).exists() else []
-
-
-def _trusted(ca: issue.Authority) -> x509.Certificate:
-    """Return the top of the chain, which outlasts the renewals of the CAs below it."""
-    return ca.chain[-1] if ca.chain else ca.certificate
-
-
-def _ca(name: str) -> issue.Authority:
-    certificate, *above = read_certificates(CA_FOLDER / f"{name}.crt")
-    key = read_key(CA_FOLDER / f"{name}.key")
-    if certificate.public_key() != key.public_key():
-        raise SetupError(f"{CA_FOLDER}: {name}.key does not belong to the first certificate of {name}.crt")
-    # Members must not admit all that a company's root has issued.
-    return issue.Authority(certificate, key, tuple(above) if name == "ca" else ())
+    """Return the certificates of a file of the member; none if it is missing or damaged."""
+    try:
+        return read_certificates(FOLDER / file_name)
+    except CertificateError:
+        return []
 
 
 def _unfinished(name: str) -> Path:

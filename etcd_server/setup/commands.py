@@ -56,7 +56,8 @@ def setup(
 ) -> None:
     """Make this host the first member of a cluster with TLS, users and backups.
 
-    It keeps the keys of a member that has run alone. After an interruption, run it again.
+    It keeps the keys of a member that has run alone. After an interruption, run it again. On a member
+    that is set up, it adds further names to the certificates, and repairs damaged ones.
 
     \b
     Example:
@@ -70,6 +71,7 @@ def setup(
     is_secured = first_member.is_secured(own)
     if is_secured:
         echo(f"{name} is set up already.")
+        _update_certificates(own.member, dry_run=dry_run, yes=yes)
     else:
         certificates.check(own.member, datetime.now(UTC))
         echo("The plan:", *(f"  {step}" for step in first_member.plan(own)))
@@ -78,8 +80,7 @@ def setup(
     if dry_run:
         return
     if not is_secured:
-        if not (yes or is_confirmed("Set up this member?")):
-            raise SetupError("nothing was changed")
+        _confirm("Set up this member?", yes=yes)
         is_tried_alone = own.is_running and not unit.SETTINGS.exists()
         may_be_restored = own.has_data and not is_tried_alone
         had_cas = len(certificates.existing_cas()) > 1
@@ -144,6 +145,24 @@ def renew() -> None:
                 echo('Agents and people need a copy of it: see "Your company\'s CA" in docs/how-to/setup.md.')
     finally:
         _end_invitations()
+
+
+def _update_certificates(member: Member, *, dry_run: bool, yes: bool) -> None:
+    needed = certificates.needed(member, datetime.now(UTC))
+    if not needed:
+        return
+    echo("The plan:")
+    for name, wanted in needed.items():
+        echo(f"  issue {certificates.FOLDER}/{name}.crt for {', '.join(wanted.hosts)}")
+    if not dry_run:
+        _confirm("Issue the certificates?", yes=yes)
+        certificates.reissue(needed, unit.USER, datetime.now(UTC))
+        echo("The certificates are issued. The member needs no restart.")
+
+
+def _confirm(question: str, *, yes: bool) -> None:
+    if not (yes or is_confirmed(question)):
+        raise SetupError("nothing was changed")
 
 
 def _end_invitations() -> None:

@@ -3,16 +3,20 @@
 import shutil
 import subprocess
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
 from etcd_client.certificates.cluster import Member
+from etcd_client.certificates.describe import hosts_of
 from etcd_client.certificates.folder import Folder
 from etcd_client.certificates.issue import Use, Wanted
-from etcd_client.certificates.pem import read_certificates
+from etcd_client.certificates.pem import read_certificates, read_key
 from etcd_client.errors import InputError
 from etcd_server.setup import certificates
 from tests.certificates import make
+from tests.ctl import run_ctl
+from tests.servers import free_ports
 from tests.waiting import WAIT_S
 
 MEMBER = Member("m1", ("10.0.0.1",))
@@ -122,6 +126,59 @@ def test_an_unusable_ca_is_refused_without_a_change(host, chain, reason):
     with pytest.raises(InputError, match=reason):
         certificates.check(MEMBER, now())
     assert contents(host) == before
+
+
+def repeat_setup(*further_hosts):
+    needed = certificates.needed(Member("m1", (*MEMBER.hosts, *further_hosts)), now())
+    certificates.reissue(needed, "etcd-py", now())
+    return sorted(needed)
+
+
+def test_a_repeated_setup_adds_names_and_keeps_the_key_and_earlier_names(host):
+    set_up()
+    key = (host / "certificates/server.key").read_bytes()
+    for name in ("lb.example", "[fd00:0::1]"):
+        assert repeat_setup(name) == ["peer", "server"]
+        assert repeat_setup(name) == repeat_setup() == []
+    assert {"lb.example", "fd00::1"} < set(hosts_of(read_certificates(host / "certificates/server.crt")[0]))
+    assert (host / "certificates/server.key").read_bytes() == key
+
+
+def test_a_repeated_setup_does_not_replace_the_administrators_certificate(host):
+    set_up()
+    (host / "certificates/server.crt").write_bytes(make.make("m1", ROOT, make.LOOPBACK).pem)
+    before = contents(host)
+    with pytest.raises(InputError, match=r"another CA.*lb\.example"):
+        repeat_setup("lb.example")
+    assert contents(host) == before
+
+
+@pytest.mark.parametrize("name", ["server.crt", "server.key", "peer.crt", "peer.key", "ca.crt", "issuer.crt"])
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("")], ids=["lost", "empty"])
+def test_a_damaged_file_is_repaired(host, name, damage):
+    set_up()
+    repeat_setup("lb.example")
+    damage(path := host / "certificates" / name)
+    if path.stem in ("ca", "issuer"):
+        assert list(certificates.renew(now())) == [path]
+        damage(path)
+    else:
+        with pytest.raises(InputError, match=f"{name}.*etcd-py setup --address"):
+            list(certificates.renew(now()))
+    assert repeat_setup()
+    assert not list(certificates.renew(now()))
+    for key in path.parent.glob("*.key"):
+        (certificate,) = read_certificates(key.with_suffix(".crt"))
+        assert certificate.public_key() == read_key(key).public_key()
+        assert "lb.example" in hosts_of(certificate)
+
+
+def test_a_member_with_a_name_that_the_ca_forbids_is_not_invited(host, monkeypatch):
+    provide(intermediate(make.constraints("corp.example")))
+    certificates.create_missing_cas(now())
+    monkeypatch.setattr("etcd_ctl.setup.invite.CA_FOLDER", host / "ca")
+    done = run_ctl(f"http://127.0.0.1:{free_ports(1)[0]}", "invite", "member", "m3=10.0.0.3,other.example")
+    assert "subtree" in done.stderr and not done.stdout
 
 
 def test_a_key_without_its_certificate_is_refused(host):

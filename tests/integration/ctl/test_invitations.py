@@ -4,6 +4,7 @@ import os
 import queue
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
@@ -15,7 +16,7 @@ from etcd_agent.errors import StoreError
 from etcd_agent.store.expiry import expiries
 from etcd_agent.store.follower import Follower, Store
 from etcd_agent.store.members import known_nodes
-from etcd_client import PermissionDenied
+from etcd_client import PermissionDenied, Unauthenticated
 from etcd_client._setup import SetupError, profiles
 from etcd_client._setup.accounts import record_key
 from etcd_client._setup.invitation import Invitation, Kind, decode
@@ -66,6 +67,41 @@ def test_an_operator_from_invitation_to_revocation(admin):
     assert admin("revoke operator ann").returncode == 0
     assert "authentication failed" in person("get /nginx/a").stderr
     assert "revoked" in person("join", text).stderr
+
+
+def test_revoking_an_administrator_names_the_open_invitations(admin):
+    person("join", admin("invite operator boss --admin").stdout)
+    for line in ("operator carl --admin", "agent spare --shared --group spare"):
+        person(f"invite {line}")
+    printed = admin("revoke operator boss").stdout
+    assert "revoke operator carl\n" in printed and "revoke agent spare\n" in printed
+    assert admin("revoke agent spare").stdout == "revoked the agent spare\n"
+
+
+def test_the_watch_of_a_revoked_person_ends_with_an_error(admin):
+    person("join", admin("invite operator dora --read /shop/").stdout)
+    with ThreadPoolExecutor() as pool, profiles.load(profiles.path_of("default")).client() as client:
+        with client.watch("/shop/x") as watch:
+            batch = pool.submit(next, watch)
+            wait_until(lambda: watch.connected, "the watch")
+            admin("revoke operator dora")
+            assert isinstance(batch.exception(WAIT_S), Unauthenticated)
+        with client.watch("/shop/x") as later:
+            assert isinstance(pool.submit(next, later).exception(WAIT_S), Unauthenticated)
+
+
+def test_a_host_with_resources_is_told_of_accept_cluster(admin, tmp_path):
+    def join(name):
+        words = ["--config", str(tmp_path / "agent.toml"), "join", "--force"]
+        text = admin(f"invite agent {name} --group moved").stdout
+        return CliRunner().invoke(agent_cli, words, input=text, catch_exceptions=False).output
+
+    assert "accept-cluster" not in join("before")
+    (tmp_path / "conf.d").mkdir(exist_ok=True)
+    (tmp_path / "conf.d/a.toml").write_text(
+        f'[resource]\nlayers = ["/a"]\n[[template]]\ncontents = "a"\ndest = "{tmp_path}/a"\n'
+    )
+    assert "accept-cluster" in join("after")
 
 
 def test_an_expired_invitation_loses_its_user_and_frees_the_name(admin):

@@ -82,6 +82,15 @@ def test_joins_keep_the_quorum_between_kills(site):
     site["admin"].wait_for("etcd-py-agent status | grep 10.0.0.3")
 
 
+def test_a_repeated_setup_repairs_a_certificate_and_adds_a_name(site):
+    second = site["m2"]
+    second.shell(": >/etc/etcd-py/certificates/server.crt")
+    assert "etcd-py setup --address" in second.refuses("etcd-py renew")
+    second.shell("etcd-py setup --address 10.0.0.2,lb.example --yes")
+    options = "--cacert /etc/etcd-py/certificates/ca.crt --resolve lb.example:2379:10.0.0.2"
+    second.wait_for(f"curl -fs {options} https://lb.example:2379/version")
+
+
 def test_twelve_years_later_without_the_first_member(site, tmp_path):
     """The machines share the kernel's clock, so libfaketime moves that of our programs."""
     site["m2"].shell("etcd-pyutl backup verify /var/backups/etcd-py")
@@ -102,6 +111,8 @@ def test_twelve_years_later_without_the_first_member(site, tmp_path):
     site["m3"].wait_for(f"{CONTROL} put /shop/motd later")
     site["admin"].wait_for("grep later /etc/shop/a.json")
     site["m2"].shell(f"openssl x509 -checkend {12 * 365 * 86400} -in /etc/etcd-py/certificates/peer.crt")
+    for command in ("doctor", "member replace m1 --yes"):
+        site["m3"].wait_for(f"{CONTROL} {command} 2>&1 | grep 'revoke member m1'")
     site["m3"].wait_for(f"{CONTROL} revoke member m1 --yes")
 
 
