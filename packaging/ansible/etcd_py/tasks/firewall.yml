@@ -17,15 +17,21 @@
     msg: firewalld does not run here, so no port was opened or closed
   when: _listed.results[0].rc != 0
 
+# On a member, each use of these variables walks the whole inventory, and the next task has many.
+- name: Find the rules that this host needs
+  ansible.builtin.set_fact:
+    _wanted_rules: "{{ _rules }}"
+    _own_rule_pattern: "{{ _rule_pattern }}"
+
 # firewall-cmd makes one kind of change in a call. The first word of its listing is the zone.
 - name: Open the ports to their sources, and close them to all others
   vars:
     lines: "{{ item.0.stdout_lines | map('trim') | list }}"
-    present: "{{ lines | select('match', _rule_pattern) | list }}"
+    present: "{{ lines | select('match', _own_rule_pattern) | list }}"
     open_to_all: "{{ (lines | select('match', '(services|ports):') | join(' ')).split() }}"
     changes:
-      add-rich-rule: "{{ _rules | difference(present) }}"
-      remove-rich-rule: "{{ present | difference(_rules) }}"
+      add-rich-rule: "{{ _wanted_rules | difference(present) }}"
+      remove-rich-rule: "{{ present | difference(_wanted_rules) }}"
       remove-port: "{{ _ports | intersect(open_to_all) }}"
       remove-service: "{{ _services | intersect(open_to_all) }}"
     options: "{{ changes[item.1] | map('regex_replace', '^', '--' ~ item.1 ~ '=') | list }}"
