@@ -428,11 +428,11 @@ def _agents(cluster: Cluster) -> Iterator[Finding]:
         text = f"{len(absent)} of {len(agents)} agents are stopped, cut off or locked out: {_listed(absent)}"
         fix = (
             f"systemctl restart etcd-py-agent  # on {absent[0]}; if it runs, its log has the cause; "
-            f"if the host is gone: etcd-py-agent fleet --forget {shlex.quote(absent[0])}"
+            f"if the host is gone: etcd-pyctl fleet --forget {shlex.quote(absent[0])}"
         )
         yield Finding(WARNING, "agents", text, fix)
     if failed := [f"{name} on {host}" for host, agent in agents if agent.running for name in agent.failed]:
-        fix = "etcd-py-agent fleet  # shows the error of each, such as a wrong key or a restored store"
+        fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store"
         yield Finding(WARNING, "resources", f"failed or rolled back: {_listed(failed)}", fix)
 
 
@@ -461,10 +461,10 @@ def _rollouts(cluster: Cluster) -> Iterator[Finding]:
     """Find halted groups, and in the others the rollouts that are blocked or halted."""
     for group in cluster.groups:
         name = group.paths.group
-        show = f"etcd-py-agent rollout status {shlex.quote(name)}"
+        show = f"etcd-pyctl rollout status {shlex.quote(name)}"
         if group.halt is not None:
             text = f"the group {name} is halted: {group.halt.error or 'by an operator'}"
-            fix = f"etcd-py-agent rollout resume {shlex.quote(name)}  # after removing the cause; see: {show}"
+            fix = f"etcd-pyctl rollout resume {shlex.quote(name)}  # after removing the cause; see: {show}"
             yield Finding(WARNING, "rollout", text, fix)
             continue
         for rollout in rollouts_of(group):

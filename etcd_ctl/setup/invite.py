@@ -34,6 +34,12 @@ from etcd_ctl.setup import permissions
 
 _READ = click.option("--read", multiple=True, metavar="PREFIX", help="Permit reading the keys below it.")
 _WRITE = click.option("--write", multiple=True, metavar="PREFIX", help="Permit reading and writing them.")
+_GROUPS = click.option(
+    "--group", "groups", multiple=True, help="Let the person promote, halt and undo its rollouts."
+)
+_PLANS = click.option(
+    "--plans", is_flag=True, help="Let the person use --check, which shows lines of any host's files."
+)
 _TTL = click.option("--ttl", "ttl_s", type=Duration(), help="When it expires. [default: 24h; member: 1h]")
 _HOUR_S = 3600
 
@@ -127,7 +133,8 @@ def agent(
 @click.argument("name")
 @_READ
 @_WRITE
-@click.option("--group", "groups", multiple=True, help="Permit promoting, halting and undoing its rollouts.")
+@_GROUPS
+@_PLANS
 @click.option("--admin", is_flag=True, help="Permit everything: the role root.")
 @_TTL
 @with_settings
@@ -138,6 +145,7 @@ def operator(
     read: Sequence[str],
     write: Sequence[str],
     groups: Sequence[str],
+    plans: bool,
     admin: bool,
     ttl_s: float | None,
 ) -> None:
@@ -147,35 +155,53 @@ def operator(
     Example:
       etcd-pyctl invite operator ann --write /nginx/ --group web >ann.invite
     """
-    own = permissions.of_operator(read, write, groups)
+    own = permissions.of_operator(read, write, groups, plans=plans)
     with settings.client(lasting=True) as client:
         _issue(client, _draft(settings, client, Kind.OPERATOR, name), ttl_s, [ROOT] if admin else [], own, {})
 
 
 @click.command()
-@click.argument("group")
+@click.argument("name")
 @_READ
 @_WRITE
+@_GROUPS
+@_PLANS
 @with_settings
-def grant(settings: Settings, *, group: str, read: Sequence[str], write: Sequence[str]) -> None:
-    """Let the agents of a group use further keys.
+def grant(
+    settings: Settings,
+    *,
+    name: str,
+    read: Sequence[str],
+    write: Sequence[str],
+    groups: Sequence[str],
+    plans: bool,
+) -> None:
+    """Permit more to a group of agents, or to an invited person.
 
     \b
-    Example:
+    Examples:
       etcd-pyctl grant web --read /shop/
+      etcd-pyctl grant ann --group web --plans
     """
-    if not read and not write:
-        raise Failure("expected --read PREFIX or --write PREFIX", ARGUMENTS)
-    role = permissions.group_role(group)
+    if not (read or write or groups or plans):
+        raise Failure("expected --read PREFIX, --write PREFIX, --group GROUP or --plans", ARGUMENTS)
     with settings.client(lasting=True) as client:
         users = Users(client)
-        if role not in users.roles():
-            if own_role(group) in users.roles():
-                command = f"etcd-pyctl role grant-permission {own_role(group)} --prefix read PREFIX"
-                raise Failure(f"{group} is a user, not a group of agents: run `{command}`, or with readwrite")
-            raise Failure(f"no agent was invited to a group {group}; `etcd-pyctl role list` shows the groups")
+        roles, is_for_person = users.roles(), bool(groups or plans)
+        if permissions.group_role(name) in roles and not is_for_person:
+            if own_role(name) in roles:
+                command = "etcd-pyctl role grant-permission ROLE --prefix read PREFIX"
+                choice = f"{permissions.group_role(name)} or {own_role(name)}"
+                raise Failure(f"{name} is both a group and a person: run `{command}` with {choice}")
+            role, wanted = permissions.group_role(name), permissions.of_group(name, read, write)
+        elif own_role(name) in roles:
+            role = own_role(Kind.OPERATOR.user(name))
+            wanted = permissions.of_operator(read, write, groups, plans=plans)
+        else:
+            what = "person" if is_for_person else "group of agents and no person"
+            raise Failure(f"no {what} was invited as {name}; `etcd-pyctl role list` shows the names")
         before = set(users.permissions_of(role))
-        Accounts(client).grant(role, permissions.of_group(group, read, write))
+        Accounts(client).grant(role, wanted)
         added = sorted(set(users.permissions_of(role)) - before)
     for permission in added:
         echo(f"granted to {role}: {permission}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from etcd_client._fleet.operator.roles import to_follow
 from etcd_client._fleet.protocol.paths import Paths, host_key, key_part
 from etcd_client._setup import SetupError
 from etcd_client._setup.profiles import checked_name
@@ -39,12 +40,15 @@ def of_agent(name: str, *, is_shared: bool) -> list[Permission]:
     return [Permission("readwrite", Span(key.encode())), _below("readwrite", f"{key}/")]
 
 
-def of_operator(read: Iterable[str], write: Iterable[str], groups: Iterable[str]) -> list[Permission]:
+def of_operator(
+    read: Iterable[str], write: Iterable[str], groups: Iterable[str], *, plans: bool
+) -> list[Permission]:
     """Return the permissions of a person, who sees the fleet, and controls the rollouts of `groups`."""
     return [
         *(_below("read", prefix) for prefix in (f"{REPORTS}/", f"{_ROLLOUTS}/", f"{SCHEMAS}/", *read)),
         *(_below("readwrite", prefix) for prefix in write),
         *(_below("readwrite", Paths(_ROLLOUTS, checked_name(group)).top) for group in groups),
+        *(to_follow(AGENTS) if plans else ()),
     ]
 
 

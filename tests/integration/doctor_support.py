@@ -10,9 +10,6 @@ from collections.abc import Iterator
 from contextlib import chdir, contextmanager
 from pathlib import Path
 
-from click.testing import CliRunner
-
-from etcd_agent.cli.main import cli
 from etcd_client import Client
 from tests.ctl import Done, run_ctl
 from tests.live_cluster import LiveCluster, LiveMember
@@ -117,9 +114,6 @@ class Patient(LiveCluster):
                         words = _expanded(step)[1:]
                         done = run_ctl("", *words) if family == "cert" else self.ctl(*words)
                     assert done.returncode == 0, done
-                case ["etcd-py-agent", *words]:
-                    result = CliRunner().invoke(cli, [*words, "--endpoints", self.members[0].url, *self.user])
-                    assert result.exit_code == 0, result.output
                 case ["echo", setting, ">>/etc/etcd-py/etcd-py.conf"]:
                     name, value = setting.removeprefix("ETCD_").split("=")
                     for each in hosts:

@@ -447,7 +447,7 @@ function* hosts({ agents }: Facts): Findings {
     const numbers = { count: absent.length, total: all.length, names: listed(absent) };
     const fix =
       `systemctl restart etcd-py-agent  # on ${absent[0]}; if it runs, its log has the cause; ` +
-      `if the host is gone: etcd-py-agent fleet --forget ${quoted(absent[0])}`;
+      `if the host is gone: etcd-pyctl fleet --forget ${quoted(absent[0])}`;
     yield warning(
       "agents",
       t("{count} of {total} agents are stopped, cut off or locked out: {names}", numbers),
@@ -457,7 +457,7 @@ function* hosts({ agents }: Facts): Findings {
   const failed = all
     .filter((host) => agents[host]?.running)
     .flatMap((host) => (agents[host]?.failed ?? []).map((name) => t("{name} on {host}", { name, host })));
-  const fix = "etcd-py-agent fleet  # shows the error of each, such as a wrong key or a restored store";
+  const fix = "etcd-pyctl fleet  # shows the error of each, such as a wrong key or a restored store";
   if (failed.length)
     yield warning("resources", t("failed or rolled back: {names}", { names: listed(failed) }), fix);
 }
@@ -466,7 +466,7 @@ function* groups({ rollouts }: Facts): Findings {
   for (const [key, record] of Object.entries(rollouts)) {
     const [part = "", kind, resource = ""] = key.split("/");
     const group = nameOf(part);
-    const show = `etcd-py-agent rollout status ${quoted(group)}`;
+    const show = `etcd-pyctl rollout status ${quoted(group)}`;
     const { state, reason } = asObserved(record, `${part}/coordinator` in rollouts);
     if (kind === "halt") {
       const text = t("the group {group} is halted: {error}", {
@@ -476,7 +476,7 @@ function* groups({ rollouts }: Facts): Findings {
       yield warning(
         "rollout",
         text,
-        `etcd-py-agent rollout resume ${quoted(group)}  # after removing the cause; see: ${show}`,
+        `etcd-pyctl rollout resume ${quoted(group)}  # after removing the cause; see: ${show}`,
       );
     } else if (
       kind === "state" &&

@@ -18,14 +18,14 @@ from etcd_client._fleet.state.group import Group
 
 def halt_group(client: Client, paths: Paths, *, by: str, reason: str, now: float) -> None:
     """Prevent all hosts of the group from starting a change, until ``resume_group``."""
-    with needing(f"write {paths.halt}"):
+    with needing(f"write {paths.halt}", "--group", paths.group):
         client.put(paths.halt, dump(Halt(host=by, error=reason, at=round(now, 3))))
 
 
 def resume_group(client: Client, paths: Paths) -> bool:
     """End a halt and each undo, and delete the recorded failures. Returns whether there was any of these."""
     operations = [ops.get(paths.halt), ops.delete(paths.halt), ops.delete_prefix(paths.failures)]
-    with needing(f"read and write {paths.halt}, and write {paths.failures}"):
+    with needing(f"read and write {paths.halt}, and write {paths.failures}", "--group", paths.group):
         responses = client.txn(success=operations).responses
     deleted = sum(response.deleted for response in responses if isinstance(response, DeleteResult))
     with legacy.tolerate_old_role():
@@ -52,7 +52,7 @@ def promote(client: Client, group: Group, *, by: str, to_all: bool) -> list[Prog
         rollout = state.progress
         if _can_promote(rollout, to_all=to_all):
             request = RolloutRequest(rollout=rollout.number, stage=rollout.stage, by=by, to_all=to_all)
-            with needing(f"write {group.paths.folder('promote')}"):
+            with needing(f"write {group.paths.folder('promote')}", "--group", group.paths.group):
                 client.put(group.paths.promotion(rollout.resource), dump(request))
             promoted.append(rollout)
     return promoted

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -21,13 +22,18 @@ class KeysNotRestored(FleetError):
 
 
 @contextmanager
-def needing(permission: str) -> Iterator[None]:
-    """Name the permission in a refusal of the store, which does not say what it has refused."""
+def needing(permission: str, *grant_options: str) -> Iterator[None]:
+    """Name the permission in a refusal of the store, which does not say what it has refused.
+
+    grant_options: those of `etcd-pyctl grant` that give the permission.
+    """
     try:
         yield
     except PermissionDenied as error:
         if isinstance(error.__cause__, PermissionDenied):  # An inner block has named it.
             raise
-        raise PermissionDenied(
-            f"{error.text}: this needs a role that may {permission}", code=error.code
-        ) from error
+        text = f"{error.text}: this needs a role that may {permission}"
+        if grant_options:
+            command = shlex.join(["etcd-pyctl", "grant", "USER", *grant_options])
+            text += f"; for an invited person, an administrator runs `{command}`"
+        raise PermissionDenied(text, code=error.code) from error

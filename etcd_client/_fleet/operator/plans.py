@@ -90,7 +90,7 @@ def _collect(
     lease, folder = client.lease(2 * _ANSWER_S), f"{prefix}/answer/"
     own_id = f"{lease.lease_id:x}"
     try:
-        with needing(f"write {prefix}/request/, and read {folder}"):
+        with needing(f"write {prefix}/request/, and read {folder}", "--plans"):
             revision = client.put(f"{prefix}/request/{own_id}", json.dumps(request), lease=lease).revision
             ends_at, patience = time.monotonic() + _ANSWER_S, Patience()
             while not (awaited and awaited <= answers.keys()) and time.monotonic() < ends_at:

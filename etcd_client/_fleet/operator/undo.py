@@ -102,5 +102,5 @@ def request_undo(
         for resource, to in targets.items()
     ]
     for batch in batches(puts):
-        with needing(f"write {group.paths.folder('undo')}"):
+        with needing(f"write {group.paths.folder('undo')}", "--group", group.paths.group):
             client.txn(success=batch)

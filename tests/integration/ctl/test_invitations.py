@@ -61,12 +61,25 @@ def test_an_operator_from_invitation_to_revocation(admin):
     assert person("put /nginx/a 1").stdout == "OK\n"
     for line in ("put /nginx-old 1", "get /other", "invite operator eve --admin"):
         assert "permission denied" in person(line).stderr
-    assert "role grant-permission invited-ann" in admin("grant ann --read /pay/").stderr
-    admin("role grant-permission invited-ann --prefix read /pay/")
+    admin("grant ann --read /pay/")
     assert person("get /pay/a").returncode == 0
     assert admin("revoke operator ann").returncode == 0
     assert "authentication failed" in person("get /nginx/a").stderr
     assert "revoked" in person("join", text).stderr
+
+
+def test_a_person_is_told_what_to_grant(admin, monkeypatch):
+    monkeypatch.setattr("etcd_client._fleet.operator.plans._ANSWER_S", 1)
+    person("join", admin("invite operator emil --write /shop/").stdout)
+    admin("rollout halt shop")
+    for line in ("put /shop/x 1 --check", "rollout resume shop"):
+        advice = person(line).stderr.split("`")[1]
+        assert admin(advice.removeprefix("etcd-pyctl").replace("USER", "emil")).returncode == 0
+        assert "denied" not in person(line).stderr
+    assert "denied" not in person("put /shop/x 1 --wait --timeout 1ms").stderr
+    assert "denied" in person("get --prefix /_agents/plan/request/").stderr
+    admin("invite agent namesake --group emil")
+    assert "both a group and a person" in admin("grant emil --read /pay/").stderr
 
 
 def test_revoking_an_administrator_names_the_open_invitations(admin):
