@@ -153,6 +153,21 @@ def test_an_undo_leaves_a_key_that_only_another_resource_has_rolled_out():
     assert world.keys == before | {"/app/b": other} and len(world.running(other)) == 5
 
 
+def test_a_deletion_without_effect_does_not_tie_an_undo_to_the_change_before():
+    world = Team(1)
+    world.put("/app/unread", "any")
+    value = written(world, SHARED)
+    world.roll_out()
+    for host in world.hosts:
+        host.deploy("bad template")
+    world.settle(6)
+    world.client.delete_prefix("/app/unread")
+    world.settle(6)
+    world.undo(keys=False)
+    world.settle(6)
+    assert len(world.running(value)) == 5
+
+
 def test_a_wait_advises_to_promote_each_resource_of_its_change(monkeypatch):
     world = Team(1)
     values = {SHARED: written(world, SHARED).encode()}

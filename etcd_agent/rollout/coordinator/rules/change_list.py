@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_agent.rollout.coordinator.rules.decision import Decision
+from etcd_client._fleet.protocol.entries import in_subtree
 from etcd_client._fleet.protocol.records import Change, HostStatus
+from etcd_client._fleet.protocol.subtrees import root_of
 
 
 def list_changes(decision: Decision, asking: Sequence[str]) -> None:
@@ -48,4 +50,13 @@ def _date_keys(decision: Decision, undated: dict[str, int]) -> list[Change]:
             writes.append(write)
         elif key not in listed:  # Without a log, the bound is the nearest revision.
             writes.append(Change(undated[key], (key,)))
-    return writes
+    # For a deletion after the bound, the search finds an old write, which an undo must not take back.
+    return [write for write in writes if not _is_in_last_good(decision, write)]
+
+
+def _is_in_last_good(decision: Decision, write: Change) -> bool:
+    """Whether the last good version of the write's key was read after the write."""
+    return any(
+        in_subtree(write.keys[0], root) and write.revision <= decision.stored.good_version(root).revision
+        for root in map(root_of, decision.observed.latest)
+    )
