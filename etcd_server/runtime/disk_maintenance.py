@@ -87,6 +87,10 @@ class DiskMaintenance:
         """Check the free space of the device now (any thread)."""
         self._wake.set()
 
+    def note_revision(self) -> None:
+        """Have `note_revision` called now, not within a second (any thread)."""
+        self._wake.set()
+
     def cut(self, index: int) -> None:
         """Remove the log's entries up to `index` soon (any thread)."""
         self._cut_to = max(self._cut_to, index)

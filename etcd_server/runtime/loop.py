@@ -153,6 +153,7 @@ class Loop:
                 self._systemd.tell("READY=1")
             if not self._is_ready and engine.is_ready:
                 self._is_ready = True
+                self._maintenance.note_revision()  # The times of the first changes need a record before them.
                 self._on_ready()
             if batch.ticks:
                 self._observe(now)
