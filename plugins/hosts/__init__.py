@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -38,6 +38,7 @@ AGENT_API = ">=1,<2"
 NAME = model.PLUGIN
 _CONF = f"{NAME}:dnsmasq.conf.j2"
 _HOSTS = f"{NAME}:hosts.j2"
+_SYSTEM_HOSTS = "/etc/hosts"
 _LEVELS = ("/hosts", "/dnsmasq")
 
 
@@ -125,7 +126,19 @@ def agent_adapt(
             contents[dest] = block.inserted(
                 resource.name, dest, contents.get(dest, files[dest]), previous.get(dest, b"")
             )
-    return Adapted(contents, resolved.warnings)
+    return Adapted(contents, (*resolved.warnings, *_unsignalled_dnsmasq(resource)))
+
+
+def _unsignalled_dnsmasq(resource: Resource) -> Iterator[str]:
+    """Warn if a dnsmasq runs that may serve the system's hosts file, and nothing tells it of a change."""
+    writes_hosts = any(template.dest == _SYSTEM_HOSTS for template in resource.templates)
+    is_decided = "pid" in resource.plugins[NAME] or resource.reload.configured
+    if writes_hosts and not is_decided and processes.named("dnsmasq"):
+        yield (
+            f"dnsmasq runs, and keeps the old addresses of {_SYSTEM_HOSTS} until it gets SIGHUP; set "
+            "plugins.hosts.pid to its pid file, and plugins.hosts.reload to "
+            '["/usr/bin/systemctl", "kill", "--signal=HUP", "dnsmasq.service"]'
+        )
 
 
 @hookimpl

@@ -51,6 +51,18 @@ def test_a_hosts_file() -> None:
     assert "localhost" not in text_of(KEYS, localhost=False)
 
 
+@pytest.mark.parametrize(
+    ("settings", "running", "warnings"),
+    [({}, [7], 1), ({}, [], 0), ({"pid": "/run/dnsmasq.pid"}, [7], 0), ({"pid": ""}, [7], 0)],
+)
+def test_a_dnsmasq_that_is_not_told_of_changes(settings, running, warnings, monkeypatch):
+    plugin = plugin_module("hosts")
+    monkeypatch.setattr(plugin.processes, "named", lambda name: running)
+    templates = (Template(src="hosts:hosts.j2", dest="/etc/hosts"),)
+    resource = dataclasses.replace(resource_of("hosts", settings), templates=templates)
+    assert len(plugin.agent_adapt(resource, {"/etc/hosts": b""}, {}).warnings) == warnings
+
+
 def test_extra_lines() -> None:
     extra = {"/hosts": "127.0.1.1 this-host", "/dnsmasq": ["cache-size=1000"]}
     assert text_of(KEYS, extra=extra).endswith("db1.example\n127.0.1.1 this-host\n")
